@@ -9,13 +9,14 @@
 //!
 //! - `append` collects the messages of a batch, and `logs` gives them their offsets and tracks what is
 //!   durable.
-//! - `recent` recognises repeated publishes.
+//! - `recent` recognises repeated publishes, and `bound` the messages that a subscribed queue already has.
 //! - `read` finds and reads messages through the `cache`, and `retention` finds what is to be deleted.
 //! - `position` tracks how far consumers and subscriptions have read, and `readers` what is not stored.
 //! - `feed` decides how many messages a subscribed queue gets.
 //! - `keys` has the layout of the records.
 
 mod append;
+mod bound;
 mod cache;
 mod feed;
 pub mod keys;

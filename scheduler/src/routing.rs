@@ -41,7 +41,7 @@ pub(crate) use streams::{ConnectedReader, Found, Lane, PageMemory, StreamCursor}
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, ROUTING_KEY};
+use windlass_core::job::JobSpec;
 use windlass_core::queue::{Command, DeclaredRules};
 use windlass_core::requests::ApiError;
 pub(crate) use windlass_core::routing::{
@@ -380,18 +380,12 @@ impl Router {
         message: MessageFacts<'_>,
     ) -> Result<Targets, RoutingError> {
         let state = self.state();
-        let mut names = if exchange.is_empty() {
+        let names = if exchange.is_empty() {
             // An unknown queue makes the message unroutable, which is not an error.
             QueueName::new(routing_key).into_iter().collect()
         } else {
             state.table.route(exchange, routing_key, message)?
         };
-        // A stream stores only the first routing key of an AMQP message, and selects by that one.
-        if names.iter().any(|name| state.table.feed(name).is_some()) {
-            let job = (message.job)();
-            let first = job.iter().flat_map(|job| &job.headers).find(|(name, _)| name == ROUTING_KEY);
-            state.table.remove_fed(&mut names, first.map_or(routing_key, |(_, key)| key), message);
-        }
         let mut targets = Targets::default();
         for name in names {
             if let Some(stream) = state.table.stream(&name) {

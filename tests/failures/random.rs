@@ -21,6 +21,7 @@ mod ledger;
 mod node;
 pub(crate) mod ports;
 mod shortage;
+mod subscribers;
 mod workflows;
 pub(crate) mod world;
 

@@ -6,6 +6,7 @@
 //! server.
 
 mod damage;
+mod memory;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -173,6 +173,21 @@ impl Process {
         let kib: u64 = line.split_whitespace().nth(1).context("VmRSS has no value")?.parse()?;
         Ok(kib * 1024)
     }
+
+    /// Returns the peak resident memory in bytes. Mapped files are left out, because the code of a debug build
+    /// alone takes over 40 MiB.
+    ///
+    /// # Errors
+    /// Fails if the process no longer exists.
+    pub fn peak_bytes(&self) -> Result<u64> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
+        let bytes = |name: &str| -> Result<u64> {
+            let value = status.lines().find_map(|line| line.strip_prefix(name));
+            let value = value.context("a field is missing from /proc/PID/status")?;
+            Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+        };
+        Ok(bytes("VmHWM:")?.saturating_sub(bytes("RssFile:")?))
+    }
 }
 
 impl Drop for Process {

@@ -4,8 +4,8 @@
 //!   enqueue ──► scheduled ──due──► ready ──lease──► running ──ack──► succeeded
 //!      └───────────────────────────►│ ▲               │ │ └─fail──► retrying ──due──► ready
 //!                                   │ └──snooze, release, worker lost (attempts left)
-//! │                 ├─out of attempts, poison, refused──► dead ──retry──► ready expires ◄─────────┴── cancel
-//! ──► cancelled ◄──────┘
+//!                                   │                 ├─out of attempts, poison, refused──► dead ──retry──► ready
+//!                 expires ◄─────────┴── cancel ──► cancelled ◄──────┘
 //! ```
 
 use std::fmt;

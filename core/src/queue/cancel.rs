@@ -35,29 +35,34 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let (job, state) = self.job_anywhere(&id, &known)?;
-        let on_cancel = job.on_cancel().filter(|_| ending != Some(Ending::AtOnce));
+        let terminates = ending == Some(Ending::AtOnce);
+        let on_cancel = job.on_cancel().filter(|_| !terminates);
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
-        let ends_dead = on_cancel.is_some() || matches!(ending, Some(Ending::EvenIfDead { .. }));
-        if ending == Some(Ending::AtOnce) && !state.is_final() {
+        let ends_dead = on_cancel.is_some()
+            || job.on_cancel() == Some(OnCancel::Woken)
+            || matches!(ending, Some(Ending::EvenIfDead { .. }));
+        let has_ended = state.is_final() && !(state == JobState::Dead && ends_dead);
+        // The descendants of a cancelled job may still compensate.
+        let ends_descendants = terminates && state == JobState::Cancelled && job.has_steps();
+        if terminates && !has_ended || ends_descendants {
             fx.report_terminated(job);
         }
         let view = match (self.lease_no(&id), on_cancel) {
             (Some(no), _) => self.cancel_running(no, on_cancel, fx),
-            _ if state.is_final() && !(state == JobState::Dead && ends_dead) => {
-                return refuse("it has already ended; you can delete it");
-            }
+            _ if ends_descendants => self.show(job, state),
+            _ if has_ended => return refuse("it has already ended; you can delete it"),
             (_, Some(OnCancel::Woken)) if state == JobState::Dead => {
-                return refuse("its compensation has failed; retry or delete it");
+                return refuse("its compensation has failed; retry or terminate it");
             }
             (_, Some(OnCancel::Woken)) => self.show(job, state),
             _ => {
                 let Some(RemovedJob { place: Some(place), job }) = self.remove_job(&id, known) else {
                     return Err(Refusal::NoJob(id));
                 };
-                let (job, state) = match (on_cancel, ending) {
-                    (Some(_), _) => (self.wake_to_compensate(now, place, job, fx), JobState::Ready),
-                    (_, Some(Ending::EvenIfDead { retention_ms })) if state == JobState::Dead => {
-                        (self.cancel_dead(now, (place, job), retention_ms, fx), JobState::Cancelled)
+                let (job, state) = match on_cancel {
+                    Some(_) => (self.wake_to_compensate(now, place, job, fx), JobState::Ready),
+                    _ if state == JobState::Dead => {
+                        (self.cancel_dead(now, (place, job), ending, fx), JobState::Cancelled)
                     }
                     _ => {
                         let reason = "cancelled on request".to_owned();
@@ -108,15 +113,17 @@ impl Queue {
         &mut self,
         now: Now,
         (place, mut job): (JobPosition, Arc<Job>),
-        retention_ms: u64,
+        ending: Option<Ending>,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
-        let reason = format!(
-            "its workflow was cancelled or has failed while it was dead: {}",
-            self.show(&job, JobState::Dead).reason
-        );
-        let options = Arc::make_mut(&mut job).options.get_or_insert_default();
-        options.retention_ms = options.retention_ms.max(Some(retention_ms));
+        let cause = if let Some(Ending::EvenIfDead { retention_ms }) = ending {
+            let options = Arc::make_mut(&mut job).options.get_or_insert_default();
+            options.retention_ms = options.retention_ms.max(Some(retention_ms));
+            "its workflow was cancelled or has failed"
+        } else {
+            "it was terminated"
+        };
+        let reason = format!("{cause} while it was dead: {}", self.show(&job, JobState::Dead).reason);
         self.ready.groups.unblock(&job);
         // The workflow must stop counting the job as dead.
         self.report_retried(Some(place), &job, fx);

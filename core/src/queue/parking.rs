@@ -96,6 +96,12 @@ impl Queue {
         }
     }
 
+    /// Returns whether only loads in flight keep the queue from being [parked](Queue::park).
+    #[must_use]
+    pub fn parks_after_loads(&self, now: Mono) -> bool {
+        self.loads > 0 && self.waiting_workers.is_empty() && now >= self.parking.busy_until
+    }
+
     /// Returns the time at which the longest-waiting job became ready. Only the information in memory is
     /// used.
     pub(super) fn ready_since(&self) -> Option<Timestamp> {

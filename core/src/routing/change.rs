@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use super::topology::Edit;
 use super::{
-    Binding, ConnectionNo, ExchangeRecord, QueueDeclaration, QueueSettings, Requester, RoutingError, Topology,
+    Binding, ConnectionNo, Destination, ExchangeRecord, QueueDeclaration, QueueSettings, Requester,
+    RoutingError, Topology,
 };
 use crate::access::Operation;
 use crate::id::QueueName;
@@ -128,8 +129,8 @@ impl Change {
             Change::DeclareQueueWith(wanted) => Some(&wanted.name),
             Change::PutPolicies(_) => None,
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
-                super::Destination::Queue(name) => Some(name),
-                super::Destination::Exchange(_) => None,
+                Destination::Queue(name) => Some(name),
+                Destination::Exchange(_) => None,
             },
             Change::BindQueue(binding) | Change::UnbindQueue(binding) => Some(&binding.queue),
             Change::Subscribe(wanted) => Some(&wanted.queue),
@@ -321,7 +322,15 @@ impl Topology {
             Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
             Change::PutPolicies(policies) => planner.put_policies(policies.as_ref())?,
         }
-        Ok(planner.plan)
+        let (mut plan, is_stream) = (
+            planner.plan,
+            |to: &Destination| matches!(to, Destination::Queue(name) if self.stream(name).is_some()),
+        );
+        let changes_topics =
+            |edit: &Edit| matches!(edit, Edit::Bind(it) | Edit::Unbind(it) if is_stream(&it.to));
+        plan.audit =
+            plan.audit.or_else(|| plan.edits.iter().any(changes_topics).then_some(Operation::PutStream));
+        Ok(plan)
     }
 
     /// Returns what the plan for a declaration or binding does to this table. Call this before

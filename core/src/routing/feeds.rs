@@ -1,40 +1,20 @@
 //! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only
-//! what its stream receives, and no message reaches its queue through a binding as well.
-
-use std::collections::BTreeSet;
+//! what its stream receives.
 
 use super::change::Planner;
 use super::patterns::overlap;
 use super::records::json;
 use super::streams::{conflict, key};
 use super::topology::Edit;
-use super::{Destination, Feed, MessageFacts, MessageFilter, RoutingError, Topology, no_stream};
+use super::{Destination, Feed, MessageFilter, RoutingError, Topology, no_stream};
 use crate::access::Operation;
-use crate::filter::PreparedJob;
 use crate::id::QueueName;
 use crate::limits::STREAM_CONSUMERS_MAX;
-use crate::requests::{StreamSubscription, Subscribe, TOPIC_EXCHANGE, topic_matches};
+use crate::requests::{StreamSubscription, Subscribe, TOPIC_EXCHANGE};
 use crate::store::Write;
 use crate::stream::{Selection, StreamNo, keys};
 
 impl Topology {
-    /// Removes the queues from the destinations of a message that will get it from one of its streams.
-    /// `topic` is the routing key with which it is stored.
-    pub fn remove_fed(&self, names: &mut BTreeSet<QueueName>, topic: &str, message: MessageFacts<'_>) {
-        if names.len() < 2 || names.iter().all(|name| self.feed(name).is_none()) {
-            return;
-        }
-        let streams: BTreeSet<_> = names.iter().filter_map(|name| Some(self.stream(name)?.no)).collect();
-        let job = std::cell::LazyCell::new(message.job);
-        let prepared = std::cell::LazyCell::new(|| job.as_ref().map(PreparedJob::new));
-        let selects = |feed: &Feed| {
-            streams.contains(&feed.stream)
-                && (feed.topics.is_empty() || feed.topics.iter().any(|pattern| topic_matches(pattern, topic)))
-                && feed.filter.matches(|| prepared.as_ref())
-        };
-        names.retain(|name| !self.feed(name).is_some_and(selects));
-    }
-
     /// Returns a topic of which the stream can receive no message. A stream without topics, or with bindings
     /// to other exchanges, may have any.
     pub(super) fn unreceived<'a>(

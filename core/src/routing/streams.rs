@@ -216,9 +216,7 @@ impl Planner<'_> {
         }
         let Some(topics) = &change.topics else { return Ok(()) };
         self.check_binding_rights(Operation::PutStream, TOPIC_EXCHANGE, &Destination::Queue(name.clone()))?;
-        self.replace_topics(name, topics, &MessageFilter::default())?;
-        self.plan.audit = self.plan.audit.or((exists && self.plan.count > 0).then_some(Operation::PutStream));
-        Ok(())
+        self.replace_topics(name, topics, &MessageFilter::default())
     }
 
     /// Plans AMQP's declaration of a stream, or its import with the limits of a policy.

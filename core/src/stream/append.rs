@@ -1,12 +1,13 @@
 //! Collects the messages that one batch appends to streams.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use super::StreamNo;
 use super::keys::ChunkKey;
-use crate::id::JobId;
+use super::{StreamNo, bound};
+use crate::id::{JobId, QueueName};
 use crate::job::{EXCHANGE, JobOptions, JobSpec, ROUTING_KEY};
 use crate::limits::STREAM_MESSAGE_BYTES_MAX;
 use crate::requests::{ApiError, ErrorCode, TOPIC_EXCHANGE};
@@ -16,6 +17,8 @@ use crate::requests::{ApiError, ErrorCode, TOPIC_EXCHANGE};
 pub(super) struct Run {
     pub(super) request: Option<JobId>,
     pub(super) messages: Vec<JobSpec>,
+    /// The queues that also get a message, by its index.
+    pub(super) bound: Vec<(usize, Arc<[QueueName]>)>,
 }
 
 /// The messages that one batch appends to streams.
@@ -63,24 +66,45 @@ impl Appends {
 
     /// Adds a valid message for `streams`. `request` is the [`request_id`] of the request that the message
     /// belongs to. Without it, a repeated message is appended again.
-    pub fn add(&mut self, mut message: JobSpec, streams: &[StreamNo], request: Option<JobId>) {
+    pub fn add(&mut self, message: JobSpec, streams: &[StreamNo], request: Option<JobId>) {
+        self.add_beside(message, (streams, request), None);
+    }
+
+    /// Like [`add`](Appends::add), for a message that may also go to `queues`.
+    pub(crate) fn add_beside(
+        &mut self,
+        mut message: JobSpec,
+        (streams, request): (&[StreamNo], Option<JobId>),
+        queues: Option<&Arc<[QueueName]>>,
+    ) {
         let Some((last, others)) = streams.split_last() else { return };
         message.remove_membership();
+        bound::unmark(&mut message.options, None);
+        self.bytes += queues.map_or(0, |queues| queues.len() * bound::BYTES_PER_FEED);
         remove_usual_destination(&mut message);
         self.bytes += batch_bytes(&message) * streams.len();
         for stream in others {
-            self.push(*stream, message.clone(), request);
+            self.push(*stream, (message.clone(), queues), request);
         }
-        self.push(*last, message, request);
+        self.push(*last, (message, queues), request);
     }
 
-    fn push(&mut self, stream: StreamNo, message: JobSpec, request: Option<JobId>) {
+    fn push(
+        &mut self,
+        stream: StreamNo,
+        (message, queues): (JobSpec, Option<&Arc<[QueueName]>>),
+        request: Option<JobId>,
+    ) {
         let runs = self.streams.entry(stream).or_default();
         // A message whose id is that of the request is a whole request, even if the same one came before it.
         let is_whole_request = request.is_some() && message.id == request;
+        let bound = |index| queues.map(|queues| (index, Arc::clone(queues)));
         match runs.last_mut().filter(|run| run.request == request && !is_whole_request) {
-            Some(run) => run.messages.push(message),
-            None => runs.push(Run { request, messages: vec![message] }),
+            Some(run) => {
+                run.bound.extend(bound(run.messages.len()));
+                run.messages.push(message);
+            }
+            None => runs.push(Run { request, messages: vec![message], bound: Vec::from_iter(bound(0)) }),
         }
     }
 

@@ -9,6 +9,7 @@
 //! | `h` stream | the [`Mark`](super::Mark) after the newest chunk |
 //! | `f` stream | the [`Mark`](super::Mark) after the last deleted chunk |
 //! | `c` stream, and the other fields of [`ChunkKey`] | a [`Chunk`](crate::job::Chunk) of messages |
+//! | `r` stream, time, id | nothing; a request with a chosen id whose messages have been deleted |
 //! | `p` stream, `c` name, or `p` stream, `f` number | the [`Position`](super::Position) of a reader |
 
 use bytes::{Buf, BufMut, Bytes};
@@ -25,6 +26,7 @@ pub(crate) const FEEDS: [u8; 2] = [region::STREAMS, b'q'];
 pub(super) const HEADS: [u8; 2] = [region::STREAMS, b'h'];
 pub(super) const FLOORS: [u8; 2] = [region::STREAMS, b'f'];
 pub(super) const POSITIONS: [u8; 2] = [region::STREAMS, b'p'];
+pub(super) const REQUESTS: [u8; 2] = [region::STREAMS, b'r'];
 /// The prefix of the records that hold messages.
 pub const CHUNKS: [u8; 2] = [region::STREAMS, b'c'];
 
@@ -44,6 +46,16 @@ pub(super) fn position(stream: StreamNo, reader: &Reader) -> Bytes {
         Reader::Consumer(name) => [&prefix[..], b"c", name.as_bytes()].concat().into(),
         Reader::Feed(number) => [&prefix[..], b"f", &number.to_be_bytes()].concat().into(),
     }
+}
+
+pub(super) fn request(stream: StreamNo, (at, id): (Timestamp, JobId)) -> Bytes {
+    [&REQUESTS[..], &stream.to_be_bytes(), &at.0.to_be_bytes(), &id.0].concat().into()
+}
+
+/// Reverses [`request`].
+pub(super) fn request_of(key: &[u8]) -> Option<(Timestamp, JobId)> {
+    let (at, id) = key.get(REQUESTS.len() + size_of::<StreamNo>()..)?.split_first_chunk()?;
+    Some((Timestamp(u64::from_be_bytes(*at)), JobId(id.try_into().ok()?)))
 }
 
 /// Reverses [`position`].

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use super::append::Run;
 use super::keys::{self, ChunkKey};
 use super::recent::{RecentRequests, RequestKey, RequestState};
-use super::{Appends, Bounds, Mark, Position, Reader, Readers, StreamNo};
-use crate::id::JobId;
+use super::{Appends, Bounds, Mark, Position, Reader, Readers, StreamNo, bound};
+use crate::id::{JobId, QueueName};
 use crate::job::{Chunk, Job};
 use crate::limits::{CHUNK_BYTES_MAX, CHUNK_JOBS_MAX};
 use crate::requests::{ApiError, ErrorCode};
+use crate::routing::Topology;
 use crate::store::{ReadError, Store, Write, versioned};
 use crate::time::Timestamp;
 
@@ -27,6 +28,8 @@ struct Log {
 pub struct Logs {
     logs: BTreeMap<StreamNo, Log>,
     recent: RecentRequests,
+    /// The stream and the number of each queue's subscription.
+    feeds: BTreeMap<QueueName, (StreamNo, u64)>,
 }
 
 /// What a batch in flight appends. It must be passed to [`Logs::settle`].
@@ -97,6 +100,11 @@ impl Logs {
         self.logs.remove(&stream);
     }
 
+    /// Takes note of the subscriptions. It must be called whenever they change.
+    pub fn follow_feeds(&mut self, table: &Topology) {
+        self.feeds = table.feeds().map(|(queue, feed)| (queue.clone(), (feed.stream, feed.no))).collect();
+    }
+
     /// Returns the part of a stream that readers can see, or `None` if it has been deleted.
     #[must_use]
     pub fn bounds(&self, stream: StreamNo) -> Option<Bounds> {
@@ -126,12 +134,16 @@ impl Logs {
         for (stream, runs) in appends.streams {
             let Some(log) = self.logs.get_mut(&stream) else { continue };
             let before = log.head.offset;
-            for run in runs {
+            for mut run in runs {
                 if run.request.is_some_and(|id| !self.recent.begin((stream, id), now)) {
                     continue;
                 }
                 log.head.at = log.head.at.max(now);
                 appended.requests.extend(run.request.map(|id| ((stream, id), log.head.at)));
+                for (index, queues) in &run.bound {
+                    let feeds = queues.iter().filter_map(|queue| self.feeds.get(queue));
+                    bound::mark(&mut run.messages[*index], feeds.filter(|it| it.0 == stream).map(|it| it.1));
+                }
                 log.put_chunks(stream, run, (now, &mut new_id), writes);
             }
             if log.head.offset > before {
@@ -168,6 +180,23 @@ impl Logs {
         if let Some(log) = self.logs.get_mut(&stream) {
             log.bounds.first = first;
         }
+    }
+
+    /// Adds to the deletions of a [`Trim`](super::Trim) the records of the requests that must still be
+    /// recognised after a restart.
+    pub fn keep_requests(&mut self, writes: &mut Vec<Write>) {
+        let chunks = writes.iter().filter_map(|write| match write {
+            Write::Delete { key } => ChunkKey::decode(key).ok(),
+            _ => None,
+        });
+        let kept: Vec<_> = chunks.filter_map(|chunk| self.recent.keep(chunk)).collect();
+        writes.extend(kept);
+    }
+
+    /// Returns the deletions of some records of [`keep_requests`](Logs::keep_requests) that are no longer
+    /// needed. If they are not committed, the next start finds the records again.
+    pub fn forgotten_requests(&mut self) -> Vec<Write> {
+        self.recent.take_forgotten()
     }
 
     /// Frees the memory of request ids that are too old to be recognised.
@@ -257,7 +286,7 @@ impl Log {
     fn put_chunks(
         &mut self,
         stream: StreamNo,
-        Run { mut request, messages }: Run,
+        Run { mut request, messages, .. }: Run,
         (now, new_id): (Timestamp, &mut impl FnMut() -> JobId),
         writes: &mut Vec<Write>,
     ) {

@@ -7,11 +7,11 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 
 use super::keys::{ChunkKey, chunks_from, each_chunk};
-use super::{Bounds, ChunkCache, StreamNo};
+use super::{Bounds, ChunkCache, StreamNo, bound};
 use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
 use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
-use crate::routing::{MessageFilter, TopicSet};
+use crate::routing::{Feed, MessageFilter, TopicSet};
 use crate::store::{ReadError, Store};
 use crate::time::Timestamp;
 
@@ -20,6 +20,7 @@ use crate::time::Timestamp;
 pub struct Selection {
     topics: Option<TopicSet>,
     filter: MessageFilter,
+    feed: Option<u64>,
 }
 
 impl Selection {
@@ -27,7 +28,13 @@ impl Selection {
     /// pattern.
     #[must_use]
     pub fn new(topics: &[String], filter: MessageFilter) -> Selection {
-        Selection { topics: (!topics.is_empty()).then(|| TopicSet::new(topics)), filter }
+        Selection { topics: (!topics.is_empty()).then(|| TopicSet::new(topics)), filter, feed: None }
+    }
+
+    /// Selects the messages for a subscription, without those that its queue has got through a binding.
+    #[must_use]
+    pub fn of_feed(feed: &Feed) -> Selection {
+        Selection { feed: Some(feed.no), ..Selection::new(&feed.topics, feed.filter.clone()) }
     }
 
     /// Like [`new`](Selection::new), for a user's input.
@@ -163,7 +170,7 @@ impl Scan<'_> {
         for (index, offset) in (key.first()..=key.last).enumerate().skip(skipped) {
             let mut entry =
                 Entry { offset, job: chunk.job(index).map_err(|error| damaged(error.to_string()))? };
-            if self.selection.matches(&entry) {
+            if !bound::unmark(&mut entry.job.options, self.selection.feed) && self.selection.matches(&entry) {
                 self.page_bytes += chunk.job_bytes(index);
                 if self.page_bytes > self.size.bytes && !self.page.entries.is_empty() {
                     return Ok(false);

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::keys::each_chunk;
+use bytes::Bytes;
+
+use super::keys::{self, ChunkKey, each_chunk};
+use super::retention::DELETES_MAX;
 use super::{Bounds, StreamNo};
 use crate::id::JobId;
 use crate::limits::{STREAM_REQUEST_MEMORY_MS, STREAM_REQUESTS_MAX};
-use crate::store::{ReadError, Store};
+use crate::store::{ReadError, Store, Write, versioned};
 use crate::time::Timestamp;
 
 /// The number of offsets that recovery scans first. Each further scan covers twice as many older ones.
@@ -34,6 +37,10 @@ pub(super) struct RecentRequests {
     /// The total length of the lists.
     count: usize,
     chosen_ms: u64,
+    /// For each stream, the time of the newest request that may have a record of its own.
+    kept_until: BTreeMap<StreamNo, Timestamp>,
+    /// The keys of such records that are no longer needed.
+    forgotten: Vec<Bytes>,
 }
 
 impl RecentRequests {
@@ -69,6 +76,20 @@ impl RecentRequests {
         self.states.remove(request);
     }
 
+    /// Returns the record that replaces a deleted chunk, if its request has a chosen id and is still known.
+    pub(super) fn keep(&mut self, ChunkKey { stream, at, request, .. }: ChunkKey) -> Option<Write> {
+        let id =
+            request.filter(|id| !id.is_timed(at) && self.states.get(&(stream, *id)) == Some(&Some(at)))?;
+        self.kept_until.insert(stream, at);
+        Some(Write::Put { key: keys::request(stream, (at, id)), value: Bytes::new() })
+    }
+
+    pub(super) fn take_forgotten(&mut self) -> Vec<Write> {
+        let keys = self.forgotten.split_off(self.forgotten.len().saturating_sub(DELETES_MAX));
+        self.forgotten.shrink_to(2 * self.forgotten.len());
+        keys.into_iter().map(|key| Write::Delete { key }).collect()
+    }
+
     /// Drops the requests that are too old.
     pub(super) fn expire(&mut self, now: Timestamp) {
         let chosen_ms = self.chosen_ms;
@@ -88,19 +109,38 @@ impl RecentRequests {
     }
 
     fn drop_oldest(&mut self, must_drop: impl Fn(&VecDeque<(Timestamp, JobId)>) -> bool) {
-        self.lists.retain(|(stream, _), list| {
+        self.lists.retain(|(stream, is_generated), list| {
             while must_drop(list)
                 && let Some((at, id)) = list.pop_front()
             {
                 self.count -= 1;
+                if !is_generated && self.kept_until.get(stream).is_some_and(|until| at <= *until) {
+                    self.forgotten.push(keys::request(*stream, (at, id)));
+                }
                 // The id may have been used again since.
                 if self.states.get(&(*stream, id)) == Some(&Some(at)) {
                     self.states.remove(&(*stream, id));
                 }
             }
             list.shrink_to(2 * list.len());
+            if list.is_empty() && !is_generated {
+                self.kept_until.remove(stream);
+            }
             !list.is_empty()
         });
+    }
+
+    /// Adds the requests of a stream that have records of their own. Those that are too old expire as usual,
+    /// which deletes their records.
+    fn recover_kept(&mut self, store: &dyn Store, stream: StreamNo) -> Result<(), ReadError> {
+        let prefix = keys::of_stream(keys::REQUESTS, stream);
+        store.scan_keys(&prefix, &versioned::prefix_end(&prefix), &mut |key| {
+            if let Some((at, id)) = keys::request_of(key) {
+                self.kept_until.insert(stream, at);
+                self.confirm((stream, id), at);
+            }
+            true
+        })
     }
 
     /// Adds the recent requests of a stream from the keys of its chunks. The store scans only forwards, so
@@ -111,6 +151,7 @@ impl RecentRequests {
         (stream, bounds): (StreamNo, Bounds),
         now: Timestamp,
     ) -> Result<(), ReadError> {
+        self.recover_kept(store, stream)?;
         let (mut to, mut span, mut chunks) = (bounds.end.offset, FIRST_SPAN, 0);
         let is_in_reach = |at| now.since_ms(at) <= self.chosen_ms.max(STREAM_REQUEST_MEMORY_MS);
         let mut may_have_older = is_in_reach(bounds.end.at);
@@ -141,6 +182,20 @@ fn is_recent((at, id): (Timestamp, JobId), chosen_ms: u64, now: Timestamp) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn record_of_a_kept_request_is_deleted_when_the_request_expires() {
+        let (mut recent, at, id) = (RecentRequests::new(1 << 30), Timestamp(1), JobId([1; 16]));
+        recent.confirm((1, id), at);
+        let chunk = ChunkKey { stream: 1, last: 0, count: 1, at, end_bytes: 1, bytes: 1, request: Some(id) };
+        let Some(Write::Put { key, .. }) = recent.keep(chunk) else { panic!("the request is not kept") };
+        assert_eq!(keys::request_of(&key), Some((at, id)));
+        recent.expire(at.plus_ms(1 << 30));
+        assert_eq!(recent.take_forgotten(), []);
+        recent.expire(at.plus_ms(1 << 31));
+        assert_eq!(recent.take_forgotten(), [Write::Delete { key }]);
+        assert_eq!(recent.keep(chunk), None);
+    }
 
     #[test]
     fn busy_stream_does_not_make_a_quiet_one_forget() {

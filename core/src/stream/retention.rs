@@ -9,7 +9,7 @@ use crate::store::{ReadError, Store, Write, versioned};
 use crate::time::Timestamp;
 
 /// The maximum number of records that one batch deletes.
-const DELETES_MAX: usize = 4_096;
+pub(super) const DELETES_MAX: usize = 4_096;
 
 /// One step of retention.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub fn leftovers(store: &dyn Store, live: &[StreamNo], last: StreamNo) -> Result
     let gaps = starts.zip(live.iter().copied().chain([last + 1])).filter(|(start, end)| start < end);
     let mut writes = Vec::new();
     for (start, end) in gaps {
-        for prefix in [keys::CHUNKS, keys::POSITIONS, keys::FLOORS, keys::HEADS] {
+        for prefix in [keys::CHUNKS, keys::POSITIONS, keys::REQUESTS, keys::FLOORS, keys::HEADS] {
             store.scan_keys(&keys::of_stream(prefix, start), &keys::of_stream(prefix, end), &mut |key| {
                 writes.push(Write::Delete { key: Bytes::copy_from_slice(key) });
                 writes.len() < DELETES_MAX

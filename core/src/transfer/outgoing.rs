@@ -161,7 +161,8 @@ impl<T> Outgoing<T> {
             return self.appends.add(message, streams, request);
         }
         if !streams.is_empty() {
-            self.appends.add(message.clone(), streams, request);
+            let queues = copies.iter().map(|(queue, ..)| queue.clone()).collect();
+            self.appends.add_beside(message.clone(), (streams, request), Some(&queues));
         }
         self.add(message, copies);
     }

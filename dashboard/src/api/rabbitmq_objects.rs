@@ -5,6 +5,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde_json::{Value, json};
 use windlass_core::access::Role;
+use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, ConnectionView, ExchangeView, NamespaceView, Overview, Request, WorkerView,
 };
@@ -18,7 +19,7 @@ fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
 }
 
-/// Lists all namespaces if the token may, and otherwise its own. Only that one has counts.
+/// Lists all namespaces if the token may, and otherwise its own.
 pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let mut own = lengths(&dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.counts, 0);
     own["name"] = virtual_host(&dashboard, &req)?.into();
@@ -26,7 +27,13 @@ pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> Htt
     let others = all.iter().filter(|view| view.name != dashboard.inner.namespace);
     let name =
         |view: &NamespaceView| if view.name.is_default() { "/".to_owned() } else { view.name.to_string() };
-    list([own].into_iter().chain(others.map(|view| json!({"name": name(view)}))))
+    let describe = |view: &NamespaceView| {
+        let counts = [(JobState::Ready, view.figures.ready), (JobState::Running, view.figures.running)];
+        let mut fields = lengths(&counts.into_iter().collect(), 0);
+        fields["name"] = name(view).into();
+        fields
+    };
+    list([own].into_iter().chain(others.map(describe)))
 }
 
 pub(crate) async fn nodes(dashboard: Dashboard) -> HttpResult {

@@ -71,8 +71,12 @@ impl AmqpSession {
     ) -> Result<Changed, AmqpError> {
         let changed = self.state.router().change(&self.caller, Some(self.connection), change).await;
         let changed = changed.map_err(|error| self.refusal(error))?;
-        if let Some(operation) = changed.audit {
-            self.audit.note(&self.caller, operation, target(), Ok(changed.count)).await;
+        match changed.audit {
+            Some(operation @ Operation::PutStream) => {
+                self.audit.note_change(&self.caller, operation, target()).await
+            }
+            Some(operation) => self.audit.note(&self.caller, operation, target(), Ok(changed.count)).await,
+            None => {}
         }
         Ok(changed)
     }

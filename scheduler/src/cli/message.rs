@@ -1,19 +1,21 @@
 //! `windlass message` publishes and watches messages, subscribes queues to topics, and shows routes.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
-    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
+    BindingView, Publish, Published, Request, StreamConsumer, StreamStart, StreamSubscription, StreamView,
+    Subscribe, TOPIC_EXCHANGE,
 };
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
 use super::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
 use super::error::CliError;
-use super::output::{Output, cell, payload_text};
+use super::output::{self, Output, cell, payload_text};
 use super::value;
 
 /// Arguments of `windlass message`.
@@ -119,6 +121,9 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             }
             Verb::Subscribe { queue, topics, filter, stream: None, .. } => {
                 let server = Server::connect(&args.client).await?;
+                if topics.is_empty() && !may_unsubscribe(&server, &queue).await? {
+                    return Ok(());
+                }
                 let line = match &topics[..] {
                     [] => format!("queue {queue} is not subscribed to any topic"),
                     topics if filter.trim().is_empty() => {
@@ -151,6 +156,29 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             }
         }
     })
+}
+
+/// Says what a queue has not read of its stream, and asks on a terminal whether to give that up.
+async fn may_unsubscribe(server: &Server, queue: &QueueName) -> Result<bool, CliError> {
+    let streams: Vec<StreamView> = match server.get(Request::ListStreams).await {
+        Ok(streams) => streams,
+        // A token that may not read streams may not end their subscriptions either.
+        Err(_) => return Ok(true),
+    };
+    for StreamView { name, .. } in streams.into_iter().filter(|it| it.consumers.iter().any(|it| it.lag > 0)) {
+        let view: Box<StreamView> = server.get(Request::GetStream { stream: name.clone() }).await?;
+        let is_behind = |it: &&StreamConsumer| it.is_queue && it.name == queue.as_str() && it.lag > 0;
+        let Some(StreamConsumer { lag, offset, .. }) = view.consumers.iter().find(is_behind) else {
+            continue;
+        };
+        output::note(format!(
+            "queue {queue} has a lag of {} in stream {name}; to get these messages later, subscribe it with \
+             --stream {name} --from {offset}",
+            output::count(*lag)
+        ));
+        return Ok(!std::io::stdin().is_terminal() || output::confirmed("unsubscribe it?")?);
+    }
+    Ok(true)
 }
 
 async fn subscribe_to_stream(

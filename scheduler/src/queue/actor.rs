@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, ready, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle, StreamHandler};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
@@ -58,10 +58,6 @@ pub(crate) struct QueueActor {
     is_report_scheduled: bool,
     /// The number of [`Ops`] messages that have arrived.
     handled: u64,
-    /// The memory permit for the most recent load of jobs from the store. A load can find expired jobs and
-    /// produce write batches that contain copies of them, so the permit is held until those batches are
-    /// submitted.
-    load_permit: Option<OwnedSemaphorePermit>,
     timer: Option<(SpawnHandle, Deadline)>,
     retrying: bool,
     /// Whether the driver's pending operations are scheduled to run once the mailbox is empty.
@@ -197,7 +193,6 @@ impl QueueActor {
             is_report_scheduled: false,
             handled: 0,
             share: MemoryShare::new(Arc::clone(&parts.memory)),
-            load_permit: None,
             timer: None,
             retrying: false,
             gathering: false,
@@ -241,9 +236,10 @@ impl QueueActor {
         }
         // Release the load permit once the batches are submitted, and also if the disk is full. Otherwise
         // other queues could not load their jobs, so no job could finish and free disk space.
-        let is_applied = self.finished_loads.is_empty() && self.driver.all_submitted();
-        if is_applied || self.driver.is_full() || self.driver.is_stopped() {
-            self.load_permit = None;
+        if self.driver.is_full() || self.driver.is_stopped() {
+            self.share.drop_permit();
+        } else if self.finished_loads.is_empty() && self.driver.all_submitted() {
+            self.share.release_permit(self.driver.queue(), now.mono);
         }
         if self.driver.published().jobs > 0 {
             // Published messages are waiting for the store writer. Retry on a timer, because other queues may
@@ -409,7 +405,7 @@ impl QueueActor {
         let permit = self.share.load_permit();
         let reading = async { (permit.await, reading.await) };
         ctx.spawn(wrap_future::<_, Self>(reading).map(move |(permit, found), actor, ctx| {
-            actor.load_permit = permit;
+            actor.share.hold_permit(permit);
             actor.finished_loads.push((no, from, found));
             actor.drive(ctx);
         }));

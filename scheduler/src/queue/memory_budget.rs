@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use windlass_core::queue::{Most, Queue, Window};
 use windlass_core::time::Mono;
 
@@ -92,17 +92,64 @@ pub(super) struct MemoryShare {
     mine: usize,
     finished: usize,
     ids: [usize; 3],
+    /// The permit of the most recent load. A load can find expired jobs and produce write batches that
+    /// contain copies of them, so the permit is held until those batches are submitted.
+    permit: Option<OwnedSemaphorePermit>,
+    /// Whether the queue keeps `permit` for its other loads.
+    keeps_permit: watch::Sender<bool>,
 }
 
 impl MemoryShare {
     pub(super) fn new(shared: Arc<MemoryBudget>) -> MemoryShare {
-        MemoryShare { shared, mine: 0, finished: 0, ids: [0; 3] }
+        MemoryShare {
+            shared,
+            mine: 0,
+            finished: 0,
+            ids: [0; 3],
+            permit: None,
+            keeps_permit: watch::Sender::default(),
+        }
     }
 
-    /// Waits for a permit to load waiting jobs into memory.
+    /// Waits until the queue may load jobs into memory. Returns no permit if it still has an earlier one.
     pub(super) fn load_permit(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
         let permit = Arc::clone(&self.shared.loads).acquire_owned();
-        async { permit.await.ok() }
+        let mut keeps_permit = self.keeps_permit.subscribe();
+        async move {
+            tokio::select! {
+                biased;
+                _ = keeps_permit.wait_for(|keeps| *keeps) => None,
+                permit = permit => permit.ok(),
+            }
+        }
+    }
+
+    /// Holds the permit of a load that has finished.
+    pub(super) fn hold_permit(&mut self, permit: Option<OwnedSemaphorePermit>) {
+        self.permit = permit.or(self.permit.take());
+    }
+
+    /// Releases the permit, unless the queue holds too much and can be parked only after its other loads.
+    /// These would otherwise wait behind the loads of all queues, which would each hold a job by then.
+    pub(super) fn release_permit(&mut self, queue: &Queue, now: Mono) {
+        if self.permit.is_none() {
+            return;
+        }
+        if !(self.must_park(queue) && queue.parks_after_loads(now)) {
+            self.permit = None;
+        }
+        let keeps = self.permit.is_some();
+        self.keeps_permit.send_if_modified(|kept| std::mem::replace(kept, keeps) != keeps);
+    }
+
+    /// Releases the permit in any case.
+    pub(super) fn drop_permit(&mut self) {
+        self.permit = None;
+        self.keeps_permit.send_replace(false);
+    }
+
+    fn must_park(&self, queue: &Queue) -> bool {
+        self.must_shrink() && self.mine > queue.held().1.bytes
     }
 
     /// Updates the queue's share of the budget, and adjusts how many waiting jobs it may hold in memory.
@@ -132,7 +179,7 @@ impl MemoryShare {
             queue.resize(window);
             self.note(queue.held().0);
         }
-        if self.must_shrink() && self.mine > window.bytes {
+        if self.must_park(queue) {
             queue.park(now);
             self.note(queue.held().0);
         }

@@ -98,6 +98,7 @@ impl Streams {
             state.appended.insert(record.no, closed.remove(&record.no).unwrap_or_default());
         }
         closed.into_keys().for_each(|stream| state.logs.close(stream));
+        state.logs.follow_feeds(table);
         self.changed.notify_one();
     }
 

@@ -110,6 +110,7 @@ pub(crate) fn when_idle(world: &mut World) -> Result<()> {
     wait_until_idle(world)?;
     cause_event(world)?;
     check_events(world)?;
+    crate::random::subscribers::check(world)?;
     check_jobs(world)?;
     generators::check_retention(world)?;
     crate::random::workflows::check(world)?;

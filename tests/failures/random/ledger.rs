@@ -15,6 +15,9 @@ pub(crate) const LETTERS: &str = "test.letters";
 /// The queue that gets all job events.
 pub(crate) const EVENTS: &str = "test.events";
 
+/// The prefix of the queue that gets all messages of the stream with the rest of its name.
+pub(crate) const SUBSCRIBER: &str = "test.subscriber.";
+
 pub(crate) type Mark = u64;
 
 /// Returns the identifying number (mark) at the start of a payload, even if Faktory has wrapped the payload
@@ -79,6 +82,8 @@ pub(crate) struct Ledger {
     rules: BTreeMap<String, Rule>,
     /// Queues that may still be delivering to a disconnected auto-ack consumer.
     leaking: BTreeSet<String>,
+    /// For each stream with a [`SUBSCRIBER`], the messages that must be in that queue or be counted as missed.
+    pub(crate) subscribed: BTreeMap<String, BTreeSet<Mark>>,
     marks: Mark,
     confirmed: usize,
     found: usize,
@@ -93,6 +98,9 @@ impl Ledger {
 
     pub(crate) fn confirm(&mut self, queue: &str, mark: Mark, terms: Terms) {
         self.confirmed += 1;
+        if !terms.is_short_lived && terms.unique_key.is_none() {
+            self.subscribed.get_mut(queue).into_iter().for_each(|marks| _ = marks.insert(mark));
+        }
         self.insert(queue, mark, terms);
     }
 
@@ -146,6 +154,12 @@ impl Ledger {
     pub(crate) fn excuse_all(&mut self) {
         self.jobs.clear();
         self.events.clear();
+        self.excuse_subscribers();
+    }
+
+    /// Allows the messages of streams to be missing from their [`SUBSCRIBER`].
+    pub(crate) fn excuse_subscribers(&mut self) {
+        self.subscribed.values_mut().for_each(BTreeSet::clear);
     }
 
     /// Allows current and future jobs of a queue to be missing, because an auto-ack consumer disconnected

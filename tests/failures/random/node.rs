@@ -162,16 +162,7 @@ impl Nodes {
         }
         for server in &mut self.servers {
             ensure!(server.process().is_running()?, "the server exited unexpectedly");
-            let status = std::fs::read_to_string(format!("/proc/{}/status", server.process().pid()))?;
-            let bytes = |name: &str| -> Result<u64> {
-                let value = status
-                    .lines()
-                    .find_map(|line| line.strip_prefix(name))
-                    .context("a field is missing from /proc/PID/status")?;
-                Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
-            };
-            // Exclude mapped files, because the code of a debug build alone takes over 40 MiB.
-            self.peak_bytes = self.peak_bytes.max(bytes("VmHWM:")?.saturating_sub(bytes("RssFile:")?));
+            self.peak_bytes = self.peak_bytes.max(server.process().peak_bytes()?);
         }
         let (peak, allowed) = (self.peak_bytes >> 20, RESIDENT_BYTES_MAX >> 20);
         ensure!(peak <= allowed, "the server used {peak} MiB, and the sizing rule allows {allowed} MiB");

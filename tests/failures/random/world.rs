@@ -18,7 +18,7 @@ use windlass_tests::process::Server;
 use crate::random::checks;
 use crate::random::dice::{Dice, Sizes};
 use crate::random::generators::Sessions;
-use crate::random::ledger::{EVENTS, JobRef, LETTERS, Ledger, mark_of};
+use crate::random::ledger::{EVENTS, JobRef, LETTERS, Ledger, SUBSCRIBER, mark_of};
 use crate::random::node::{Nodes, ROOT_TOKEN, TIMEOUT};
 use crate::random::ports::native::NativeClient;
 use crate::random::ports::socket::Socket;
@@ -256,6 +256,7 @@ impl World {
         let count = |view: &QueueView| view.counts.get(&state).copied().unwrap_or(0);
         let mut queues = self.queues()?;
         queues.retain(|view| count(view) > 0 && ![EVENTS, LETTERS].contains(&view.name.as_str()));
+        queues.retain(|view| !view.name.as_str().starts_with(SUBSCRIBER));
         queues.sort_by_key(|view| std::cmp::Reverse(count(view)));
         let queue = queues.into_iter().nth(rank).map_or(any, |view| view.name);
         self.subject = queue.to_string();

@@ -50,9 +50,13 @@ fn command_line_creates_reads_moves_and_deletes() {
     run("stream seek log q first --queue");
     assert_eq!(site.take_from("q", "b").payload(), &json!({"n": 3}));
     assert_mentions(&run("stream get log"), &["4 messages", "audit", "queue"]);
+    site.ok("PUT /queues/q/length", &json!({"max_length": 1}));
+    publish(&site, "b", 4..6);
+    site.until("/streams/log", |view| view["consumers"][1]["lag"] == 1);
+    assert_mentions(&run("message subscribe q"), &["lag of 1", "--stream log --from 5"]);
     assert_mentions(&run("stream list"), &["log", "a b"]);
     assert_mentions(&windlass(&site, "stream set log --max-age 7").1, &["unit"]);
-    assert_mentions(&windlass(&site, "stream delete log").1, &["4 messages", "--yes"]);
+    assert_mentions(&windlass(&site, "stream delete log").1, &["6 messages", "--yes"]);
     run("stream delete log --consumer audit");
     run("stream delete log --yes");
     assert_eq!(windlass(&site, "stream read log").0, 3);

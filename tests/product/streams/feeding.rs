@@ -59,7 +59,7 @@ fn replay_leaves_a_part_of_the_quota_to_the_producers() {
 }
 
 #[test]
-fn binding_beside_a_subscription_delivers_only_what_the_stream_does_not() {
+fn subscription_skips_what_a_binding_has_delivered() {
     let site = site();
     site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["o.a"]}));
     site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "default", "routing_key": "o.#"}));
@@ -67,6 +67,36 @@ fn binding_beside_a_subscription_delivers_only_what_the_stream_does_not() {
     publish(&site, "o.a", [2]);
     until_lag(&site, 0);
     assert_eq!(numbers_in(&site.jobs("default", "ready")), [1, 2]);
+    assert_eq!(site.get("/streams/log/messages?from=last")["messages"][0]["headers"], json!({}));
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "from": "first", "restart": true}));
+    until_lag(&site, 0);
+    assert_eq!(numbers_in(&site.jobs("default", "ready")), [1, 2, 1, 2]);
+}
+
+#[test]
+fn bound_queue_gets_a_message_once_if_its_subscription_changes_before_reading_it() {
+    for (before, after) in [(json!([]), json!(["other"])), (json!(["other"]), json!([]))] {
+        let site = site();
+        site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": before}));
+        site.ok("POST /exchanges/amq.direct/bindings", &json!({"queue": "default", "routing_key": "a"}));
+        site.ok("POST /exchanges/amq.direct/bindings", &json!({"queue": "log", "routing_key": "a"}));
+        // The subscription waits at 10,000 ready jobs.
+        (0..2).for_each(|_| drop(site.ok("POST /jobs/batch", &json!(vec![json!({"kind": "k"}); 5_000]))));
+        site.ok("POST /publish/a?exchange=amq.direct", &json!({"n": 1}));
+        until_held(&site);
+        site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": after}));
+        site.ok("POST /bulk", &json!({"act": "delete", "filter": "kind:k"}));
+        until_lag(&site, 0);
+        site.until("/queues/default", |view| view["queue"]["counts"]["ready"] == 1);
+        assert_eq!(numbers_in(&site.jobs("default", "ready")), [1]);
+    }
+}
+
+#[test]
+fn unbinding_a_stream_is_audited() {
+    let site = site();
+    site.ok("DELETE /exchanges/amq.topic/bindings?queue=log&routing_key=%23", &Value::Null);
+    assert_mentions(&site.get("/audit").to_string(), &["stream log: topics"]);
 }
 
 #[test]

@@ -18,6 +18,32 @@ fn fill(api: &Api) {
     api.until("/queues/q", |view| view["queue"]["counts"]["ready"] == 3);
 }
 
+/// Returns the type of each stored record of the streams.
+fn types(site: &Site) -> String {
+    let (store, mut types) =
+        (store::open(&StoreConfig::sled(back_up(site))).expect("a store"), String::new());
+    let mut collect = |key: &[u8]| {
+        types.push(key[1].into());
+        true
+    };
+    store.scan_keys(&[region::STREAMS], &[region::STREAMS + 1], &mut collect).expect("keys");
+    types
+}
+
+#[test]
+fn request_is_recognised_after_a_restart_although_retention_has_deleted_its_messages() {
+    let site = Site::with(&[]);
+    let publish_once =
+        |api: &Api| api.send("POST /publish", &[("Idempotency-Key", "k")], &batch("a", [0])).unwrap();
+    site.ok("PUT /streams/log", &json!({"topics": ["a"], "max_age_ms": 1_000}));
+    publish_once(&site);
+    until_blocking("the message is deleted", TIMEOUT, || (types(&site) == "fhnrs").then_some(()));
+    let restored = Server::start(&back_up(&site), &["--require-store"]).unwrap();
+    let api = Api::new(restored.http);
+    publish_once(&api);
+    assert_eq!(api.get("/streams/log")["end"], 1);
+}
+
 #[test]
 fn backup_has_the_messages_positions_bindings_and_recent_requests() {
     let site = Site::with(&[]);
@@ -39,17 +65,8 @@ fn deleted_stream_leaves_no_records_and_spares_its_neighbours() {
     site.ok("PUT /streams/after", &json!({"topics": ["a"]}));
     publish(&site, "a", [3]);
     site.ok("DELETE /streams/log", &Value::Null);
-    let types = || {
-        let (store, mut types) = (store::open(&StoreConfig::sled(back_up(&site))).unwrap(), String::new());
-        let mut collect = |key: &[u8]| {
-            types.push(key[1].into());
-            true
-        };
-        store.scan_keys(&[region::STREAMS], &[region::STREAMS + 1], &mut collect).unwrap();
-        types
-    };
     // Three chunks, two heads, the last number and two streams.
-    until_blocking("the records are deleted", TIMEOUT, || (types() == "ccchhnss").then_some(()));
+    until_blocking("the records are deleted", TIMEOUT, || (types(&site) == "ccchhnss").then_some(()));
 }
 
 #[test]

@@ -156,3 +156,27 @@ fn parent_learns_of_a_cancelled_child_when_its_descendants_have_ended() {
     grandchild.ack(Value::Null);
     assert!(site.take("parent").wait("thumbs", None)["value"]["error"].is_string());
 }
+
+#[test]
+fn termination_of_a_cancelled_job_ends_the_compensation_of_its_child() {
+    let site = Site::new();
+    let parent = site.running_job("parent", json!({}));
+    let child = compensating(run_child(&site, &parent, "success").1);
+    child.wait("approved", None);
+    site.post(&format!("{}/cancel", parent.path()));
+    compensating(site.take("member")).wait("refunded", None);
+    site.post(&format!("{}/terminate", parent.path()));
+    until_job(&site, &child, |job| job["state"] == "cancelled");
+}
+
+#[test]
+fn termination_of_a_failed_compensation_lets_the_failure_node_start() {
+    let site = Site::new();
+    start_order(&site);
+    let child = compensating(run_child(&site, &site.take("ship"), "success").1);
+    child.wait("approved", None);
+    site.post("/workflows/w/cancel");
+    compensating(site.take("member")).die("no courier");
+    assert_eq!(site.post(&format!("{}/terminate", child.path()))["state"], "cancelled");
+    assert_eq!(site.take("refund").job["attempt"], 1);
+}

@@ -107,7 +107,7 @@ impl Feeder {
             Ok(size) => size,
             Err(hold) => return Ok(Some(hold)),
         };
-        let selection = Arc::new(Selection::new(&to.feed.topics, to.feed.filter.clone()));
+        let selection = Arc::new(Selection::of_feed(&to.feed));
         let cursor = StreamCursor { stream, offset: position.offset, selection, size, lane: Lane::Feeds };
         let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
         if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {

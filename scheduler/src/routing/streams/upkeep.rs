@@ -58,6 +58,8 @@ impl Upkeep {
         live.sort_unstable();
         let mut outcomes =
             vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
+        let forgotten = router.inner.streams.state().logs.forgotten_requests();
+        outcomes.push(router.delete_records(&forgotten).await.map(|()| !forgotten.is_empty()));
         for (name, record) in records {
             outcomes.push(router.trim(record).await);
             outcomes.push(router.watch_readers(&name, record).await.map(|()| false));
@@ -130,9 +132,10 @@ impl Router {
         else {
             return Ok(false);
         };
-        let Trim { first, writes } =
+        let Trim { first, mut writes } =
             self.scan(move |store| expired(store, (no, bounds), limits, now)).await?;
         streams.state().logs.hide_before(no, first);
+        streams.state().logs.keep_requests(&mut writes);
         self.delete_records(&writes).await?;
         Ok(!writes.is_empty()
             && is_over_limits(windlass_core::stream::Bounds { first, ..bounds }, limits, now))

@@ -154,6 +154,8 @@ fn mutate(world: &mut World) -> Result<()> {
     let command = format!("MUTATE {}", json!({"cmd": action, "target": target}));
     if !send(world, &command)?.is_refused() {
         jobs.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark));
+        // A subscription may have added jobs since they were listed.
+        world.ledger.excuse_subscribers();
     }
     Ok(())
 }

@@ -20,6 +20,7 @@ use super::routing::{exchange_name, pattern, routing_key};
 use crate::random::ledger::{Mark, Rule, Terms, mark_of};
 use crate::random::ports::http::Call;
 use crate::random::ports::send_or;
+use crate::random::subscribers;
 use crate::random::world::{Outcome, World};
 
 /// The stream that keeps all messages of a run.
@@ -69,7 +70,8 @@ pub(super) fn put(world: &mut World) -> Result<()> {
         (change, body["consumer_expiry_ms"]) = (change.consumer_expiry(Duration::from_secs(1)), json!(1_000));
     }
     let http = call("PUT …", &stream).json(&body);
-    send_or(world, &Request::put_stream(stream, change), [http]).map(drop)
+    send_or(world, &Request::put_stream(stream.clone(), change), [http])?;
+    subscribers::add(world, &stream)
 }
 
 pub(super) fn delete(world: &mut World) -> Result<()> {
@@ -215,5 +217,5 @@ pub(crate) fn trim(world: &mut World) -> Result<()> {
         world.ledger.excuse_queue(view.name.as_str());
         world.admin(Request::DeleteStream { stream: view.name })?;
     }
-    Ok(())
+    [LASTING, BRIEF].into_iter().try_for_each(|stream| subscribers::add(world, &stream.parse()?))
 }

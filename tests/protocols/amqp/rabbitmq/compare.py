@@ -146,7 +146,7 @@ def without_arguments(program):
 
 
 def without_one(table):
-    required = ("queue", "exchange", "source", "destination", "routing_key", "consumer_tag", "bodies", "nth", "delivery_tag")
+    required = ("queue", "exchange", "source", "destination", "routing_key", "consumer_tag", "bodies", "nth", "delivery_tag", "ms")
     for key, value in table.items():
         if key not in required:
             yield {other: item for other, item in table.items() if other != key}

@@ -1,6 +1,6 @@
 """Generates a random AMQP program from a seed. `session.py` describes the steps.
 
-No step depends on a clock: times to live are 0 or an hour.
+Times to live are 0 or an hour, except in `expiry_after_requeue`, which waits for its own.
 """
 
 import itertools
@@ -9,6 +9,7 @@ import random
 from session import CHANNELS, PREFIX_BYTES
 
 HOUR_MS = 3_600_000
+BRIEF_MS = 200
 ODD_NAMES = ["$a b", "$Shop.Order, Shop_billing", "$größe/订单", "$a+b#c=d*", "$%2F?&\\\"'", "$" + "n" * (255 - PREFIX_BYTES)]
 KEYS = ["a", "a", "b", "a.b", "a.b.c", "", "a..b", ".", "ä.b", "*", "k" * 255]
 PATTERNS = ["a", "a", "b", "a.b", "a.*", "a.#", "#", "*", "#.b", "*.*", "#.#", "a.#.c", "", "a.*.b", "a*"]
@@ -30,6 +31,20 @@ INVALID_QUEUE_ARGUMENTS = [
     {"x-queue-type": "quorum", "x-max-priority": 5},
     {"x-queue-type": "quorum", "x-overflow": "reject-publish-dlx"},
     {"x-unknown": 1},
+]
+#: Each is valid, and is added to a declaration to make it differ in one property.
+OTHER_QUEUE_ARGUMENTS = [
+    {"x-max-length": 50},
+    {"x-max-length-bytes": 5_000_000},
+    {"x-message-ttl": 2 * HOUR_MS},
+    {"x-expires": 2 * HOUR_MS},
+    {"x-max-priority": 2},
+    {"x-overflow": "drop-head"},
+    {"x-overflow": "reject-publish"},
+    {"x-queue-type": "classic"},
+    {"x-dead-letter-exchange": "$missing"},
+    {"x-single-active-consumer": False},
+    {"x-unknown": 2},
 ]
 PROPERTIES = {
     "content_type": ["application/json", "text/plain", ""],
@@ -76,8 +91,30 @@ class Generator:
         steps += [(0, *self.declare_exchange(name)) for name in self.exchanges]
         steps += [(0, *self.bind("Queue.Bind")) for _ in range(4)]
         steps += [(self.channel(), *self.weighted(self.weights)()) for _ in range(length)]
+        if self.chance(0.15):
+            at = self.random.randrange(len(steps) - length, len(steps))
+            steps[at:at] = self.expiry_after_requeue()
         # Finally get the remaining messages, to compare their order and headers.
         return steps + [(3, "Basic.Get", {"queue": queue, "no_ack": True}) for queue in self.queues for _ in range(2)]
+
+    def expiry_after_requeue(self):
+        """Returns steps that requeue a message after its time to live has passed, or with most of it left."""
+        ttl_ms, kind = self.pick([BRIEF_MS, BRIEF_MS, HOUR_MS]), {"x-queue-type": self.pick(["classic", "quorum"])}
+        of_queue, of_message = self.pick([({"x-message-ttl": ttl_ms}, {}), ({}, {"expiration": str(ttl_ms)})])
+        letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "$expired"}
+        steps = [
+            ("Channel.Close", {}),
+            ("Queue.Declare", {"queue": "$expired", "durable": True}),
+            ("Queue.Declare", {"queue": "$brief", "durable": True, "arguments": kind | of_queue | letters}),
+            ("Basic.Consume", {"queue": "$brief", "consumer_tag": "e"}),
+            ("Basic.Publish", {"exchange": "", "routing_key": "$brief", "bodies": ["brief"], "properties": of_message}),
+            ("Basic.Cancel", {"consumer_tag": "e"}),
+            ("Wait", {"ms": BRIEF_MS}),
+            self.pick([("Basic.Reject", {"nth": 0, "requeue": True}), ("Basic.Recover", {"requeue": True}), ("Channel.Close", {})]),
+            ("Basic.Get", {"queue": "$brief", "no_ack": True}),
+            ("Basic.Get", {"queue": "$expired", "no_ack": True}),
+        ]
+        return [(3, *step) for step in steps]
 
     def pick(self, values):
         return self.random.choice(values)
@@ -112,7 +149,7 @@ class Generator:
             if self.chance(0.5):
                 arguments["x-delivery-limit"] = self.pick([-1, 0, 1, 2])
         elif self.chance(0.25):
-            arguments["x-max-priority"] = self.pick([1, 3, 10])
+            arguments["x-max-priority"] = self.pick([1, 3, 10, 127, 128, 255])
         if self.chance(0.3):
             arguments |= self.pick([{"x-max-length": n} for n in (0, 1, 2, 3)] + [{"x-max-length-bytes": 7}])
             if self.chance(0.5):
@@ -139,7 +176,11 @@ class Generator:
         if self.chance(0.2):
             arguments = self.pick(INVALID_QUEUE_ARGUMENTS)
             return "Queue.Declare", {"queue": self.pick([queue, "$other"]), "durable": True, "arguments": arguments}
-        settings = self.declarations.get(queue) if self.chance(0.6) else None
+        settings = self.declarations.get(queue) if self.chance(0.8) else None
+        if settings and self.chance(0.5):
+            flag = self.pick(["durable", "exclusive", "auto_delete"])
+            arguments = settings["arguments"] | self.pick(OTHER_QUEUE_ARGUMENTS)
+            settings = settings | ({flag: not settings.get(flag)} if self.chance(0.3) else {"arguments": arguments})
         return "Queue.Declare", {"queue": queue, **(settings or self.queue_settings(queue))}
 
     def declare_exchange(self, name=None):
@@ -184,7 +225,7 @@ class Generator:
     def properties(self, keys):
         properties = {name: self.pick(values) for name, values in PROPERTIES.items() if self.chance(0.06)}
         if self.chance(0.4):
-            properties["priority"] = self.pick([0, 1, 2, 4, 5, 9, 200])
+            properties["priority"] = self.pick([0, 1, 2, 4, 5, 9, 127, 128, 200, 255])
         if self.chance(0.08):
             # In RabbitMQ expired messages count towards a length limit, which would mix two known differences.
             can_expire = "x-max-length" not in str(self.declarations)

@@ -10,6 +10,7 @@ the queue that the server has named last.
 import contextlib
 import functools
 import socket
+import time
 from collections import defaultdict
 
 from brokers import HOST
@@ -90,7 +91,9 @@ class Session:
         name, method, arguments = step
         self.events, self.texts = defaultdict(list), []
         channel, arguments = self.open(name), self.expand(arguments)
-        if method == "Basic.Publish":
+        if method == "Wait":
+            time.sleep(arguments["ms"] / 1_000)
+        elif method == "Basic.Publish":
             self.publish(name, **arguments)
         elif method in ("Basic.Ack", "Basic.Nack", "Basic.Reject"):
             self.settle_delivery(name, method, arguments)

@@ -59,18 +59,23 @@ pub const PLANTS: &[Plant] = &[
         bug: "Cancelling a waiting job writes nothing, so a restart brings the job back.",
         caught_by: &["conservation", "no resurrection"],
         edits: &[Edit {
-            file: "queue/admin.rs",
-            find: "let job = self.finish(now, place, job, JobState::Cancelled, reason, fx);",
+            file: "queue/cancel.rs",
+            find: "(self.finish(now, place, job, JobState::Cancelled, reason, fx), JobState::Cancelled)",
             plant: "let written = fx.writes.len();\n\
                     let job = self.finish(now, place, job, JobState::Cancelled, reason, fx);\n\
-                    if PLANTED { fx.writes.truncate(written); }",
+                    if PLANTED { fx.writes.truncate(written); }\n\
+                    (job, JobState::Cancelled)",
         }],
     },
     Plant {
         name: "cancel-flag-not-written",
         bug: "The cancellation of a running job is not stored, so a restart loses it.",
         caught_by: &["conservation", "no resurrection"],
-        edits: &[Edit { file: "queue/admin.rs", find: "cancel: true,", plant: "cancel: !PLANTED," }],
+        edits: &[Edit {
+            file: "queue/cancel.rs",
+            find: "cancel: lease.cancel }",
+            plant: "cancel: lease.cancel && !PLANTED }",
+        }],
     },
     Plant {
         name: "pause-not-written",

@@ -223,8 +223,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["only waiting jobs are updated"],
         edits: &[Edit {
             file: "queue/update.rs",
-            find: "if state == JobState::Running || state.is_final() {",
-            plant: "if state == JobState::Running || state.is_final() || state == JobState::Scheduled && PLANTED {",
+            find: "if !state.can_be_corrected() {",
+            plant: "if !state.can_be_corrected() || state == JobState::Scheduled && PLANTED {",
         }],
     },
 ];

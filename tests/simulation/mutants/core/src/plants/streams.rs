@@ -20,8 +20,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["appended once"],
         edits: &[Edit {
             file: "stream/recent.rs",
-            find: "self.states.remove(request);\n    }\n\n    /// Drops",
-            plant: "if PLANTED { self.states.insert(*request, Some(Timestamp::MAX)); } else { self.states.remove(request); }\n    }\n\n    /// Drops",
+            find: "self.states.remove(request);\n    }\n\n    /// Returns",
+            plant: "if PLANTED { self.states.insert(*request, Some(Timestamp::MAX)); } else { self.states.remove(request); }\n    }\n\n    /// Returns",
         }],
     },
     Plant {

@@ -1,0 +1,29 @@
+//! Keeps a subscription from repeating the messages that its queue has got through a binding.
+//!
+//! A stored message lists these subscriptions by number. The list is made when the message is published, so
+//! later changes of topics or bindings can neither lose nor repeat it. A replay has a new number, and
+//! therefore includes the message.
+
+use crate::job::{JobOptions, JobSpec};
+
+/// The header with the numbers, separated by spaces. Readers never see it.
+const HEADER: &str = "windlass-bound";
+/// The most that one subscription adds to the size of a message, in bytes.
+pub(super) const BYTES_PER_FEED: usize = 21;
+
+/// Adds the subscriptions whose queues get the message through a binding.
+pub(super) fn mark(message: &mut JobSpec, feeds: impl Iterator<Item = u64>) {
+    let numbers: Vec<_> = feeds.map(|no| no.to_string()).collect();
+    if !numbers.is_empty() {
+        message.options_mut().headers.push((HEADER.to_owned(), numbers.join(" ")));
+    }
+}
+
+/// Removes the list from a message, and returns whether it had this subscription.
+pub(super) fn unmark(options: &mut Option<Box<JobOptions>>, feed: Option<u64>) -> bool {
+    let mut is_listed = false;
+    for (_, list) in options.iter_mut().flat_map(|it| it.headers.extract_if(.., |(name, _)| name == HEADER)) {
+        is_listed |= feed.is_some() && list.split(' ').any(|no| no.parse().ok() == feed);
+    }
+    is_listed
+}

@@ -1,0 +1,84 @@
+//! Checks that each message of a stream reaches a subscribed queue once, or is counted as missed with an
+//! alert. No generator uses these queues, so their jobs stay until the end of the round.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use windlass_core::id::QueueName;
+use windlass_core::job::STREAM_OFFSET;
+use windlass_core::requests::{Request, Response, StreamConsumer, StreamSubscription};
+
+use crate::random::checks::KEPT;
+use crate::random::ledger::{Mark, SUBSCRIBER, mark_of};
+use crate::random::node::TIMEOUT;
+use crate::random::world::World;
+
+fn queue_of(stream: &QueueName) -> Result<QueueName> {
+    Ok(format!("{SUBSCRIBER}{stream}").parse()?)
+}
+
+/// Returns the subscription, unless the stream or the queue has been deleted.
+fn subscription(world: &mut World, stream: &QueueName) -> Result<Option<StreamConsumer>> {
+    let Ok(Response::Stream(view)) = world.ask(Request::GetStream { stream: stream.clone() })? else {
+        return Ok(None);
+    };
+    Ok(view.consumers.into_iter().find(|reader| reader.name.starts_with(SUBSCRIBER)))
+}
+
+fn remove(world: &mut World, stream: &QueueName) -> Result<()> {
+    world.ledger.subscribed.remove(stream.as_str());
+    world.ask(Request::DeleteQueue { queue: queue_of(stream)?, if_empty: false, running: true }).map(drop)
+}
+
+/// Subscribes a queue to the later messages of a stream that exists and has no such queue.
+pub(crate) fn add(world: &mut World, stream: &QueueName) -> Result<()> {
+    if subscription(world, stream)?.is_some() {
+        return Ok(());
+    }
+    remove(world, stream)?;
+    let wanted = StreamSubscription {
+        queue: queue_of(stream)?,
+        stream: stream.clone(),
+        ..StreamSubscription::default()
+    };
+    if world.ask(Request::SubscribeToStream(Box::new(wanted)))?.is_ok() {
+        world.ledger.subscribed.insert(stream.to_string(), BTreeSet::new());
+    }
+    Ok(())
+}
+
+/// Checks the queues on an idle node, and deletes them.
+pub(crate) fn check(world: &mut World) -> Result<()> {
+    for (stream, expected) in std::mem::take(&mut world.ledger.subscribed) {
+        let stream = stream.parse()?;
+        if let Some(reader) = subscription(world, &stream)? {
+            check_queue(world, &reader, expected)?;
+        }
+        remove(world, &stream)?;
+    }
+    Ok(())
+}
+
+fn check_queue(world: &mut World, reader: &StreamConsumer, mut absent: BTreeSet<Mark>) -> Result<()> {
+    let (queue, expected, mut ids) = (reader.name.parse()?, absent.len(), BTreeMap::<_, BTreeSet<_>>::new());
+    for state in KEPT {
+        world.each_job(Some(&queue), state, |job| {
+            absent.remove(&mark_of(&job.payload.data).unwrap_or(Mark::MAX));
+            let offset = job.headers.iter().find(|(name, _)| name == STREAM_OFFSET);
+            offset
+                .into_iter()
+                .for_each(|(_, offset)| _ = ids.entry(offset.clone()).or_default().insert(job.id));
+        })?;
+    }
+    world.note(format!("{queue} has {} offsets for {expected} expected messages", ids.len()));
+    let repeated = ids.iter().find(|(_, ids)| ids.len() > 1);
+    ensure!(repeated.is_none(), "{queue} has several jobs for the offset {repeated:?}");
+    ensure!(absent.len() as u64 <= reader.missed + reader.lag, "{reader:?} lacks the messages {absent:?}");
+    let started = Instant::now();
+    while reader.missed > 0 && !format!("{:?}", world.admin(Request::ListAlerts)?).contains(&reader.name) {
+        ensure!(started.elapsed() < TIMEOUT, "there is no alert for {reader:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(())
+}
