@@ -9,6 +9,7 @@ pub mod body;
 mod bulk;
 mod cluster;
 mod declarations;
+mod deletion;
 mod firings;
 mod http_workers;
 mod job_act;
@@ -48,6 +49,7 @@ pub use backup::{BackupPart, BackupView};
 pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
 pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
+pub use deletion::{Deletion, DeletionCount};
 pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
@@ -243,6 +245,8 @@ pub enum Response {
     WorkflowCounts(WorkflowCounts),
     /// A page of a stream, with the stream's incarnation.
     IncarnationPage(IncarnationPage),
+    /// What a deletion would remove.
+    DeletionCount(DeletionCount),
 }
 
 /// The result of enqueueing one job.

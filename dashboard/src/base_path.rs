@@ -2,14 +2,17 @@
 //!
 //! Handlers and templates know only paths within their namespace, such as `/jobs`. The gateway removes the
 //! base path from each request, and it is added to the links of each finished page and to each redirect, so
-//! that no handler or template can omit it.
+//! that no handler or template can omit it. The path prefix of a proxy is added in the same way.
 
+use actix_web::http::header::HeaderMap;
 use windlass_core::namespace::NamespaceName;
 
 use crate::api::percent_decode;
 use crate::problem::Problem;
 
 const PREFIX: &str = "/n/";
+/// The maximum length of the path below which a proxy serves the dashboard.
+const PROXY_PREFIX_BYTES_MAX: usize = 200;
 /// The beginnings of the attributes that contain a link. The first also matches `data-href`.
 const LINK_ATTRIBUTES: [&str; 3] = ["href=", "action=", "src="];
 
@@ -44,12 +47,42 @@ pub(crate) fn link(base: &str, url: &str) -> String {
     }
 }
 
-/// Applies [`link`] to every link in finished markup. User text is HTML-escaped by then, so `<` and `>` only
-/// occur around tags, and `"` within a tag only around the values of attributes.
+/// Returns the path below which a proxy serves the dashboard, from `X-Forwarded-Prefix`, or an empty text.
+/// Only plain segments are accepted, so that the header cannot make a link lead to another site.
+pub(crate) fn proxy_prefix(headers: &HeaderMap) -> &str {
+    let prefix = headers.get("x-forwarded-prefix").and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let prefix = prefix.trim_end_matches('/');
+    let is_plain = |segment: &str| {
+        !segment.trim_matches('.').is_empty()
+            && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
+    };
+    let is_valid = prefix.len() <= PROXY_PREFIX_BYTES_MAX
+        && prefix.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain));
+    if is_valid { prefix } else { "" }
+}
+
+/// Puts the prefix of a proxy before a URL of this server.
+pub(crate) fn below(prefix: &str, url: &str) -> String {
+    format!("{}{url}", if url.starts_with('/') { prefix } else { "" })
+}
+
+/// Applies [`link`] to every link in finished markup.
 pub(crate) fn with_links(base: &str, html: String) -> String {
     if base.is_empty() && !html.contains("\"/n/default/") {
-        return html;
+        html
+    } else {
+        map_links(&html, |url| link(base, url))
     }
+}
+
+/// Applies [`below`] to every link in finished markup.
+pub(crate) fn with_prefix(prefix: &str, html: String) -> String {
+    if prefix.is_empty() { html } else { map_links(&html, |url| below(prefix, url)) }
+}
+
+/// User text is HTML-escaped in finished markup, so `<` and `>` only occur around tags, and `"` within a tag
+/// only around the values of attributes.
+fn map_links(html: &str, map: impl Fn(&str) -> String) -> String {
     let mut out = String::with_capacity(html.len() + html.len() / 16);
     for piece in html.split_inclusive('>') {
         let (text, tag) = piece.split_at(piece.find('<').unwrap_or(piece.len()));
@@ -57,7 +90,7 @@ pub(crate) fn with_links(base: &str, html: String) -> String {
         let mut is_link = false;
         for (index, part) in tag.split_inclusive('"').enumerate() {
             if is_link {
-                out.push_str(&link(base, part));
+                out.push_str(&map(part));
             } else {
                 out.push_str(part);
             }
@@ -93,6 +126,17 @@ mod tests {
         let written = page(["/", "/jobs?a=/b", "/do", "#main", "/n/other/", "/n/default/queues"]);
         let expected = page(["/n/shop/", "/n/shop/jobs?a=/b", "/n/shop/do", "#main", "/n/other/", "/queues"]);
         assert_eq!(with_links("/n/shop", written), expected);
+    }
+
+    #[test]
+    fn prefix_of_a_proxy_is_used_only_if_it_is_a_plain_path() {
+        let prefix = |value: &'static str| {
+            let mut headers = HeaderMap::new();
+            headers.insert("x-forwarded-prefix".parse().unwrap(), value.parse().unwrap());
+            proxy_prefix(&headers).to_owned()
+        };
+        assert_eq!(["/queue", "/a/b-1/"].map(prefix), ["/queue", "/a/b-1"]);
+        assert_eq!(["/", "queue", "//example.org", "/\\example.org", "/a/..", "/\"><b"].map(prefix), [""; 6]);
     }
 
     /// Tries every text of up to four pieces that are significant to the search for links.

@@ -2,6 +2,7 @@
 
 pub(crate) mod action;
 pub(crate) mod bulk;
+mod deletion;
 pub(crate) mod enqueue;
 pub(crate) mod job_copy;
 pub(crate) mod job_edit;

@@ -64,6 +64,8 @@ pub(crate) struct PageLayout {
     /// `light`, `dark` or `auto`.
     pub(crate) theme: &'static str,
     pub(crate) place: NavItem,
+    /// The path below which a proxy serves the dashboard, or an empty text.
+    pub(crate) prefix: String,
     pub(crate) version: String,
     pub(crate) badge: Option<String>,
     /// Whether to hide all controls that make changes, because the node or the user's role is read-only.
@@ -119,6 +121,7 @@ impl PageLayout {
             lang,
             theme,
             place,
+            prefix: base_path::proxy_prefix(req.headers()).to_owned(),
             version: options.version.clone(),
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
@@ -188,7 +191,7 @@ impl PageLayout {
     /// Returns the prefix of the namespace's URLs, for scripts and for commands that a page shows. Links get
     /// it automatically.
     pub(crate) fn base(&self) -> String {
-        base_path::of(&self.namespace)
+        self.prefix.clone() + &base_path::of(&self.namespace)
     }
 
     /// Returns the option that makes a command use this namespace, with a leading space. Empty for `default`.

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use actix_web::http::StatusCode;
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
@@ -45,14 +46,16 @@ struct ViewKey {
     lang: Lang,
     /// The page's URL. It is part of the key because the rendered buttons redirect back to it.
     here: String,
+    /// The path below which a proxy serves the page.
+    prefix: String,
     /// The viewer's role and queue patterns, on which the content depends.
     reach: (Role, Vec<QueuePattern>),
     /// Whether the viewer may see other namespaces.
     is_cluster_wide: bool,
 }
 
-/// The latest version of a view, or why it could not be rendered.
-type Rendering = Result<Arc<Vec<Fragment>>, String>;
+/// The latest version of a view, or the name and data of the event that says why it could not be rendered.
+type Rendering = Result<Arc<Vec<Fragment>>, (&'static str, String)>;
 
 /// A view that is being rendered.
 struct ActiveView {
@@ -175,7 +178,9 @@ async fn render_while_watched(dashboard: Dashboard, key: ViewKey, shell: PageLay
             _ = stop.wait_for(|stopped| *stopped) => break,
         }
         let drawn = key.view.fragments(&dashboard, shell.clone()).await;
-        let drawn = drawn.map(Arc::new).map_err(|problem| problem.detail);
+        let drawn = drawn.map(Arc::new).map_err(|problem| {
+            (if problem.status == StatusCode::NOT_FOUND { "gone" } else { "down" }, problem.detail)
+        });
         let mut views = dashboard.inner.live.views();
         let Some(ActiveView { newest: sender, .. }) = views.get(&key) else { break };
         // The lock is held, so no viewer can subscribe between this check and the removal.
@@ -240,9 +245,9 @@ impl Watcher {
                     }
                 }
             }
-            Err(reason) => {
+            Err((name, reason)) => {
                 self.was_down = true;
-                event(&mut out, "down", &reason);
+                event(&mut out, name, &reason);
             }
         }
         (!out.is_empty()).then(|| Bytes::from(out))
@@ -279,8 +284,14 @@ pub(crate) async fn stream(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     let permit = StreamPermit::take(&dashboard.inner.live.streams, &caller.principal).ok_or_else(too_many)?;
     view.check_exists(&dashboard).await?;
     let reach = (caller.grant.role, caller.grant.queues.clone());
-    let key =
-        ViewKey { view, lang: shell.lang, here: page, reach, is_cluster_wide: dashboard.is_cluster_wide() };
+    let key = ViewKey {
+        view,
+        lang: shell.lang,
+        here: page,
+        prefix: shell.prefix.clone(),
+        reach,
+        is_cluster_wide: dashboard.is_cluster_wide(),
+    };
     let mut keep_alive = interval_at(Instant::now() + KEEP_ALIVE, KEEP_ALIVE);
     keep_alive.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut newest = watch_view(&dashboard, key, shell, &caller.principal)?;

@@ -180,7 +180,7 @@ impl View {
         dashboard: &Dashboard,
         shell: PageLayout,
     ) -> Result<Vec<Fragment>, Problem> {
-        let shell = PageLayout { now: dashboard.now(), ..shell };
+        let (prefix, shell) = (shell.prefix.clone(), PageLayout { now: dashboard.now(), ..shell });
         let drawn = match self {
             View::Failures => failures::load(dashboard, shell).await?.fragments(),
             View::Failure(id) => failure::load(dashboard, shell, *id).await?.fragments(),
@@ -202,8 +202,10 @@ impl View {
             View::Schedules => schedules::load(dashboard, shell).await?.fragments(),
             View::Firings(name) => firings::load(dashboard, shell, name.clone()).await?.fragments(),
         };
-        let linked =
-            |Fragment { id, html }| Fragment { id, html: base_path::with_links(&dashboard.inner.base, html) };
+        let linked = |Fragment { id, html }| Fragment {
+            id,
+            html: base_path::with_prefix(&prefix, base_path::with_links(&dashboard.inner.base, html)),
+        };
         Ok(drawn.map_err(|e| render_error(&e))?.into_iter().map(linked).collect())
     }
 }
@@ -265,7 +267,8 @@ pub(crate) fn html(
     if req.cookie(layout::NOTICE_COOKIE).is_some() {
         response.cookie(layout::cookie(layout::NOTICE_COOKIE, String::new(), 0));
     }
-    response.body(base_path::with_links(&caller_of(req).inner.base, visible(text)))
+    let html = base_path::with_links(&caller_of(req).inner.base, visible(text));
+    response.body(base_path::with_prefix(base_path::proxy_prefix(req.headers()), html))
 }
 
 #[derive(Template)]

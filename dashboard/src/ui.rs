@@ -290,7 +290,7 @@ impl Ask {
         Ask {
             question: lang.fill(&format!("ask.{key}"), values),
             yes: lang.fill(&format!("yes.{key}"), values),
-            is_loss: key.contains("delete"),
+            is_loss: key.contains("delete") || key.contains("purge"),
         }
     }
 

@@ -58,6 +58,7 @@ tests:
     interval: 15s
     input_series:
       - { series: 'up{job="windlass", instance="a"}', values: "1x20 0x20 1x20" }
+      - { series: 'up{job="windlass", instance="b"}', values: "1x60" }
       - { series: 'windlass_shard_owned{job="windlass", instance="a", shard="0"}', values: "1x20 stale _x20 1x20" }
       # The alert also fires if the nodes report the value 0.
       - { series: 'windlass_shard_owned{job="windlass", instance="a", shard="1"}', values: "1x20 0x20 1x20" }
@@ -106,6 +107,7 @@ tests:
       - { series: 'windlass_queue_paused{job="windlass", instance="a", queue="mail"}', values: "0x80" }
       - { series: 'windlass_jobs{job="windlass", instance="a", queue="mail", state="ready"}', values: "9x80" }
       - { series: 'windlass_oldest_wait_seconds{job="windlass", instance="a", queue="mail"}', values: "600x80" }
+      - { series: 'windlass_jobs_unserved{job="windlass", instance="a", queue="mail"}', values: "9x80" }
       # A paused queue must not trigger the alerts about missing workers or old jobs.
       - { series: 'windlass_queue_workers{job="windlass", instance="a", queue="held"}', values: "0x80" }
       - { series: 'windlass_queue_paused{job="windlass", instance="a", queue="held"}', values: "1x80" }
@@ -192,7 +194,8 @@ tests:
       - { series: 'windlass_queue_workers{job="windlass", instance="a", windlass_namespace="shop", queue="mail"}', values: "0x40" }
       - { series: 'windlass_queue_paused{job="windlass", instance="a", windlass_namespace="shop", queue="mail"}', values: "0x40" }
       - { series: 'windlass_jobs{job="windlass", instance="a", windlass_namespace="shop", queue="mail", state="ready"}', values: "9x40" }
-      - { series: 'windlass_queue_workers{job="windlass", instance="b", windlass_namespace="blog", queue="mail"}', values: "3x40" }
+      - { series: 'windlass_jobs_unserved{job="windlass", instance="a", windlass_namespace="shop", queue="mail"}', values: "9x40" }
+      - { series: 'windlass_jobs_unserved{job="windlass", instance="b", windlass_namespace="blog", queue="mail"}', values: "0x40" }
     alert_rule_test:
       - eval_time: 5m
         alertname: WindlassNamespaceDown

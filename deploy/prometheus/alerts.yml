@@ -106,10 +106,7 @@ groups:
   - name: windlass-queues
     rules:
       - alert: WindlassNoWorkers
-        expr: |
-          max by (windlass_namespace, queue) (windlass_queue_workers{job="windlass"}) == 0
-            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_jobs{job="windlass", state="ready"}) > 0
-            and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 0
+        expr: max by (windlass_namespace, queue) (windlass_jobs_unserved{job="windlass"}) > 0
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -119,6 +116,7 @@ groups:
         expr: |
           max by (windlass_namespace, queue) (windlass_oldest_wait_seconds{job="windlass"}) > 300
             and on (windlass_namespace, queue) max by (windlass_namespace, queue) (windlass_queue_paused{job="windlass"}) == 0
+            unless on (windlass_namespace, queue) windlass_queue_temporary{job="windlass"} == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -146,10 +144,31 @@ groups:
           summary: "Queue {{ $labels.queue }} has been paused for an hour, and has waiting jobs{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassJobsDead
-        expr: max by (windlass_namespace, queue) (increase(windlass_jobs_dead_total{job="windlass"}[15m])) > 0
+        # The counter of a new queue can begin above zero. It then has fewer samples than the server's start time.
+        expr: |
+          max by (windlass_namespace, queue) (
+            increase(windlass_jobs_dead_total{job="windlass"}[15m]) > 0
+            or windlass_jobs_dead_total{job="windlass"} > 0
+              and count_over_time(windlass_jobs_dead_total{job="windlass"}[15m])
+                < on (instance, windlass_namespace) group_left () count_over_time(windlass_start_time_seconds{job="windlass"}[15m])
+          )
         labels: { severity: warning }
         annotations:
           summary: "Jobs of queue {{ $labels.queue }} have failed permanently: about {{ $value | humanize }} in 15 minutes{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+
+      - alert: WindlassQueueFull
+        expr: max by (windlass_namespace, queue) (increase(windlass_queue_full_total{job="windlass"}[10m])) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Queue {{ $labels.queue }} has refused jobs at its length limit{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
+
+      - alert: WindlassWorkflowsStalled
+        expr: max by (windlass_namespace) (windlass_workflows_stalled{job="windlass"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Workflows that need an operator: {{ $value }}; run windlass alert list{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassAttemptsFail
         # Requires more than one failure in ten seconds, so that a single failure on an idle queue does not
@@ -207,6 +226,7 @@ groups:
         # absent. Other namespaces can be deleted, so WindlassNamespaceDown covers them instead.
         expr: |
           max by (shard) (max_over_time(windlass_shard_owned{job="windlass", windlass_namespace=~"|default"}[1h])) == 1
+            and on () count(up{job="windlass"}) > 1
             unless on (shard) max by (shard) (windlass_shard_owned{job="windlass"}) == 1
         for: 30s
         labels: { severity: critical }

@@ -15,6 +15,7 @@ mod bulk;
 mod check;
 mod cluster;
 mod connect;
+mod deletion;
 mod demo;
 mod dev;
 mod doctor;

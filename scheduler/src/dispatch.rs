@@ -15,6 +15,7 @@ mod backend;
 mod backup;
 mod bulk;
 mod cluster;
+mod deletions;
 mod execute;
 mod failures;
 mod history;

@@ -18,6 +18,7 @@ mod fan_in;
 mod handshake;
 mod node_updates;
 mod reader;
+mod reserve;
 mod worker_session;
 
 pub(crate) use handshake::{read_login, rejection};
@@ -27,6 +28,7 @@ pub use crate::workers::outbound::CALLS_IN_FLIGHT_MAX;
 
 use std::sync::Arc;
 
+use self::reserve::Reserve;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::dispatch::{Dispatcher, RequestLimits};
@@ -97,6 +99,8 @@ pub struct SessionParts {
     pub(crate) lingering: Arc<Lingering>,
     /// Signals the phases of the node's shutdown.
     pub phases: ShutdownPhases,
+    /// Set for a connection beyond the limit of its namespace.
+    pub(crate) reserve: Option<Reserve>,
 }
 
 /// Opens the native port. Must be called on the arbiter.

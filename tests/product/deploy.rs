@@ -14,6 +14,7 @@ mod known;
 mod manual;
 mod mentions;
 mod parse;
+mod prometheus;
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,7 @@
 
 mod browser;
 mod cli;
+mod deletions;
 mod delivery;
 mod deploy;
 mod proxy;

@@ -222,6 +222,7 @@ operations! {
     ReadIncarnation "stream.read.incarnation" Replay Repeat 5 "Read the messages of one incarnation of a stream.";
     StorePosition "stream.consumer.store" Consume Repeat 5 "Store a position in one incarnation of a stream.";
     PutStreamWith "stream.put.expiry" Enqueue Repeat 5 "Create or change a stream, with the expiry of its consumers.";
+    CountDeletion "queue.deletion.count" Read Repeat 5 "Count what a deletion would remove.";
 }
 
 impl Request {
@@ -393,6 +394,7 @@ impl<'a> Target<'a> {
             | Request::SetRetention { queue, .. }
             | Request::ChangeRetention { queue, .. }
             | Request::GetRetention { queue }
+            | Request::CountDeletion { queue, .. }
             | Request::GetQueue { queue }
             | Request::SetQueueLimits { queue, .. }
             | Request::GetQueueLimits { queue }

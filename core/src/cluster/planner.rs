@@ -22,6 +22,10 @@ use crate::time::Mono;
 /// complete while the dead node still counts as a candidate, and no shard must be sent back to that node.
 const QUIET_MS: u64 = limits::NODE_SILENCE_MS + limits::NODE_HEARTBEAT_MS;
 
+/// How many milliseconds a shard must have been without an owner before a drained node claims it. Every other
+/// node has had its turn by then.
+const RESCUE_MS: u64 = 10_000;
+
 /// A leader row that the node has just read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowReading {
@@ -81,6 +85,8 @@ struct Tracked {
     since: Mono,
     /// Whether the shard has left the catalog. It is tracked until this node has stopped serving it.
     removed: bool,
+    /// When this node claimed the shard although it was drained.
+    rescued_at: Option<Mono>,
 }
 
 /// The last move away from this node.
@@ -141,6 +147,7 @@ impl Planner {
                 server: None,
                 since: now,
                 removed: false,
+                rescued_at: None,
             });
             tracked.spec.clone_from(spec);
             tracked.removed = false;
@@ -175,8 +182,8 @@ impl Planner {
             let Some(tracked) = watched else { continue };
             signs.refused = *refused;
             let decision = tracked.standby.observe_in_turn(asked, answered, row, &signs, before_me);
-            if decision != Decision::Wait && !drained {
-                tracked.role = Role::Claiming;
+            if decision != Decision::Wait && (!drained || tracked.standby.silence_ms(asked) >= RESCUE_MS) {
+                (tracked.role, tracked.rescued_at) = (Role::Claiming, drained.then_some(answered));
                 claims.push(*shard);
             }
         }
@@ -196,11 +203,17 @@ impl Planner {
     pub fn releases(&mut self, now: Mono) -> Vec<(ShardNo, ReleaseReason)> {
         self.note_servers(now);
         let drained = self.is_drained(now);
+        if !drained {
+            self.shards.values_mut().for_each(|tracked| tracked.rescued_at = None);
+        }
+        let kept: BTreeSet<_> =
+            self.shards.keys().copied().filter(|shard| self.must_keep(*shard, now)).collect();
         let due = self.due_move(now);
         let mut releases = Vec::new();
         for (shard, tracked) in self.shards.iter_mut().filter(|(_, tracked)| tracked.role == Role::Serving) {
             let reason = match &due {
                 _ if tracked.removed => ReleaseReason::Removed,
+                _ if kept.contains(shard) => continue,
                 _ if drained => ReleaseReason::Drained,
                 Some(due) if due.planned.shard == *shard => {
                     self.last_move = Some(due.clone());
@@ -233,9 +246,22 @@ impl Planner {
         self.shards.retain(|_, tracked| !tracked.removed || tracked.role != Role::Watching);
     }
 
-    /// Makes this node release all shards and claim none before `until`. Replaces any earlier deadline.
+    /// Makes this node release all shards, and claim only those that no other node takes, until `until`.
+    /// Replaces any earlier deadline.
     pub fn drain_until(&mut self, until: Mono) {
         self.drained_until = until;
+        self.shards.values_mut().for_each(|tracked| tracked.rescued_at = None);
+    }
+
+    /// Returns whether this node keeps a shard despite its drain, because no other node has taken it. Only a
+    /// node that has become available since then gets it; the others have already failed to.
+    #[must_use]
+    pub fn must_keep(&self, shard: ShardNo, now: Mono) -> bool {
+        let Some(at) = self.shards.get(&shard).and_then(|tracked| tracked.rescued_at) else { return false };
+        let placement = self.placement(now);
+        let able = placement.order(shard);
+        let is_new = |node: &NodeStatus| node.name != self.me && now > at.plus_ms(node.steady_ms);
+        !self.nodes.iter().any(|node| is_new(node) && able.contains(&&node.name))
     }
 
     /// Returns the shards that this node serves, for its heartbeat.

@@ -83,6 +83,21 @@ fn drain_releases_all_shards_once_and_prevents_claims_until_it_ends() {
 }
 
 #[test]
+fn drained_node_serves_a_shard_that_no_other_node_takes_until_a_new_one_appears() {
+    let mut planner = Planner::new(name("a"), FailoverTiming::default());
+    planner.update(Mono(0), &specs(1), Vec::new());
+    planner.drain_until(Mono(3_600_000));
+    let claimed = (0..200).map(|n| n * 100).find(|ms| observe(&mut planner, *ms, &[Some("dead")]) == [0]);
+    assert_eq!(claimed, Some(RESCUE_MS));
+    planner.serving(0);
+    let (me, now) = (NodeStatus { drained_ms: 1, ..node("a", &[0]) }, Mono(RESCUE_MS + 5_000));
+    planner.update(now, &specs(1), vec![me.clone(), node("unable", &[])]);
+    assert_eq!(planner.releases(now), []);
+    planner.update(now, &specs(1), vec![me, NodeStatus { steady_ms: 1_000, ..node("new", &[]) }]);
+    assert_eq!(planner.releases(now), [(0, ReleaseReason::Drained)]);
+}
+
+#[test]
 fn deleted_shard_is_released_and_never_claimed_again() {
     let mut planner = serving_two();
     planner.update(Mono(100), &specs(1), Vec::new());

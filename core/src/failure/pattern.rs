@@ -14,17 +14,35 @@ const WORD: &str = "#";
 const QUOTE: &str = "'…'";
 
 /// Returns the [`headline`] of an error with `#` in place of ids, numbers, addresses and paths, and `'…'` in
-/// place of quoted text. The error's type, status codes and quoted identifiers are kept.
+/// place of quoted text. The error's type, status codes, quoted identifiers and a quoted message are kept.
 pub(super) fn pattern(error: &str) -> String {
     let line = headline(error);
     let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
-    let (error_type, mut rest) = split_type(&line[..end]);
+    let (error_type, message) = split_type(&line[..end]);
+    generalize(error_type, message).trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+}
+
+/// Whether quoted text is the cause rather than a value: a status with its phrase, or the whole message.
+fn is_cause(text: &str, before: &str, expects_code: bool) -> bool {
+    let starts_with_code =
+        text.split_once(' ').is_some_and(|(code, _)| code.len() == 3 && code.parse::<u16>().is_ok());
+    let words_min = if before.ends_with("#, ") { 2 } else { 4 };
+    starts_with_code && expects_code
+        || !before.contains(char::is_alphabetic) && text.split(' ').count() >= words_min
+}
+
+/// Returns the type, followed by the message without its variable parts.
+fn generalize(error_type: &str, mut rest: &str) -> String {
     let mut out = error_type.to_owned();
     let mut expects_code = true;
     while let Some(first) = rest.chars().next() {
         let length = if let Some((text, length)) = quoted(rest, &out) {
             let is_identifier = text.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
-            push_part(&mut out, if is_identifier { &rest[..length] } else { QUOTE });
+            if is_cause(text, out.get(error_type.len()..).unwrap_or_default(), expects_code) {
+                out = format!("{out}'{}'", generalize("", text));
+            } else {
+                push_part(&mut out, if is_identifier { &rest[..length] } else { QUOTE });
+            }
             expects_code = false;
             length
         } else if let Some(word) = word(rest) {
@@ -47,7 +65,7 @@ pub(super) fn pattern(error: &str) -> String {
         };
         rest = &rest[length..];
     }
-    out.trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+    out
 }
 
 /// Splits off the error's type: a first word that ends in a colon, such as `S3UploadError:`.

@@ -32,6 +32,18 @@ impl Queue {
         RetentionView { finished_max, retention, jobs, bytes }
     }
 
+    /// Returns the number of ended jobs that are stored on disk, including the dead ones.
+    #[must_use]
+    pub fn stored_ended(&self) -> u64 {
+        self.ended.stored()
+    }
+
+    /// Returns the number of jobs in `state` that are stored for the queue's retention.
+    #[must_use]
+    pub fn retained(&self, state: JobState) -> u64 {
+        self.ended.history.jobs(state)
+    }
+
     /// Returns a sequence number above those of all jobs in the history that have ended in `state`, or `None`
     /// if there are no such jobs. A [listing](super::read::newest_in_history) starts there.
     #[must_use]

@@ -11,6 +11,7 @@ use crate::id::NodeName;
 use crate::limits;
 use crate::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceSettings, NamespaceState};
 use crate::quantity::size_text;
+use crate::store::versioned::Unencoded;
 
 /// The settings of a new namespace, or a change to those of an existing one. A setting that is left out stays
 /// as it is, and a setting without a value (`null`) returns to its default.
@@ -127,6 +128,31 @@ pub struct NamespaceFigures {
     pub bytes: u64,
     /// The memory limit that applies, in bytes: the namespace's own, or the `--memory` of its owner.
     pub memory_limit_bytes: u64,
+    /// The number of ended jobs that are stored on disk, including the dead ones.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    stored_jobs: Unencoded<u64>,
+}
+
+impl NamespaceFigures {
+    /// Sets the number of ended jobs that are stored on disk. The native protocol does not carry it.
+    pub fn set_stored_jobs(&mut self, jobs: u64) {
+        *self.stored_jobs = jobs;
+    }
+
+    /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
+    #[must_use]
+    pub fn content(&self) -> Option<String> {
+        Some(match *self {
+            NamespaceFigures { jobs, schedules, .. } if jobs > 0 || schedules > 0 => {
+                format!("is not empty (jobs: {jobs}, schedules: {schedules})")
+            }
+            NamespaceFigures { has_streams: true, .. } => "has a stream".to_owned(),
+            NamespaceFigures { has_workflows: true, .. } => "has an unfinished workflow".to_owned(),
+            _ if *self.stored_jobs > 0 => format!("is not empty (stored jobs: {})", *self.stored_jobs),
+            _ => return None,
+        })
+    }
 }
 
 /// A namespace with its settings, its owner and its load.

@@ -718,6 +718,13 @@ pub enum Request {
         /// The expiry in milliseconds, or `None` for never.
         consumer_expiry_ms: Option<u64>,
     },
+    /// Count what a deletion would remove, without changing anything. Answer: [`Response::DeletionCount`].
+    CountDeletion {
+        /// The queue.
+        queue: QueueName,
+        /// The deletion.
+        deletion: super::Deletion,
+    },
 }
 
 impl Request {

@@ -77,6 +77,7 @@ values! {
     Box<super::Usage> = Usage;
     super::WorkflowCounts = WorkflowCounts;
     super::IncarnationPage = IncarnationPage;
+    super::DeletionCount = DeletionCount;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

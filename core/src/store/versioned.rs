@@ -19,7 +19,7 @@ pub(crate) fn encode(record: &impl bincode::Encode) -> Bytes {
 }
 
 /// A field that takes no bytes in a record or frame whose layout was released without it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Unencoded<T>(pub(crate) T);
 

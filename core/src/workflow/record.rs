@@ -307,7 +307,8 @@ impl Workflow {
     }
 
     /// Whether the workflow still needs its queues, and must not be deleted.
-    pub(super) fn is_unfinished(&self) -> bool {
+    #[must_use]
+    pub fn is_unfinished(&self) -> bool {
         let state = self.state();
         state == WorkflowState::Running
             || state == WorkflowState::Dead && !self.extension.is_detached

@@ -35,17 +35,18 @@ async function act(form, data, button) {
   const chosen = data.getAll("id").length;
   if (isBulk(form) && chosen === 0) return;
   /** @type {HTMLElement | null} */ (form.closest(".menu"))?.hidePopover();
-  if (button?.dataset.ask && !(await confirmed(button, chosen))) return;
-  data.set("confirm", "yes");
   button?.classList.add("busy");
   try {
-    const response = await fetch(url("/do"), {
-      method: "POST",
-      headers: { accept: "application/json" },
-      body: new URLSearchParams(/** @type {any} */ (data)),
-    });
-    const answer = await response.json();
-    if (!response.ok) throw new Error(answer.detail ?? response.statusText);
+    if (button?.dataset.ask) {
+      // The server counts what would be lost, and later refuses to delete much more.
+      const loss = "loss" in button.dataset ? await send([...data, ["count", "yes"]]) : {};
+      button.classList.remove("busy");
+      if (!(await confirmed(button, chosen, loss.details ?? ""))) return;
+      button.classList.add("busy");
+      data.set("agreed", String(loss.jobs ?? ""));
+    }
+    data.set("confirm", "yes");
+    const answer = await send([...data]);
     // The saved fields no longer count as edited, so they follow the next update of the page.
     if (form.querySelector('[name^="old_"]')) form.reset();
     after(form, data, answer);
@@ -54,6 +55,18 @@ async function act(form, data, button) {
   } finally {
     button?.classList.remove("busy");
   }
+}
+
+/** Posts the fields of an action, and returns the answer. @param {any[]} fields */
+async function send(fields) {
+  const response = await fetch(url("/do"), {
+    method: "POST",
+    headers: { accept: "application/json" },
+    body: new URLSearchParams(fields),
+  });
+  const answer = await response.json();
+  if (!response.ok) throw new Error(answer.detail ?? response.statusText);
+  return answer;
 }
 
 /**
@@ -78,11 +91,14 @@ function isBulk(form) {
   return form.getAttribute("id") === "bulk";
 }
 
-/** Asks for confirmation in a dialog whose button names the action. @param {HTMLElement} button @param {number} count @returns {Promise<boolean>} */
-function confirmed(button, count) {
+/**
+ * Asks for confirmation in a dialog whose button names the action.
+ * @param {HTMLElement} button @param {number} count @param {string} details @returns {Promise<boolean>}
+ */
+function confirmed(button, count, details) {
   const dialog = /** @type {HTMLDialogElement} */ (document.getElementById("confirm"));
   const [text, yes] = [dialog.querySelector("p"), dialog.querySelector("[data-yes]")];
-  if (text) text.textContent = counted(button, "ask", count);
+  if (text) text.textContent = counted(button, "ask", count) + details;
   if (yes) yes.textContent = counted(button, "yes", count);
   yes?.classList.toggle("danger", "loss" in button.dataset);
   dialog.returnValue = "no";

@@ -58,10 +58,11 @@ function open() {
   const page = document.body.dataset.live ?? "/";
   source = new EventSource(url(`/live?page=${encodeURIComponent(page)}`));
   source.addEventListener("patch", (event) => patch(event.data));
-  source.addEventListener("down", () => down(true));
-  source.addEventListener("up", () => down(false));
+  source.addEventListener("down", () => down("text"));
+  source.addEventListener("gone", () => down("gone"));
+  source.addEventListener("up", () => down());
   source.addEventListener("open", () => {
-    down(false);
+    down();
     show();
   });
   source.addEventListener("error", () => {
@@ -122,12 +123,13 @@ function release() {
   told();
 }
 
-/** @param {boolean} is */
-function down(is) {
+/** Says why the page is out of date, or that it no longer is. @param {"text" | "gone"} [why] */
+function down(why) {
+  document.body.classList.toggle("gone", why === "gone");
   const notice = document.getElementById("down");
   if (!notice) return;
-  notice.textContent = is ? notice.dataset.text ?? "" : "";
-  notice.hidden = !is;
+  notice.textContent = why ? notice.dataset[why] ?? "" : "";
+  notice.hidden = !why;
 }
 
 /** @param {boolean} [lost] */

@@ -6,10 +6,11 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
 use askama::Template;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
-use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind};
+use windlass_core::requests::{BulkAct, DeletionCount, JobAct, Request, Response, StepKind};
 
-use super::{Fields, json_payload, redirect_with_notice, safe_back};
+use super::{Fields, deletion, json_payload, redirect_with_notice, safe_back};
 use crate::api::percent_decode;
+use crate::i18n::Lang;
 use crate::layout::{NavItem, PageLayout, notice_text};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Ask;
@@ -20,6 +21,15 @@ use crate::{Dashboard, pages};
 enum Action {
     Jobs { requests: Vec<Request>, notice: &'static str, act: BulkAct },
     One { request: Box<Request>, notice: &'static str, ask: Option<&'static str> },
+}
+
+impl Action {
+    fn requests(&self) -> &[Request] {
+        match self {
+            Action::Jobs { requests, .. } => requests,
+            Action::One { request, .. } => std::slice::from_ref(request),
+        }
+    }
 }
 
 /// Parses the form field `id` into a job id and its queue. A selected table row sends both in this field (see
@@ -214,16 +224,23 @@ struct Confirm {
     back: String,
 }
 
-fn question(shell: &PageLayout, action: &Action, fields: &Fields) -> Option<Ask> {
-    match action {
-        Action::Jobs { act: BulkAct::Retry, .. } => None,
-        Action::Jobs { requests, act, .. } => Some(Ask::jobs(shell.lang, *act, requests.len() as u64)),
+/// Returns the question for an action, and the sentences with which it ends.
+fn question(
+    lang: Lang,
+    action: &Action,
+    fields: &Fields,
+    counted: Option<DeletionCount>,
+) -> Option<(Ask, String)> {
+    let (mut ask, has_number) = match action {
+        Action::Jobs { act: BulkAct::Retry, .. } => return None,
+        Action::Jobs { requests, act, .. } => (Ask::jobs(lang, *act, requests.len() as u64), true),
         Action::One { ask, .. } => {
-            let values =
-                [("queue", fields.get("queue")), ("name", fields.get("name")), ("n", fields.get("jobs"))];
-            Some(Ask::new(shell.lang, (*ask)?, &values))
+            (Ask::new(lang, (*ask)?, &[("queue", fields.get("queue")), ("name", fields.get("name"))]), false)
         }
-    }
+    };
+    let details = counted.map(|it| deletion::details(lang, &it, has_number)).unwrap_or_default();
+    ask.question += &details;
+    Some((ask, details))
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -233,12 +250,30 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
     let by_script = accept.starts_with("application/json");
     let fields = Fields::read(&dashboard, &req, payload).await?;
     let back = safe_back(fields.get("back")).to_owned();
-    let action = read(&fields)?;
-    if fields.get("confirm") != "yes"
-        && let Some(ask) = question(&shell, &action, &fields)
-    {
-        let fields = fields.0;
+    let mut action = read(&fields)?;
+    let (is_confirmed, agreed) =
+        (fields.get("confirm") == "yes", super::number(&fields, "agreed", "the count")?);
+    let counted = match !is_confirmed || agreed.is_some() {
+        true => deletion::count(&dashboard, action.requests()).await?,
+        false => None,
+    };
+    if !is_confirmed && let Some((ask, details)) = question(shell.lang, &action, &fields, counted) {
+        let jobs = counted.map(|it| it.jobs());
+        if by_script && fields.get("count") == "yes" {
+            return Ok(HttpResponse::Ok().json(serde_json::json!({ "details": details, "jobs": jobs })));
+        }
+        let fields =
+            fields.0.into_iter().chain(jobs.map(|jobs| ("agreed".to_owned(), jobs.to_string()))).collect();
         return pages::send(&req, &Confirm { shell, ask, fields, back });
+    }
+    if let Some((counted, agreed)) = counted.zip(agreed) {
+        counted.check_agreed(agreed)?;
+        // A queue that was shown as empty must also be empty at the moment of its deletion.
+        if let Action::One { request, .. } = &mut action
+            && let Request::DeleteQueue { if_empty, .. } = &mut **request
+        {
+            *if_empty = agreed == 0;
+        }
     }
     match execute(&dashboard, action).await {
         Ok(Done { notice, count, job }) if by_script => {

@@ -8,7 +8,7 @@ use windlass_core::job::{JobSpec, Payload};
 use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
-use windlass_core::requests::{Request, ScheduleView};
+use windlass_core::requests::{ApiError, ErrorCode, Request, ScheduleView};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
 };
@@ -156,7 +156,15 @@ fn none_if_not_found<T>(found: Result<T, Problem>) -> Result<Option<T>, Problem>
 }
 
 async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result<(), Problem> {
-    let before = if is_change { none_if_not_found(find(dashboard, fields.get("name")).await)? } else { None };
+    let name = if is_change { Some(fields.get("name")) } else { fields.given("name") };
+    let before = match name {
+        Some(name) => none_if_not_found(find(dashboard, name).await)?,
+        None => None,
+    };
+    if before.is_some() && !is_change {
+        let text = "a schedule with this name already exists; edit it, or choose another name";
+        return Err(ApiError::new(ErrorCode::Conflict, text).into());
+    }
     let queue = match &before {
         Some(view) if view.spec.queue.as_str() == fields.get("queue") => view.spec.queue.clone(),
         _ => super::typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default(),
@@ -180,8 +188,6 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::requests::{ApiError, ErrorCode};
-
     use super::*;
 
     #[test]

@@ -71,10 +71,11 @@ async fn serve(
     let mut response = match decide(gateway, req.request()).await {
         Decision::Serve(dashboard) => {
             let inner = Arc::clone(&dashboard.inner);
+            let prefix = base_path::proxy_prefix(req.headers()).to_owned();
             normalize_path(&mut req);
             req.extensions_mut().insert(dashboard);
             let mut response = next.call(req).await?;
-            prefix_location(&inner.base, response.headers_mut());
+            prefix_location(&prefix, &inner.base, response.headers_mut());
             return Ok(response.map_into_boxed_body());
         }
         Decision::Forward(owner) => {
@@ -188,11 +189,12 @@ fn normalize_path(req: &mut ServiceRequest) {
     }
 }
 
-/// Makes a redirect lead to the namespace whose base path is `base`.
-fn prefix_location(base: &str, headers: &mut header::HeaderMap) {
-    if !base.is_empty()
+/// Makes a redirect lead to the namespace whose base path is `base`, below the `prefix` of a proxy.
+fn prefix_location(prefix: &str, base: &str, headers: &mut header::HeaderMap) {
+    if !(base.is_empty() && prefix.is_empty())
         && let Some(location) = headers.get(header::LOCATION).and_then(|value| value.to_str().ok())
-        && let Ok(location) = HeaderValue::from_str(&base_path::link(base, location))
+        && let Ok(location) =
+            HeaderValue::from_str(&base_path::below(prefix, &base_path::link(base, location)))
     {
         headers.insert(header::LOCATION, location);
     }

@@ -42,7 +42,7 @@ pub(crate) struct ShownPayload {
 }
 
 #[derive(Template)]
-#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "steps", "signal"])]
+#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "steps", "signal", "input", "commands"])]
 pub(crate) struct Page {
     shell: PageLayout,
     view: Box<JobView>,
@@ -62,7 +62,7 @@ pub(crate) struct Page {
 
 super::fragments!(Page:
     "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result,
-    "steps" as_steps, "signal" as_signal);
+    "steps" as_steps, "signal" as_signal, "input" as_input, "commands" as_commands);
 
 impl Page {
     fn id(&self) -> String {
@@ -172,6 +172,7 @@ impl Page {
             ("exchanges.exchange", exchange),
             ("exchanges.key", header(ROUTING_KEY)),
             ("job.dead_letter_of", origin),
+            ("job.celery_eta", header("task").and(header("eta")).filter(|eta| eta.contains(':'))),
             ("job.celery_id", header("task").and(header("id"))),
         ];
         facts.into_iter().filter_map(|(key, value)| Some((lang.t(key), value?))).collect()
@@ -287,6 +288,9 @@ impl Page {
     }
 
     fn attempts_used(&self) -> String {
+        if !self.view.has_details() {
+            return "–".to_owned();
+        }
         format!(
             "{} / {}",
             format::number(self.view.attempt.into()),

@@ -35,29 +35,20 @@ impl QueueRow {
         self.view.counts.get(&state).copied().unwrap_or(0)
     }
 
-    /// The delete button, whose confirmation contains the number of jobs.
     fn delete(&self, shell: &PageLayout) -> Html {
-        let jobs = format::number(self.unfinished() + self.count(JobState::Dead));
-        let confirm = Ask::new(shell.lang, "queue_delete", &[("queue", self.name()), ("n", &jobs)]);
-        let fields = [("queue", self.name()), ("jobs", &jobs)];
+        let confirm = Ask::new(shell.lang, "queue_delete", &[("queue", self.name())]);
+        let fields = [("queue", self.name())];
         let (action, text, icon) = ("queue:delete", shell.lang.t("action.delete"), "delete");
         let (slim, class, confirm, back) = (false, "small danger", Some(confirm), "");
         Button { action, fields: &fields, text, icon, slim, class, confirm, back }.html(shell)
     }
 
-    /// The purge button, whose confirmation contains the number of waiting jobs.
     pub(crate) fn purge(&self, shell: &PageLayout) -> Html {
-        let jobs = format::number(self.unfinished() - self.count(JobState::Running));
-        let confirm = Some(Ask::new(shell.lang, "queue_purge", &[("queue", self.name()), ("n", &jobs)]));
-        let fields = [("queue", self.name()), ("jobs", &jobs)];
+        let confirm = Some(Ask::new(shell.lang, "queue_purge", &[("queue", self.name())]));
+        let fields = [("queue", self.name())];
         let (action, text, icon) = ("queue:purge", shell.lang.t("length.purge"), "delete");
         Button { action, fields: &fields, text, icon, class: "small danger", confirm, ..Button::default() }
             .html(shell)
-    }
-
-    /// Returns the number of jobs that have not ended.
-    fn unfinished(&self) -> u64 {
-        JobState::ALL.into_iter().filter(|state| !state.is_final()).map(|state| self.count(state)).sum()
     }
 
     pub(crate) fn ready(&self) -> Html {

@@ -192,7 +192,8 @@ pub(crate) fn buttons(
     let state = view.state;
     if matches!(state, JobState::Dead | JobState::Cancelled | JobState::Expired) {
         add("job:retry", "action.retry", "retry", "", None, "");
-    } else if matches!(state, JobState::Scheduled | JobState::Retrying) {
+    } else if matches!(state, JobState::Scheduled | JobState::Retrying) && view.awaited(shell.now).is_none() {
+        // A suspended job would only suspend itself again.
         add("job:retry", "action.run_now", "resume", "", None, "");
     }
     // Rows of a table have no room for a second kind of retry.

@@ -80,8 +80,10 @@ fn see_other(to: &str, cookie: Cookie<'_>) -> HttpResponse {
 /// namespace's base path, so that a browser can be signed in to several namespaces.
 fn cookie(dashboard: &Dashboard, req: &HttpRequest, value: String, seconds: i64) -> Cookie<'static> {
     let mut cookie = layout::cookie(COOKIE, value, seconds);
-    if !dashboard.inner.base.is_empty() && !dashboard.is_cluster_wide() {
-        cookie.set_path(dashboard.inner.base.clone());
+    let base = if dashboard.is_cluster_wide() { "" } else { &dashboard.inner.base };
+    let path = format!("{}{base}", base_path::proxy_prefix(req.headers()));
+    if !path.is_empty() {
+        cookie.set_path(path);
     }
     cookie.set_http_only(true);
     cookie.set_secure(dashboard.options().tls || req.connection_info().scheme() == "https");

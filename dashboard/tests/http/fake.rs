@@ -328,6 +328,9 @@ impl World {
                 Ok(Response::Done { count: 1 })
             }
             Request::SetRetention { .. } => Ok(Response::Done { count: 1 }),
+            Request::CountDeletion { .. } => {
+                Ok(Response::DeletionCount(windlass_core::requests::DeletionCount::default()))
+            }
             Request::GetRetention { .. } => Ok(Response::Retention(Box::default())),
             change @ Request::ChangeRetention { .. } => {
                 self.limited.push(change);

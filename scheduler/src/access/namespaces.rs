@@ -2,7 +2,7 @@
 
 use windlass_core::access::{AccessTokenText, Caller, Principal, Role};
 use windlass_core::namespace::{NamespaceName, choose, no_namespace};
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
 use windlass_core::text;
 
 use super::secret::matches;
@@ -52,7 +52,19 @@ impl Access {
 
     /// Returns whether the caller may learn which namespaces exist.
     pub(crate) fn sees_namespaces(&self, caller: &Caller) -> bool {
-        self.is_cluster_wide(caller) || self.scope().name().is_default() && caller.grant.role == Role::Admin
+        self.is_cluster_wide(caller) || self.scope().manages_cluster() && caller.grant.role == Role::Admin
+    }
+
+    /// Returns whether the management of the installation is hidden from the caller.
+    pub(crate) fn is_confined(&self, caller: &Caller) -> bool {
+        self.scope().reserves_management && !self.is_cluster_wide(caller)
+    }
+
+    /// Lists the tokens that the caller may manage.
+    pub(crate) fn list_for(&self, caller: &Caller) -> Vec<AccessTokenView> {
+        let (mut tokens, catalog) = (self.list(), self.scope().catalog.get());
+        tokens.retain(|token| !self.is_confined(caller) || catalog.token(token.id).is_none());
+        tokens
     }
 
     /// Checks that this node would know if the caller's token had been revoked.

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
-    AccessTokenId, AccessTokenRecord, AccessTokenText, Role, check_name, encode_token, without_secrets,
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, check_name, encode_token,
+    without_secrets,
 };
 use windlass_core::limits;
 use windlass_core::namespace::CatalogWrite;
@@ -174,11 +175,20 @@ impl Access {
     /// Returns `NotFound` for an unknown token, `Conflict` for the last admin token that does not expire, or
     /// the store's error.
     pub async fn revoke(&self, text: &str) -> Result<AccessTokenView, ApiError> {
+        self.revoke_for(&Caller::process(), text).await
+    }
+
+    /// Like [`revoke`](Access::revoke), among the tokens that the caller may manage.
+    pub(crate) async fn revoke_for(&self, caller: &Caller, text: &str) -> Result<AccessTokenView, ApiError> {
         let _change_lock = self.inner.change_lock.lock().await;
         // Accept the secret too, because a person who finds a leaked token knows neither its name nor its id.
         let id = AccessTokenId::parse(text).or_else(|| AccessTokenText::parse(text).map(|token| token.id));
         let tokens = self.managed();
-        let Some(found) = tokens.iter().find(|record| Some(record.id) == id || record.name == text) else {
+        let is_hidden = |id| self.is_confined(caller) && self.scope().catalog.get().token(id).is_some();
+        let Some(found) = tokens
+            .iter()
+            .find(|record| (Some(record.id) == id || record.name == text) && !is_hidden(record.id))
+        else {
             let text = format!("there is no token {:?}", without_secrets(text));
             return Err(ApiError::new(ErrorCode::NotFound, text));
         };

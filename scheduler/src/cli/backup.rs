@@ -15,8 +15,10 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio_util::sync::CancellationToken;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::NamespaceName;
+use windlass_core::quantity::duration_text;
 use windlass_core::requests::ErrorCode;
-use windlass_worker::Backup;
+use windlass_core::time::millis;
+use windlass_worker::{Backup, Error};
 
 use super::connect::{ClientArgs, Server, block_on, translate};
 use super::error::{CliError, Exit};
@@ -29,6 +31,9 @@ use crate::telemetry::StatusPrinter;
 
 /// The number of parts of the archive that may wait for the thread that writes them.
 const PARTS_WAITING_MAX: usize = 8;
+
+/// How often the copy of a namespace is begun, because a move to another node ends it.
+const TRIES_MAX: u32 = 3;
 
 /// Arguments of `windlass backup`.
 #[derive(Debug, clap::Args)]
@@ -49,6 +54,9 @@ pub(crate) struct BackupArgs {
     /// Read a downloaded archive instead of a server; - reads it from stdin
     #[arg(long, value_name = "FILE", value_parser = PathBufValueParser::new().map(value::bare_path))]
     from: Option<PathBuf>,
+    /// Fail if the server sends nothing for this long, for example because a database is down
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value::duration)]
+    stall_timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -124,19 +132,58 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
         signals.exit_on_next().await;
     });
     let (staging, from) = (destination.staging(), args.from.as_deref());
-    let first = copy_one(Source::open(&args.client, from), staging.to_owned(), bar, &interrupted).await?;
+    let copy_from = async |client: &ClientArgs, dir: &Path| {
+        let mut tries = 1..TRIES_MAX;
+        loop {
+            let source = Source::open(client, from, args.stall_timeout);
+            match copy_one(source, dir.to_owned(), bar, &interrupted).await {
+                Err(error) if error.code == ErrorCode::NotFound.name() && tries.next().is_some() => {
+                    clear(dir).map_err(|source| refusal(ImportError::Io { path: dir.to_owned(), source }))?;
+                }
+                copied => return copied,
+            }
+        }
+    };
+    let first = copy_from(&args.client, staging).await?;
     let (catalog, mut all) = (first.catalog.clone(), vec![first]);
     if from.is_none() && args.client.named_namespace()?.is_none() {
         for record in catalog.active().filter(|record| !record.name.is_default()) {
             namespaces::create_parent(staging).map_err(|error| refusal(error.into()))?;
             let (client, dir) =
                 (args.client.in_namespace(Some(record.name.clone())), namespaces::directory(staging, record));
-            let copied = copy_one(Source::open(&client, None), dir, bar, &interrupted).await;
+            let copied = copy_from(&client, &dir).await;
             all.push(copied.map_err(|error| explain(error, &record.name))?);
         }
     }
     destination.finish().map_err(refusal)?;
     Ok(all)
+}
+
+/// Removes a partial copy.
+fn clear(dir: &Path) -> io::Result<()> {
+    if dir.exists() {
+        for entry in std::fs::read_dir(dir)? {
+            let path = entry?.path();
+            if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) }?;
+        }
+    }
+    Ok(())
+}
+
+/// Waits for a response of the server for at most `limit`.
+async fn within<T>(
+    limit: Duration,
+    address: &str,
+    response: impl Future<Output = Result<T, Error>>,
+) -> Result<T, CliError> {
+    let Ok(response) = tokio::time::timeout(limit, response).await else {
+        let text = format!(
+            "the server has sent nothing for {}; `windlass namespace list` shows whether a store is unavailable",
+            duration_text(millis(limit))
+        );
+        return Err(CliError::new(Exit::Unreachable, text));
+    };
+    response.map_err(|error| translate(address, &error))
 }
 
 fn explain(mut error: CliError, namespace: &NamespaceName) -> CliError {
@@ -166,7 +213,8 @@ async fn copy_one<'a>(
     // Dropping the sender ends the import, which fails unless the archive was complete.
     let sent = interrupted.run_until_cancelled(source.send_to(sender)).await;
     if let Source::Server { backup, .. } = source {
-        backup.cancel().await;
+        // The server ends an abandoned backup by itself.
+        let _ = tokio::time::timeout(Duration::from_secs(2), backup.cancel()).await;
     }
     let imported = importing.await.map_err(|error| CliError::failure(error.to_string()))?;
     // If the source has failed, its error explains why the import found an incomplete archive.
@@ -207,16 +255,24 @@ fn refusal(error: ImportError) -> CliError {
 
 /// The origin of the archive.
 enum Source<'a> {
-    Server { backup: Backup, address: &'a str },
+    Server { backup: Backup, address: &'a str, limit: Duration },
     File { input: Box<dyn AsyncRead + Unpin>, path: &'a Path },
 }
 
 impl<'a> Source<'a> {
-    async fn open(client: &'a ClientArgs, from: Option<&'a Path>) -> Result<Source<'a>, CliError> {
+    async fn open(
+        client: &'a ClientArgs,
+        from: Option<&'a Path>,
+        limit: Duration,
+    ) -> Result<Source<'a>, CliError> {
         let address = &client.server;
         let Some(path) = from else {
-            let started = Server::connect(client).await?.client().backup().await;
-            return Ok(Source::Server { backup: started.map_err(|e| translate(address, &e))?, address });
+            let server = Server::connect(client).await?;
+            return Ok(Source::Server {
+                backup: within(limit, address, server.client().backup()).await?,
+                address,
+                limit,
+            });
         };
         if path == Path::new("-") {
             return Ok(Source::File { input: Box::new(tokio::io::stdin()), path });
@@ -245,9 +301,7 @@ impl<'a> Source<'a> {
 
     async fn next_part(&mut self) -> Result<Option<Vec<u8>>, CliError> {
         match self {
-            Source::Server { backup, address } => {
-                backup.next_part().await.map_err(|e| translate(address, &e))
-            }
+            Source::Server { backup, address, limit } => within(*limit, address, backup.next_part()).await,
             Source::File { input, path } => {
                 let mut part = Vec::with_capacity(BACKUP_PART_BYTES_MAX);
                 let read = input.read_buf(&mut part).await.map_err(|error| unreadable(path, &error))?;

@@ -8,6 +8,7 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
+use super::deletion;
 use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
 use super::queue_limits::{self, LimitsArgs};
@@ -163,17 +164,16 @@ async fn delete_one(
     args: &DeleteArgs,
     out: Output,
 ) -> Result<(), CliError> {
-    let ask = async |if_empty| {
-        let request = Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
-        server.call(request).await
-    };
-    let deleted = match ask(!args.yes).await {
+    let request = |if_empty| Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
+    let deleted = match server.call(request(!args.yes)).await {
         Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
+            let counted = deletion::count_for(server, &request(false)).await?;
             if !may_delete(&refusal.text, "it anyway")? {
                 output::note(format!("queue {queue} was not deleted"));
                 return Ok(());
             }
-            ask(false).await
+            deletion::check_agreed(server, &request(false), counted).await?;
+            server.call(request(false)).await
         }
         deleted => deleted,
     };

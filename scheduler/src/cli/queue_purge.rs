@@ -6,6 +6,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{LengthView, Request, Response};
 
 use super::connect::Server;
+use super::deletion;
 use super::error::CliError;
 use super::output::{Output, jobs, note};
 use super::queue::may_delete;
@@ -39,9 +40,16 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
     };
     let before = waiting().await?;
     let what = if all { "all its waiting, dead and finished jobs" } else { "all its waiting jobs" };
-    if !yes && !may_delete(&format!("queue {queue} has {} waiting", jobs(before)), what)? {
-        note(format!("queue {queue} was not purged"));
-        return Ok(());
+    let request = Request::PurgeQueue { queue: queue.clone(), all };
+    if !yes {
+        let counted = deletion::count_for(&server, &request).await?;
+        let more = counted.filter(|it| it.jobs() > before || it.workflows > 0);
+        let more = more.map(|it| format!("; {}", deletion::describe(&it))).unwrap_or_default();
+        if !may_delete(&format!("queue {queue} has {} waiting{more}", jobs(before)), what)? {
+            note(format!("queue {queue} was not purged"));
+            return Ok(());
+        }
+        deletion::check_agreed(&server, &request, counted).await?;
     }
     let bar = out.bar(Some(before), "{bar:40} {human_pos}/{human_len} jobs");
     let show_progress = async {
@@ -53,7 +61,7 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
         }
     };
     let purged = tokio::select! {
-        purged = server.get::<u64>(Request::PurgeQueue { queue: queue.clone(), all }) => purged,
+        purged = server.get::<u64>(request) => purged,
         never = show_progress => never,
     };
     bar.finish_and_clear();

@@ -9,6 +9,7 @@ use windlass_core::requests::{
 };
 
 use super::connect::Server;
+use super::deletion;
 use super::error::CliError;
 use super::output::{self, Output, count};
 use super::value::Setting;
@@ -25,7 +26,7 @@ Examples:
   # Set the retention that new queues begin with
   windlass queue retention --new-queues --succeeded 1d
 
-A change also applies to the jobs that are already stored, so a shorter time deletes jobs.")]
+A change also applies to the jobs that are already stored, so a shorter time deletes jobs. On a terminal, the command counts them and asks first.")]
 pub(crate) struct RetentionArgs {
     /// Name of the queue; '*' is short for --new-queues
     #[arg(required_unless_present = "new_queues", value_parser = queue_or_new)]
@@ -55,6 +56,9 @@ pub(crate) struct RetentionArgs {
     /// Restore the defaults of all times and of the size limit, except those set in the same command
     #[arg(long)]
     off: bool,
+    /// Do not count the stored jobs that the change deletes, and do not ask
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -116,6 +120,9 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
         }
     };
     let is_change = matches!(request, Request::ChangeRetention { .. });
+    if !args.yes && !deletion::may_go_on(&server, &request, |it| it.jobs() > 0 || it.is_partial).await? {
+        return Ok(());
+    }
     server.show(request, out, |view: Box<RetentionView>| show(name, &view, out)).await?;
     if is_change {
         out.hint("stored jobs that this retention no longer covers are being deleted");

@@ -154,6 +154,21 @@ enum OverlapFlag {
     Cancel,
 }
 
+/// Asks on a terminal before a schedule is replaced by one that enqueues another kind of job.
+async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliError> {
+    let (Request::PutSchedule(new), true) = (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
+    else {
+        return Ok(true);
+    };
+    match server.call(Request::GetSchedule { name: new.name.clone() }).await {
+        Ok(Response::Schedule(old)) if old.spec.job.kind != new.job.kind => {
+            let kind = crate::cli::output::cell(&old.spec.job.kind);
+            crate::cli::output::confirmed(format!("a schedule with this name enqueues {kind}; replace it?"))
+        }
+        _ => Ok(true),
+    }
+}
+
 /// Runs `windlass schedule`.
 pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
@@ -181,6 +196,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
         };
         let server = Server::connect(&args.client).await?;
         let about = |e: CliError| if name.is_empty() { e } else { e.about(format!("schedule {name}")) };
+        if !may_replace(&server, &request).await? {
+            return Ok(());
+        }
         let response = server.call(request).await.map_err(about)?;
         match &response {
             Response::Enqueued(entries) if out.json => {

@@ -173,7 +173,7 @@ pub(super) async fn start(
     let outboxes = Outboxes::new(&extras.outboxes.urls, extras.outboxes.poll).map_err(CliError::usage)?;
     let extras = NodeExtras {
         outboxes,
-        telemetry: extras.telemetry.clone(),
+        common: extras.common.clone(),
         databases: extras.databases.clone(),
         rebalance: extras.rebalance,
     };

@@ -89,7 +89,7 @@ Examples:
   windlass store restore shop /backup/shop /var/lib/windlass
   windlass store restore shop /backup/shop postgres://windlass@db/jobs")]
     Restore {
-        /// Name of the new namespace; its tokens end with the name that it had before
+        /// Name of the new namespace; it has no tokens if the store knows the original under another name
         name: NamespaceName,
         /// Directory that `windlass backup --namespace` made, or a folder in `namespaces` of a full backup
         backup: PathBuf,

@@ -1,5 +1,5 @@
 //! This module holds the settings that are separate from [`Config`], whose list of fields is part of the
-//! released API: those of the outboxes, of telemetry, and of namespaces in a cluster.
+//! released API: those of the outboxes, of namespaces and of a cluster.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,14 +11,14 @@ use super::field::{boolean, file, file_text};
 use super::outbox::{OutboxConfig, check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
-use crate::node::Telemetry;
+use crate::node::CommonSettings;
 use crate::store::DatabaseUrl;
 
-/// The settings `database`, `database_file` and `rebalance`, and those of the outboxes and of telemetry.
+/// The settings `database`, `database_file` and `rebalance`, and those of the outboxes and of namespaces.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraConfig {
     pub(crate) outboxes: OutboxConfig,
-    pub(crate) telemetry: Telemetry,
+    pub(crate) common: CommonSettings,
     /// The additional databases that namespaces can be stored in, by name.
     pub(crate) databases: BTreeMap<String, DatabaseUrl>,
     /// Whether the node hands namespaces over to nodes that own fewer.
@@ -50,11 +50,15 @@ impl ExtraConfig {
                 if !is_url || !text.contains("{trace_id}") {
                     return Err("not an http or https URL that contains {trace_id}".to_owned());
                 }
-                self.telemetry.trace_url.insert(text.to_owned()).clone()
+                self.common.trace_url.insert(text.to_owned()).clone()
             }
             "celery_failures" => {
-                self.telemetry.celery_failures = boolean(text)?;
-                self.telemetry.celery_failures.to_string()
+                self.common.celery_failures = boolean(text)?;
+                self.common.celery_failures.to_string()
+            }
+            "reserve_management" => {
+                self.common.reserve_management = boolean(text)?;
+                self.common.reserve_management.to_string()
             }
             _ => return self.outboxes.set(key, text),
         }))

@@ -206,6 +206,9 @@ pub const FIELDS: &[Field] = &[
     extra_setting!(celery_failures "celery-failures" "BOOL" = "false",
         "Store a Celery task that raises an exception as a dead job with its traceback. The Celery workers \
          must be started with -E. Defaults to false"),
+    extra_setting!(reserve_management "reserve-management" "BOOL" = "false",
+        "Let only cluster tokens manage namespaces, cluster tokens and nodes. Otherwise the tokens of the \
+         namespace default may do so too. Defaults to false"),
     setting!(log "log" "FILTER" = "info", log_filter String::clone,
         "Log level: error, warn, info, debug or trace. Levels can also be set per module, as in \
          info,windlass_scheduler::store=debug. Defaults to info"),

@@ -1,10 +1,15 @@
 //! Executes the requests that start, read and end a backup.
 
+use std::time::Duration;
+
 use windlass_core::namespace::mirror_writes;
 use windlass_core::requests::{ApiError, ErrorCode, Response};
 use windlass_core::store::{ReadError, Write};
 
 use super::DispatcherParts;
+
+/// How long the start of a backup waits for the database. It is shorter than the default of the command.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl DispatcherParts {
     pub(super) async fn start_backup(&self) -> Result<Response, ApiError> {
@@ -12,7 +17,15 @@ impl DispatcherParts {
         // An owner that was replaced without noticing would miss the changes that its successor has
         // confirmed. Only the current owner can commit, so a commit rules this out.
         if self.writer.store().is_shared() {
-            self.writer.write_when_free(&self.catalog_for_backup().await?).await.map_err(|error| {
+            let commit = async {
+                Ok::<_, ApiError>(self.writer.write_when_free(&self.catalog_for_backup().await?).await)
+            };
+            let stalled = |_| {
+                let text =
+                    format!("the database of namespace {} does not respond", self.access.scope().name());
+                ApiError::new(ErrorCode::StoreFailed, text)
+            };
+            tokio::time::timeout(START_TIMEOUT, commit).await.map_err(stalled)??.map_err(|error| {
                 let text = format!("this node cannot confirm that it is still the owner: {error}");
                 ApiError::new(ErrorCode::Unavailable, text)
             })?;

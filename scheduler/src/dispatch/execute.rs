@@ -62,6 +62,9 @@ impl DispatcherParts {
             Request::ChangeRetention { queue, change } => {
                 retention_of(&self.change_settings(&queue, *change).await?).await
             }
+            Request::CountDeletion { queue, deletion } => {
+                self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)
+            }
             Request::GetRetention { queue } => retention_of(&self.queue(&queue)?).await,
             Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
             Request::SetQueueLimits { queue, limits } => {
@@ -143,9 +146,13 @@ impl DispatcherParts {
             | Request::ListFirings { .. }
             | Request::DeleteSchedule { .. } => self.schedules.call(request).await,
             Request::CreateToken(spec) => self.create_token(spec).await,
-            Request::ListTokens => Ok(Response::Tokens(self.access.list())),
-            Request::RevokeToken { token } => Ok(Response::Tokens(vec![self.access.revoke(&token).await?])),
-            Request::ListAudit { before, limit } => self.audit.page(before, limit).map(Response::Audit),
+            Request::ListTokens => Ok(Response::Tokens(self.access.list_for(caller))),
+            Request::RevokeToken { token } => {
+                Ok(Response::Tokens(vec![self.access.revoke_for(caller, &token).await?]))
+            }
+            Request::ListAudit { before, limit } => {
+                self.audit_page(caller, before, limit).map(Response::Audit)
+            }
             Request::StartBackup => self.start_backup().await,
             Request::ReadBackup { id, offset } => self.read_backup(id, offset).await,
             Request::EndBackup { id } => Ok(self.end_backup(id)),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::job::JobState;
@@ -11,7 +11,8 @@ use windlass_core::namespace::{
     CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
 };
 use windlass_core::requests::{
-    ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response, ScheduleView,
+    ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
+    ScheduleView,
 };
 use windlass_core::workflow::read::has_unfinished;
 
@@ -50,6 +51,10 @@ impl Dispatcher {
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
+        let all = parts.registry.all();
+        let stored =
+            try_join_all(all.iter().map(|queue| queue.read(|queue, _| queue.stored_ended()))).await?;
+        figures.set_stored_jobs(stored.iter().sum());
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.total_usage().bytes;
         Ok(figures)
@@ -69,7 +74,9 @@ impl DispatcherParts {
     pub(super) fn check_reach(&self, caller: &Caller, operation: Operation) -> Result<(), ApiError> {
         let name = self.access.scope().name();
         let is_allowed = match operation {
-            Operation::DrainNode => name.is_default() || self.access.is_cluster_wide(caller),
+            Operation::DrainNode => {
+                self.access.scope().manages_cluster() || self.access.is_cluster_wide(caller)
+            }
             Operation::ListNamespaces
             | Operation::CreateNamespace
             | Operation::ChangeNamespace
@@ -81,12 +88,33 @@ impl DispatcherParts {
         if is_allowed {
             return Ok(());
         }
+        let other = if self.access.scope().reserves_management {
+            ""
+        } else {
+            "an admin token of the namespace default, or "
+        };
         let text = format!(
-            "{} affects all namespaces, but this token is valid only in {name}; use an admin token of the \
-             namespace default, or a token that was created with --all-namespaces",
+            "{} affects all namespaces, but this token is valid only in {name}; use {other}a token that was \
+             created with --all-namespaces",
             operation.name()
         );
         Err(ApiError::new(ErrorCode::Denied, text))
+    }
+
+    /// Returns a page of the audit log. That of `default` also records the management of the installation.
+    pub(super) fn audit_page(
+        &self,
+        caller: &Caller,
+        before: Option<u64>,
+        limit: Option<u32>,
+    ) -> Result<AuditPage, ApiError> {
+        let mut page = self.audit.page(before, limit)?;
+        if self.access.is_confined(caller) {
+            let is_management =
+                |name: &str| ["namespace.", "node.", "token.cluster."].iter().any(|it| name.starts_with(it));
+            page.entries.retain(|entry| !is_management(&entry.operation));
+        }
+        Ok(page)
     }
 
     /// Returns `default`, and then the other namespaces by name.
@@ -179,24 +207,13 @@ impl DispatcherParts {
 
     async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
         let problem = match self.access.scope().places()?.measure(record.shard).await {
-            Some(NamespaceFigures {
-                jobs: 0,
-                schedules: 0,
-                has_workflows: false,
-                has_streams: false,
-                ..
-            }) => return Ok(()),
-            Some(NamespaceFigures { jobs: 0, schedules: 0, has_streams: true, .. }) => {
-                "has a stream".to_owned()
-            }
-            Some(NamespaceFigures { jobs: 0, schedules: 0, .. }) => "has an unfinished workflow".to_owned(),
-            Some(NamespaceFigures { jobs, schedules, .. }) => {
-                format!("is not empty (jobs: {jobs}, schedules: {schedules})")
-            }
-            None => "may have jobs, because this node cannot reach its owner (see `windlass namespace list`)"
-                .to_owned(),
+            Some(figures) => figures.content(),
+            None => Some(
+                "may have jobs, because this node cannot reach its owner (see `windlass namespace list`)"
+                    .to_owned(),
+            ),
         };
-        Err(not_deleted(&record.name, &problem))
+        problem.map_or(Ok(()), |problem| Err(not_deleted(&record.name, &problem)))
     }
 }
 

@@ -67,6 +67,13 @@ pub trait Serve: Clone + 'static {
 
     /// Returns the error message for a refused connection, in the format of the protocol.
     fn excuse(&self, why: Rejection) -> Bytes;
+
+    /// Returns the handler for a connection beyond a namespace's limit of `max`, which may only manage the
+    /// namespace. With `is_scarce`, it admits only cluster tokens. By default, there is no such handler.
+    fn for_management(&self, max: u32, is_scarce: bool) -> Option<Self> {
+        let _ = (max, is_scarce);
+        None
+    }
 }
 
 /// Like [`Serve`], for one type of stream. The router implements it directly, because it must know the type

@@ -15,6 +15,9 @@ use super::{
     ShutdownPhases, close_with,
 };
 
+/// The number of connections beyond the limit of a namespace, so that it can still be managed and backed up.
+const RESERVE_MAX: u32 = 16;
+
 /// A connection whose namespace is known.
 pub(crate) struct RoutedConnection {
     pub(crate) reader: PeerReader,
@@ -47,7 +50,7 @@ impl Listener {
 }
 
 async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>, sessions: TaskTracker) {
-    let rejections = TaskTracker::new();
+    let (rejections, reserve) = (TaskTracker::new(), ConnectionLimit::new(RESERVE_MAX));
     while let Some(RoutedConnection { reader, writer, received, origin, pass }) =
         inbox.connections.recv().await
     {
@@ -58,14 +61,21 @@ async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>
                 continue;
             }
         };
-        match (inbox.reached_quota)().map_or_else(|| open.take().ok_or(open.max()), Err) {
-            Ok(place) => {
-                let serving = serve.clone().serve(Cursor::new(received).chain(reader), writer, origin, pass);
+        let handler = match (inbox.reached_quota)() {
+            None => Ok((serve.clone(), None)),
+            Some(max) => {
+                let handler = serve.for_management(max, reserve.taken() >= RESERVE_MAX / 2);
+                handler.and_then(|handler| Some((handler, Some(reserve.take()?)))).ok_or(max)
+            }
+        };
+        match handler.and_then(|handler| Ok((handler, open.take().ok_or(open.max())?))) {
+            Ok(((handler, reserved), place)) => {
+                let serving = handler.serve(Cursor::new(received).chain(reader), writer, origin, pass);
                 // Without the box, the task would reserve memory for the large future twice.
                 let serving = Box::pin(serving);
                 sessions.spawn_local(async move {
                     serving.await;
-                    drop(place);
+                    drop((place, reserved));
                 });
             }
             Err(max) if rejections.len() < REJECTIONS_MAX => {

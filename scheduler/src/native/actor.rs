@@ -294,6 +294,12 @@ impl SessionActor {
         let link = Arc::clone(&self.link);
         let reply = move |result| link.send(&ServerFrame::Reply { request, result });
         let Some(guard) = self.link.begin_call() else { return reply(Err(crate::queue::busy())) };
+        if let Some(Err(error)) = self.parts.reserve.map(|reserve| reserve.check(&body)) {
+            // The client connects again, and may then find a place within the limit.
+            reply(Err(error));
+            self.reading = None;
+            return self.link.finish.cancel();
+        }
         match body {
             Request::Enqueue { queue, mut jobs } => {
                 if let Err(error) = check_queues(&self.caller, Operation::Enqueue, [&queue]) {

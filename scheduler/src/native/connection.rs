@@ -18,7 +18,7 @@ use super::actor::{ConnectionClosed, SessionActor};
 use super::handshake::{handshake_timeout, read_first_frame, rejection};
 use super::node_updates::NodeUpdates;
 use super::reader::frames;
-use super::{MAILBOX_MESSAGES_MAX, SessionParts, WRITE_STALL_MS_MAX};
+use super::{MAILBOX_MESSAGES_MAX, Reserve, SessionParts, WRITE_STALL_MS_MAX};
 use crate::access::TakesJobs;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
@@ -139,6 +139,10 @@ impl Serve for SessionParts {
     fn excuse(&self, why: Rejection) -> Bytes {
         rejection(why)
     }
+
+    fn for_management(&self, max: u32, is_scarce: bool) -> Option<SessionParts> {
+        Some(SessionParts { reserve: Some(Reserve { max, is_scarce }), ..self.clone() })
+    }
 }
 
 /// Waits until the server closes the connection or the writer detects a disconnect.
@@ -185,6 +189,9 @@ async fn read_hello(
         }
         ConnectionEnd::Refused(error)
     })?;
+    if let Some(reserve) = parts.reserve {
+        reserve.admit(&hello, &caller, &parts.access).map_err(ConnectionEnd::Refused)?;
+    }
     if hello.worker.is_some() {
         allows(&caller.grant, Operation::Fetch, None).map_err(|refused| {
             ConnectionEnd::Refused(ApiError::new(ErrorCode::Denied, refused.to_string()))

@@ -94,13 +94,17 @@ pub(super) fn handshake_timeout() -> ConnectionEnd {
     ConnectionEnd::Refused(ApiError::new(ErrorCode::Timeout, text))
 }
 
+pub(super) fn too_many(max: u32) -> ApiError {
+    ApiError::new(
+        ErrorCode::Busy,
+        format!("the limit of {max} connections is reached; try again in a moment"),
+    )
+}
+
 /// Encodes the frame for a peer that is refused before its handshake.
 pub(crate) fn rejection(why: Rejection) -> Bytes {
     let error = match why {
-        Rejection::TooMany(max) => ApiError::new(
-            ErrorCode::Busy,
-            format!("the limit of {max} connections is reached; try again in a moment"),
-        ),
+        Rejection::TooMany(max) => too_many(max),
         Rejection::Crowded => ApiError::new(
             ErrorCode::Busy,
             "too many connections from your address have not sent Hello; try again in a moment",

@@ -378,6 +378,7 @@ fn sessions(
         budget: Arc::clone(&api.budget),
         lingering: Arc::default(),
         phases: phases.clone(),
+        reserve: None,
     }
 }
 

@@ -46,7 +46,7 @@ const REOPEN_MAX: Duration = Duration::from_secs(60);
 /// Fails only if the node has not started.
 pub(super) async fn run(
     config: NodeConfig,
-    NodeExtras { outboxes, telemetry, .. }: NodeExtras,
+    NodeExtras { outboxes, common, .. }: NodeExtras,
     ready: &StartedSender,
     orders: watch::Receiver<NodeOrder>,
 ) -> Result<(), StartError> {
@@ -57,7 +57,7 @@ pub(super) async fn run(
         let table = load_table(&config, &ports, &writer).await?;
         actix_rt::spawn(config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
-        let host = Rc::new(Host::new((config, outboxes, telemetry), (ports, shares), table, joined, None));
+        let host = Rc::new(Host::new((config, outboxes, common), (ports, shares), table, joined, None));
         serve(&host, &writer, ready, orders).await
     };
     let result = served.await;

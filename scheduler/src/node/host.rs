@@ -23,6 +23,7 @@ pub(super) struct Host {
     pub(super) config: NodeConfig,
     pub(super) outboxes: Outboxes,
     pub(super) celery_failures: bool,
+    pub(super) reserve_management: bool,
     pub(super) shares: ConnectionShares,
     pub(super) ports: Ports,
     /// Verifies the PROXY headers of other nodes. `None` with an embedded store.
@@ -42,7 +43,7 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(
-        (config, outboxes, telemetry): (NodeConfig, Outboxes, super::Telemetry),
+        (config, outboxes, common): (NodeConfig, Outboxes, super::CommonSettings),
         (ports, shares): (Ports, ConnectionShares),
         table: Table,
         joined: JoinedCluster,
@@ -61,7 +62,7 @@ impl Host {
             tls,
         };
         let gateway = Gateway::new(Arc::new(table.clone()), options);
-        if let Some(url) = telemetry.trace_url {
+        if let Some(url) = common.trace_url {
             gateway.link_traces(url);
         }
         Host {
@@ -73,7 +74,8 @@ impl Host {
             tasks: TaskTracker::new(),
             config,
             outboxes,
-            celery_failures: telemetry.celery_failures,
+            celery_failures: common.celery_failures,
+            reserve_management: common.reserve_management,
             shares,
             ports,
             proxy_headers,

@@ -140,11 +140,7 @@ impl<S: CatalogStorage> Keeper<S> {
 
     /// Marks a closing namespace for deletion if it is empty, and opens it again otherwise.
     async fn delete_if_empty(&self, shard: ShardNo, editor: &CatalogEditor) {
-        let is_empty = self
-            .table
-            .measure(shard)
-            .await
-            .is_some_and(|it| it.jobs == 0 && it.schedules == 0 && !it.has_workflows && !it.has_streams);
+        let is_empty = self.table.measure(shard).await.is_some_and(|it| it.content().is_none());
         let edit = editor.edit(move |catalog| {
             let mut record = catalog.active().find(|record| record.shard == shard).cloned();
             if let Some(record) = &mut record {

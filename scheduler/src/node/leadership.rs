@@ -127,7 +127,7 @@ pub(super) async fn run(
 impl SharedNode {
     async fn begin(
         config: NodeConfig,
-        NodeExtras { outboxes, telemetry, databases, rebalance }: NodeExtras,
+        NodeExtras { outboxes, common, databases, rebalance }: NodeExtras,
         ready: StartedSender,
     ) -> Result<(SharedNode, Inputs), StartError> {
         let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
@@ -169,7 +169,7 @@ impl SharedNode {
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);
         let host =
-            Rc::new(Host::new((config, outboxes, telemetry), (ports, shares), table, joined, Some(headers)));
+            Rc::new(Host::new((config, outboxes, common), (ports, shares), table, joined, Some(headers)));
         let node = SharedNode {
             roles: PortRoles::open(Rc::clone(&host), relay_shared),
             releases: RefCell::default(),

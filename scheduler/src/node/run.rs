@@ -19,27 +19,29 @@ const BLOCKING_THREADS: usize = 8;
 #[derive(Debug, Clone)]
 pub(crate) struct NodeExtras {
     pub(crate) outboxes: Outboxes,
-    pub(crate) telemetry: Telemetry,
+    pub(crate) common: CommonSettings,
     /// The additional databases that namespaces can be stored in, by name.
     pub(crate) databases: BTreeMap<String, DatabaseUrl>,
     /// Whether the node hands namespaces over to nodes that own fewer.
     pub(crate) rebalance: bool,
 }
 
-/// The settings `trace_url` and `celery_failures`.
+/// The settings that apply to every namespace of a node.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Telemetry {
+pub(crate) struct CommonSettings {
     /// The URL of a trace, with `{trace_id}` in place of its id.
     pub(crate) trace_url: Option<String>,
     /// Whether failed Celery tasks are stored as dead jobs.
     pub(crate) celery_failures: bool,
+    /// Whether only cluster tokens may manage the installation.
+    pub(crate) reserve_management: bool,
 }
 
 impl Default for NodeExtras {
     fn default() -> NodeExtras {
         NodeExtras {
             outboxes: Outboxes::default(),
-            telemetry: Telemetry::default(),
+            common: CommonSettings::default(),
             databases: BTreeMap::new(),
             rebalance: true,
         }

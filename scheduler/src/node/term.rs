@@ -237,7 +237,13 @@ fn thread_parts(
         shares: host.shares,
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),
-        scope: Scope { record, catalog, editor, places: Some(places) },
+        scope: Scope {
+            record,
+            catalog,
+            editor,
+            places: Some(places),
+            reserves_management: host.reserve_management,
+        },
     };
     let amqp = host.ports.addrs.amqp.map(|_| amqp);
     Ok(ThreadParts {

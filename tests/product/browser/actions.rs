@@ -165,3 +165,25 @@ async fn dashboard_actions_work_without_javascript() -> Result<()> {
     browser.close().await?;
     site.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_of_a_job_follows_its_payload_and_its_deletion() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = Site::start().await?;
+    let id = site.enqueue("mail", "quick").await?;
+    site.enqueue("mail", "quick").await?;
+    browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
+    let mut update = windlass_core::requests::JobUpdate::default();
+    update.payload = Some(windlass_core::job::Payload::json("\"corrected\""));
+    site.client
+        .call(windlass_core::requests::Request::UpdateJob { id, queue: None, update: Box::new(update) })
+        .await?;
+    browser.until("document.querySelector('#input').innerText.includes('corrected')").await?;
+    site.client
+        .call(windlass_core::requests::Request::PurgeQueue { queue: "mail".parse()?, all: true })
+        .await?;
+    browser.until_text("This has been deleted").await?;
+    browser.until("document.querySelector('#job-head form button').offsetParent === null").await?;
+    browser.close().await?;
+    site.stop().await
+}

@@ -123,3 +123,64 @@ fn doctor_finds_damage_in_a_namespace() {
     std::fs::remove_dir_all(&shop).unwrap();
     assert!(doctor().fails(6).out.contains("the directory is missing"));
 }
+
+#[test]
+fn namespace_at_its_connection_limit_can_be_managed_and_backed_up() {
+    let server = server_with_shop();
+    server.run(&["namespace", "set", "shop", "--max-connections", "1"]).ok();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime
+        .block_on(windlass_worker::Client::connect(format!("{}/shop", server.process.address("native"))))
+        .unwrap();
+    let refused = server.run(&["job", "enqueue", "k", "--namespace", "shop", "--retry-for", "0"]);
+    assert!(refused.err.contains("limit of 1 connections"), "{}", refused.err);
+    server.run(&["backup", server.dir.path().join("copy").to_str().unwrap()]).ok();
+    assert_eq!(queues(&server, &["--namespace", "shop"]), ["orders"]);
+    runtime.block_on(client.close());
+}
+
+#[test]
+fn copy_under_another_name_does_not_accept_the_tokens_of_the_original() {
+    let server = server_with_shop();
+    let with = |server: &Server, token: &str, args: &[&str]| {
+        let mut command = server.command(args);
+        command.env("WINDLASS_ACCESS_TOKEN", token.trim());
+        run(command)
+    };
+    let ops = server.run(&["token", "create", "ops", "--role", "admin", "--all-namespaces"]).ok().out;
+    let web =
+        with(&server, &ops, &["token", "create", "web", "--role", "admin", "--namespace", "shop"]).ok().out;
+    let backup = server.dir.path().join("shop").to_str().unwrap().to_owned();
+    with(&server, &ops, &["backup", &backup, "--namespace", "shop"]).ok();
+    let Server { process, dir } = server;
+    process.stop();
+    run_in(dir.path(), &["store", "restore", "copy", &backup, "data"]).ok();
+    let server = Server { process: Server::in_dir(dir.path()), dir };
+    with(&server, &web, &["queue", "list"]).ok();
+    assert!(with(&server, &web.replace(".shop", ".copy"), &["queue", "list"]).err.contains("token"));
+    assert!(with(&server, &ops, &["queue", "list", "--namespace", "copy"]).ok().out.contains("orders"));
+}
+
+#[test]
+fn reserved_management_is_closed_to_the_admins_of_default() {
+    let site = crate::workflows::Site::with(&["--reserve-management"]);
+    let with = |token: &str, line: &str| {
+        let mut command = std::process::Command::new(windlass_tests::process::binary());
+        command.args(line.split(' ')).env("WINDLASS_SERVER", site.server.address());
+        command.env("WINDLASS_ACCESS_TOKEN", token.trim());
+        run(command)
+    };
+    let ops = with("", "token create ops --role admin --all-namespaces").ok().out;
+    let team = with(&ops, "token create team --role admin").ok().out;
+    with(&ops, "namespace create payroll").ok();
+    for line in [
+        "namespace list",
+        "namespace delete payroll",
+        "token create x --role admin --all-namespaces",
+        "node drain",
+    ] {
+        assert!(with(&team, line).err.contains("affects all namespaces"), "{line}");
+    }
+    assert!(with(&team, "token revoke ops").err.contains("there is no token"));
+    assert_eq!([&team, &ops].map(|token| with(token, "audit").ok().out.contains("payroll")), [false, true]);
+}

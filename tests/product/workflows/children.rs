@@ -104,3 +104,28 @@ fn large_batch_is_cancelled_whether_its_queue_is_longer_or_shorter() {
         assert_eq!(site.get("/queues/default")["queue"]["counts"]["ready"].as_u64().unwrap_or(0), others);
     }
 }
+
+/// Prints what the server reads from its files while it cancels a batch of one job.
+#[test]
+#[ignore = "a measurement"]
+fn manual_reads_to_cancel_a_batch_beside_other_jobs() {
+    for others in [0, 200_000] {
+        let mut site = Site::with(&[]);
+        (0..others / 5_000)
+            .for_each(|_| drop(site.ok("POST /jobs/batch", &json!(vec![json!({"kind": "k"}); 5_000]))));
+        site.start("w", json!({"b": {"batch": {}}}));
+        site.add("w", "b", 0..1);
+        // A checkpoint would add its own reads.
+        std::thread::sleep(std::time::Duration::from_secs(5));
+        let path = format!("/proc/{}/io", site.server.process().pid());
+        let reads = || -> u64 {
+            let text = std::fs::read_to_string(&path).unwrap();
+            text.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse().unwrap()
+        };
+        let before = reads();
+        site.post("/workflows/w/cancel");
+        site.until("/workflows/w", |view| view.to_string().contains(r#""cancelled":1"#));
+        println!("beside {others} jobs: {} reads", reads() - before);
+        assert!(reads() - before < 100);
+    }
+}

@@ -55,6 +55,7 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::GetQueueDefaults, "voa"),
         (Request::ChangeQueueDefaults { change: "{}".to_owned() }, "oa"),
         (Request::GetUsage, "voa"),
+        (windlass_core::requests::Deletion::Queue.count_in(queue), "voa"),
     ]
 }
 

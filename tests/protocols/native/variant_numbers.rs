@@ -148,6 +148,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (105, Request::GetQueueDefaults),
         (106, Request::ChangeQueueDefaults { change: String::new() }),
         (107, Request::GetUsage),
+        (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
         (108, Request::DeleteWorkflow { workflow: String::new() }),
         (109, Request::MeasureWorkflow { workflow: String::new() }),
     ];
@@ -286,6 +287,7 @@ fn response_variants_keep_their_wire_numbers() {
         (52, Response::Usage(Box::default())),
         (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
         (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
+        (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

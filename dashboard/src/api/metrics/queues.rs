@@ -1,7 +1,7 @@
 //! Renders the metrics per queue. If there are many queues, the least busy ones are combined under one label,
 //! whose counters still never decrease.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
 use windlass_core::access::QueuePattern;
@@ -81,15 +81,27 @@ struct Sums {
     paused: bool,
     totals: Totals,
     workers: u64,
+    is_temporary: bool,
+    /// The ready jobs of the queues that should have a worker and have none.
+    unserved: u64,
 }
 
 impl Sums {
-    fn add(&mut self, queue: &QueueView) {
+    fn add(&mut self, queue: &QueueView, is_temporary: bool) {
+        let needs_workers = !queue.paused && !is_temporary;
+        if needs_workers && queue.workers == 0 {
+            self.unserved += queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
+        }
         for (slot, state) in self.counts.iter_mut().zip(JobState::ALL) {
             *slot += queue.counts.get(&state).copied().unwrap_or(0);
         }
-        self.oldest_wait_ms = self.oldest_wait_ms.max(queue.oldest_wait_ms);
-        self.paused |= queue.paused;
+        if self.name != OTHER {
+            (self.oldest_wait_ms, self.paused, self.is_temporary) =
+                (queue.oldest_wait_ms, queue.paused, is_temporary);
+        } else if needs_workers {
+            // One paused or temporary queue must neither raise nor silence the alerts of the others.
+            self.oldest_wait_ms = self.oldest_wait_ms.max(queue.oldest_wait_ms);
+        }
         for (slot, total) in self.totals.iter_mut().zip(totals(queue)) {
             *slot += total;
         }
@@ -97,10 +109,29 @@ impl Sums {
     }
 }
 
+/// The name, the help and the value of a gauge.
+type Gauge = (&'static str, &'static str, fn(&Sums) -> f64);
+
+const GAUGES: [Gauge; 5] = [
+    ("windlass_oldest_wait_seconds", "Age of the oldest ready job.", |row| {
+        float(row.oldest_wait_ms) / 1_000.0
+    }),
+    ("windlass_queue_paused", "Whether the queue is paused.", |row| f64::from(u8::from(row.paused))),
+    ("windlass_queue_workers", "Workers that take jobs from the queue.", |row| float(row.workers)),
+    ("windlass_queue_temporary", "Whether the queue ends with its client.", |row| {
+        f64::from(u8::from(row.is_temporary))
+    }),
+    (
+        "windlass_jobs_unserved",
+        "Ready jobs without a worker, unless the queue is paused or temporary.",
+        |row| float(row.unserved),
+    ),
+];
+
 /// Writes the metrics of `queues` for a caller whose token is limited to `patterns`.
 pub(super) fn queue_series(
     out: &mut String,
-    mut queues: Vec<QueueView>,
+    (mut queues, temporary): (Vec<QueueView>, &HashSet<QueueName>),
     patterns: &[QueuePattern],
     others: &OtherQueues,
 ) {
@@ -113,7 +144,7 @@ pub(super) fn queue_series(
         } else if index == QUEUES_LABELLED_MAX {
             rows.push(Sums { name: OTHER.to_owned(), ..Sums::default() });
         }
-        rows.last_mut().expect("the list has at least one row").add(queue);
+        rows.last_mut().expect("the list has at least one row").add(queue, temporary.contains(&queue.name));
     }
     let counted = others.count(patterns, &queues);
     if let Some(row) = rows.get_mut(QUEUES_LABELLED_MAX) {
@@ -125,19 +156,9 @@ pub(super) fn queue_series(
             jobs.line(&[("queue", &row.name), ("state", state.name())], float(*count));
         }
     }
-    let help = "Age of the oldest ready job.";
-    let mut oldest = family(out, "windlass_oldest_wait_seconds", "gauge", help);
-    for row in &rows {
-        oldest.line(&[("queue", &row.name)], float(row.oldest_wait_ms) / 1_000.0);
-    }
-    let mut paused = family(out, "windlass_queue_paused", "gauge", "Whether the queue is paused.");
-    for row in &rows {
-        paused.line(&[("queue", &row.name)], f64::from(u8::from(row.paused)));
-    }
-    let mut workers =
-        family(out, "windlass_queue_workers", "gauge", "Workers that take jobs from the queue.");
-    for row in &rows {
-        workers.line(&[("queue", &row.name)], float(row.workers));
+    for (name, help, read) in GAUGES {
+        let mut family = family(out, name, "gauge", help);
+        rows.iter().for_each(|row| family.line(&[("queue", &row.name)], read(row)));
     }
     let counters = [
         ("windlass_jobs_enqueued_total", "Jobs enqueued since the start."),
@@ -206,7 +227,7 @@ mod tests {
 
     fn dead_of_others(others: &OtherQueues, queues: Vec<QueueView>) -> u64 {
         let mut out = String::new();
-        queue_series(&mut out, queues, &[], others);
+        queue_series(&mut out, (queues, &HashSet::new()), &[], others);
         let line =
             out.lines().find_map(|line| line.strip_prefix("windlass_jobs_dead_total{queue=\"*other\"} "));
         line.expect("the label *other is present").parse().expect("a number")

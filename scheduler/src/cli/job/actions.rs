@@ -6,12 +6,12 @@ use std::io::IsTerminal;
 use windlass_core::filter::quote;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, OnCancel};
-use windlass_core::requests::{JobAct, QueueView, Request, Response};
+use windlass_core::requests::{JobAct, JobView, QueueView, Request, Response};
 
-use crate::cli::bulk;
 use crate::cli::connect::{Server, unexpected};
 use crate::cli::error::{CliError, Failures};
 use crate::cli::output::{self, Output};
+use crate::cli::{bulk, deletion};
 
 /// The arguments that select jobs, either by id or as all dead jobs of a queue.
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ pub(crate) struct ManyArgs {
     /// With --dead, select only jobs of this kind
     #[arg(long, requires = "dead")]
     kind: Option<String>,
-    /// With delete --dead, do not ask for confirmation
+    /// With delete, do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -69,9 +69,16 @@ pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Resu
 /// Runs `windlass job delete`.
 pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Result<(), CliError> {
     let Some(queue) = args.queue.as_ref().filter(|_| args.dead) else {
+        if !args.yes && std::io::stdin().is_terminal() && !may_cancel_workflows(server, &args).await? {
+            return Ok(());
+        }
         return each(server, &args.ids, |id| JobAct::Delete.on(id, args.queue.clone()), out).await;
     };
     if !args.yes && std::io::stdin().is_terminal() {
+        let request = Request::DeleteDead { queue: queue.clone(), kind: args.kind.clone() };
+        if let Some(counted) = deletion::count_for(server, &request).await?.filter(|it| it.workflows > 0) {
+            output::note(deletion::describe(&counted));
+        }
         let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
         let filter = format!("state:dead queue:{}{}", quote(queue.as_str()), kind.unwrap_or_default());
         match bulk::delete_with_confirmation(server, filter, out).await {
@@ -87,6 +94,21 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
     }
     all_dead(server, queue, Request::DeleteDead { queue: queue.clone(), kind: args.kind }, "deleted", out)
         .await
+}
+
+/// Asks for each job whose deletion would cancel a workflow.
+async fn may_cancel_workflows(server: &Server, args: &ManyArgs) -> Result<bool, CliError> {
+    for id in &args.ids {
+        // The deletion itself reports a job that cannot be found.
+        let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(*id, args.queue.clone())).await else {
+            continue;
+        };
+        let request = JobAct::Delete.on(*id, Some(job.queue));
+        if !deletion::may_go_on(server, &request, |it| it.workflows > 0).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Sends a request about the dead jobs of a queue. `done` says what it does to them.

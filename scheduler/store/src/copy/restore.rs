@@ -2,7 +2,8 @@
 
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange};
-use windlass_core::store::Store;
+use windlass_core::store::keys::{region, region_range};
+use windlass_core::store::{Batch, Store, Write};
 
 use super::editor::Editor;
 use super::opened::Opened;
@@ -54,7 +55,24 @@ fn add(
     // After an interruption, the server removes the partial copy.
     editor.write(&[record.in_state(NamespaceState::Deleting)])?;
     let done = Copied { epoch: source.epoch(), ..Copied::default() };
-    let done = copy_namespace(source, to, &record, done, progress, |_, done, _| Ok(done))?;
+    // A token is valid under any name, so a copy beside the original must not keep its tokens.
+    let original = (0..).map_while(|shard| catalog.of_shard(shard)).find(|known| known.id == id);
+    let is_renamed = original.is_some_and(|original| original.name != *name);
+    let done = copy_namespace(source, to, &record, done, progress, |copy, done, _| {
+        if is_renamed { delete_tokens(copy.store()).map(|()| done) } else { Ok(done) }
+    })?;
     editor.write(&[record.in_state(NamespaceState::Active)])?;
     Ok(done)
+}
+
+fn delete_tokens(store: &dyn Store) -> Result<(), CopyError> {
+    let ((from, to), mut writes) = (region_range(region::TOKEN), Vec::new());
+    store.scan_keys(&from, &to, &mut |key| {
+        writes.push(Write::Delete { key: key.to_vec().into() });
+        true
+    })?;
+    Ok(store
+        .commit(vec![Batch { writes, settles: true, queue: None }])
+        .into_iter()
+        .collect::<Result<(), _>>()?)
 }

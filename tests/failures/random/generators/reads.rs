@@ -146,6 +146,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::GetQueueSettings { queue: queue.clone() },
         Request::GetQueueDefaults,
         Request::GetUsage,
+        windlass_core::requests::Deletion::Purge { all: true }.count_in(&queue),
         Request::GetQueueEvents { queue: queue.clone() },
         Request::GetQueueRouting { queue: queue.clone() },
         Request::ListGroups { queue },

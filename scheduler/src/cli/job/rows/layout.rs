@@ -51,9 +51,16 @@ impl Sample {
         sample
     }
 
-    /// Returns the index of the first row with several values, because a title has only one.
+    /// Returns the index of the first row with several values, because a title has only one. The header of an
+    /// index and one column has only one too, but numbers or dates follow it.
     fn header_index(&self) -> usize {
-        self.rows.iter().position(|row| row.values().nth(1).is_some()).unwrap_or(0)
+        let index = self.rows.iter().position(|row| row.values().nth(1).is_some()).unwrap_or(0);
+        match &self.rows[index.saturating_sub(1)..] {
+            [above, row, ..] if index > 0 && may_name_index(above, row) && is_like_data(&row.cells[0]) => {
+                index - 1
+            }
+            _ => index,
+        }
     }
 
     /// Rates the delimiter by the number of rows that it splits like the header, and then by the number of
@@ -93,6 +100,13 @@ impl Sample {
             return Ok(self.rows.swap_remove(0));
         }
         let (line, next) = (header.line, self.rows.get(index + 1));
+        if let Some(above) = self.rows[..index].last().filter(|above| may_name_index(above, header)) {
+            return Err(format!(
+                "line {0} may be a title, or a header whose first column has no name; pass --header-line {0} or \
+                 --header-line {line} to name the header",
+                above.line
+            ));
+        }
         if let Some(title) = self.rows[..index].last()
             && !is_title(title, header)
         {
@@ -135,6 +149,11 @@ impl Sample {
         }
         Ok(self.rows.swap_remove(index))
     }
+}
+
+/// Whether a row with one value can be the header that pandas and R write for an index and one column.
+fn may_name_index(row: &Record, below: &Record) -> bool {
+    [row, below].iter().all(|it| it.cells.len() == 2) && row.cells[0].is_empty() && !below.follows_gap
 }
 
 /// Whether a row with one value above `header` is certainly no header itself. Otherwise the table may have

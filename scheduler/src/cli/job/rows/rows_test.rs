@@ -81,6 +81,8 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"a,b\r\n\r\n1,2\r\n3\r\n", "line 4 has 1 of the 2 columns"),
         (b"a,b\r1,2\r3,4,5\r", "line 3 has \"5\" in column 3"),
         (b"a,,b\n1,2,3\n", "line 2 has \"2\" in column 2"),
+        (b",country\nde,Germany\nfr,France\n", "--header-line 1 or --header-line 2"),
+        (b",index\n0,a\n", "line 2 has \"0\" in column 1"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
         (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
@@ -107,6 +109,16 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         let error = rows_with(file, Format::default()).unwrap_err();
         assert!(error.contains(expected), "{error:?} does not contain {expected:?}");
     }
+}
+
+#[test]
+fn row_names_of_pandas_and_r_get_the_key_index() {
+    for file in [",name\n1,Ada\n", "\"\",\"name\"\n\"1\",\"Ada\"\n", "\tname\n1\tAda\n"] {
+        assert_eq!(read(file), json!([{"index":"1","name":"Ada"}]), "{file:?}");
+    }
+    assert_eq!(read(",a,b\nde,x,y\n"), json!([{"index":"de","a":"x","b":"y"}]));
+    let first_line = Format { header_line: Some(1), ..Format::default() };
+    assert_eq!(read_with(",country\nde,Germany\n", first_line), json!([{"index":"de","country":"Germany"}]));
 }
 
 #[test]

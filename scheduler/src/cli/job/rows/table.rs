@@ -12,6 +12,9 @@ use super::lines::Lines;
 use super::records::{Record, Records};
 use crate::cli::output;
 
+/// The key of a first column without a name, in which pandas and R write the names of the rows.
+const INDEX: &str = "index";
+
 /// The rows below the header of a table.
 pub(super) struct Table<R> {
     records: Records<R>,
@@ -21,6 +24,8 @@ pub(super) struct Table<R> {
     header_line: u64,
     /// The names of the columns. A column with an empty name must have no values.
     names: Vec<String>,
+    /// Whether the values of the first column, which has no name, get the key [`INDEX`].
+    has_index: bool,
     /// Whether the header has a space after each delimiter. The values are then trimmed too.
     is_padded: bool,
     selected: Lines,
@@ -52,6 +57,7 @@ impl<R: Read> Table<R> {
             record: header.clone(),
             delimiter,
             header_line: header.line,
+            has_index: names.first().is_some_and(String::is_empty) && !seen.contains(INDEX),
             names,
             is_padded: is_padded(header),
             selected,
@@ -85,7 +91,10 @@ impl<R: Read> Table<R> {
             }
             (self.has_begun, self.totals_line) = (true, is_totals(&self.record).then_some(line));
             let values = self.record.cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell });
-            let members = self.names.iter().zip(values).filter(|(name, _)| !name.is_empty());
+            let index = values.clone().next().filter(|cell| self.has_index && !cell.chars().all(is_blank));
+            let members =
+                self.names.iter().map(String::as_str).zip(values).filter(|(name, _)| !name.is_empty());
+            let members = index.map(|cell| (INDEX, cell)).into_iter().chain(members);
             let mut payload = Vec::new();
             let written = serde_json::Serializer::new(&mut payload).collect_map(members);
             written.expect("strings can be written as JSON");
@@ -118,7 +127,8 @@ impl<R: Read> Table<R> {
                 cells.len()
             ));
         }
-        let is_unnamed = |index| self.names.get(index).is_none_or(String::is_empty);
+        let is_unnamed =
+            |index| self.names.get(index).is_none_or(String::is_empty) && !(index == 0 && self.has_index);
         let mut values = cells.iter().enumerate().filter(|(_, cell)| !cell.chars().all(is_blank));
         let Some((index, value)) = values.find(|(index, _)| is_unnamed(*index)) else { return Ok(()) };
         Err(format!(

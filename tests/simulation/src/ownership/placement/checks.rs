@@ -108,7 +108,18 @@ impl World {
         for node in self.nodes.iter().filter(|_| self.is_calm) {
             let is_drained = (node.drained_at + NOTICE_MS..node.drained_until).contains(&self.at);
             for shard in node.terms.keys().filter(|shard| node.serves(**shard)) {
-                if is_drained {
+                let has_other = || {
+                    self.nodes.iter().any(|it| {
+                        it.is_up
+                            && it.drained_until <= self.at
+                            && (it.has_second || self.rows[shard].database == 0)
+                            && self.at >= it.started_at.max(it.drained_until) + NOTICE_MS
+                    })
+                };
+                if is_drained
+                    && has_other()
+                    && !node.planner.must_keep(*shard, windlass_core::time::Mono(self.at))
+                {
                     return self.wrong("drained nodes own nothing", &format!("{} serves {shard}", node.name));
                 }
                 if self.deleted_at.get(shard).is_some_and(|at| self.at >= at + NOTICE_MS) {

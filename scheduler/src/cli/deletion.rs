@@ -1,0 +1,74 @@
+//! Asks before a command deletes jobs, with the numbers that the server has counted.
+
+use std::io::IsTerminal;
+
+use windlass_core::requests::{Deletion, DeletionCount, ErrorCode, Request};
+
+use super::connect::Server;
+use super::error::CliError;
+use super::output::{self, count, jobs};
+
+/// Counts what a request would delete. Returns `None` if the server is too old for that, or if the request
+/// itself will report that there is no such queue.
+pub(super) async fn count_for(server: &Server, request: &Request) -> Result<Option<DeletionCount>, CliError> {
+    let Some((queue, deletion)) = Deletion::of(request) else { return Ok(None) };
+    match server.get(deletion.count_in(queue)).await {
+        Err(error)
+            if [ErrorCode::Unsupported, ErrorCode::NotFound].iter().any(|it| it.name() == error.code) =>
+        {
+            Ok(None)
+        }
+        counted => counted.map(Some),
+    }
+}
+
+/// Describes a count, as in `this deletes 3 jobs (1 unfinished, 2 dead) and cancels 1 workflow`.
+pub(super) fn describe(counted: &DeletionCount) -> String {
+    let parts = [(counted.unfinished, "unfinished"), (counted.dead, "dead"), (counted.stored, "stored")];
+    let parts: Vec<_> =
+        parts.iter().filter(|it| it.0 > 0).map(|(n, what)| format!("{} {what}", count(*n))).collect();
+    let parts = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
+    let workflows = match counted.workflows {
+        0 => String::new(),
+        1 => " and cancels 1 workflow".to_owned(),
+        many => format!(" and cancels {} workflows", count(many)),
+    };
+    let at_least = if counted.is_partial { "at least " } else { "" };
+    format!("this deletes {at_least}{}{parts}{workflows}", jobs(counted.jobs()))
+}
+
+/// Checks that a request would not delete much more than the user has just agreed to.
+///
+/// # Errors
+/// Fails if it would.
+pub(super) async fn check_agreed(
+    server: &Server,
+    request: &Request,
+    agreed: Option<DeletionCount>,
+) -> Result<(), CliError> {
+    let Some(agreed) = agreed else { return Ok(()) };
+    let now = count_for(server, request).await?.unwrap_or_default();
+    now.check_agreed(agreed.jobs()).map_err(|error| CliError::api(&error))
+}
+
+/// Returns whether to send a request that scripts may send without `--yes`. If `matters` holds for its count,
+/// a terminal is asked, and a script gets a note.
+///
+/// # Errors
+/// Returns the server's error, or that of [`check_agreed`].
+pub(super) async fn may_go_on(
+    server: &Server,
+    request: &Request,
+    matters: fn(&DeletionCount) -> bool,
+) -> Result<bool, CliError> {
+    let Some(counted) = count_for(server, request).await?.filter(matters) else { return Ok(true) };
+    if !std::io::stdin().is_terminal() {
+        output::note(describe(&counted));
+        return Ok(true);
+    }
+    if !output::confirmed(format!("{}; go on?", describe(&counted)))? {
+        output::note("nothing was changed");
+        return Ok(false);
+    }
+    check_agreed(server, request, Some(counted)).await.map(|()| true)
+}

@@ -1,0 +1,169 @@
+//! Counts what a deletion would remove.
+
+use std::collections::BTreeSet;
+
+use windlass_core::filter::Filter;
+use windlass_core::id::{JobId, QueueName, WorkflowId};
+use windlass_core::job::{JobState, Membership};
+use windlass_core::limits::PAGE_MAX;
+use windlass_core::queue::Queue;
+use windlass_core::requests::{
+    ApiError, Deletion, DeletionCount, ErrorCode, JobQuery, JobView, Retention, RetentionChange,
+};
+use windlass_core::time::Now;
+use windlass_core::workflow::read;
+
+use super::DispatcherParts;
+use crate::queue::QueueHandle;
+
+/// The maximum number of jobs of one state that a count looks at, so that the question comes soon.
+const SCANNED_MAX: u64 = 50_000;
+/// The maximum number of workflows that a count looks up.
+const WORKFLOWS_MAX: usize = 1_000;
+
+/// A count in progress.
+struct Counter<'a> {
+    parts: &'a DispatcherParts,
+    queue: &'a QueueName,
+    count: DeletionCount,
+    workflows: BTreeSet<WorkflowId>,
+}
+
+/// Returns the jobs of each state that a deletion of all of them removes.
+fn totals(queue: &Queue, now: Now) -> Vec<(JobState, u64)> {
+    let mut totals: Vec<_> = queue
+        .snapshot(now)
+        .counts
+        .into_iter()
+        .filter(|it| !it.0.is_final() || it.0 == JobState::Dead)
+        .collect();
+    let dead: u64 = totals.iter().filter(|it| it.0 == JobState::Dead).map(|it| it.1).sum();
+    totals.push((JobState::Succeeded, queue.stored_ended().saturating_sub(dead)));
+    totals
+}
+
+impl DispatcherParts {
+    pub(super) async fn count_deletion(
+        &self,
+        name: &QueueName,
+        deletion: Deletion,
+    ) -> Result<DeletionCount, ApiError> {
+        let queue = self.queue(name)?;
+        let mut counter =
+            Counter { parts: self, queue: name, count: DeletionCount::default(), workflows: BTreeSet::new() };
+        match deletion {
+            Deletion::Queue => counter.all(&queue, |_| true).await?,
+            Deletion::Purge { all } => {
+                counter.all(&queue, |state| state != JobState::Running && (all || !state.is_final())).await?;
+            }
+            Deletion::Dead { kind: None } => counter.all(&queue, |state| state == JobState::Dead).await?,
+            Deletion::Dead { kind: Some(kind) } => {
+                let jobs = counter.scan(JobState::Dead, |job| job.kind == kind).await?;
+                counter.count.add_jobs(JobState::Dead, jobs);
+            }
+            Deletion::Retention(change) => counter.retention(&queue, &change).await?,
+            Deletion::Jobs(ids) => counter.jobs(&queue, ids).await?,
+            _ => return Err(ApiError::new(ErrorCode::Unsupported, "this deletion cannot be counted")),
+        }
+        for id in counter.workflows {
+            counter.count.workflows +=
+                u64::from(self.workflows().get(id).await?.is_some_and(|it| it.is_unfinished()));
+        }
+        Ok(counter.count)
+    }
+}
+
+impl Counter<'_> {
+    /// Counts all jobs in the states that are deleted.
+    async fn all(
+        &mut self,
+        queue: &QueueHandle,
+        is_deleted: impl Fn(JobState) -> bool,
+    ) -> Result<(), ApiError> {
+        let name = self.queue.clone();
+        let has_workflows =
+            self.parts.workflows().read(move |store| read::using(store, &name)).await?.is_some();
+        for (state, jobs) in queue.read(totals).await?.into_iter().filter(|it| it.1 > 0 && is_deleted(it.0)) {
+            self.count.add_jobs(state, jobs);
+            if has_workflows && state != JobState::Succeeded {
+                self.scan(state, |_| true).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn jobs(&mut self, queue: &QueueHandle, ids: Vec<JobId>) -> Result<(), ApiError> {
+        if ids.len() > PAGE_MAX as usize {
+            return Err(ApiError::new(ErrorCode::Invalid, format!("name at most {PAGE_MAX} jobs")));
+        }
+        for id in ids {
+            if let Some(job) = queue.job(id).await? {
+                self.count.add_jobs(job.state, 1);
+                self.note_workflow(&job);
+            }
+        }
+        Ok(())
+    }
+
+    async fn retention(&mut self, queue: &QueueHandle, change: &RetentionChange) -> Result<(), ApiError> {
+        change.validate()?;
+        let read =
+            |queue: &Queue, _| (queue.retention(), Retention::STATES.map(|state| queue.retained(state)));
+        let ((view, retained), now) = (queue.read(read).await?, self.parts.clock.now().wall);
+        let new = change.apply_to(view.retention);
+        for (state, retained) in Retention::STATES.into_iter().zip(retained) {
+            let is_dead = state == JobState::Dead;
+            let jobs = match (view.retention.time_ms(state), new.time_ms(state)) {
+                (Some(_), None) if !is_dead => retained,
+                (old, Some(new)) if old.map_or(is_dead, |old| new < old) => {
+                    let is_old = |job: &JobView| {
+                        job.ended_at
+                            .is_some_and(|at| now.since_ms(at) >= new.max(job.retention_ms.unwrap_or(0)))
+                    };
+                    self.scan(state, is_old).await?
+                }
+                _ => 0,
+            };
+            self.count.add_jobs(state, jobs);
+        }
+        // A size limit deletes the oldest jobs, which are taken to have the average size.
+        let excess = new.max_bytes.map_or(0, |max| view.bytes.saturating_sub(max));
+        let jobs = excess.div_ceil((view.bytes / view.jobs.max(1)).max(1)).min(view.jobs);
+        self.count.stored += jobs.saturating_sub(self.count.jobs());
+        Ok(())
+    }
+
+    /// Returns the number of deleted jobs in a state, and notes their workflows.
+    async fn scan(
+        &mut self,
+        state: JobState,
+        is_deleted: impl Fn(&JobView) -> bool,
+    ) -> Result<u64, ApiError> {
+        let query = JobQuery { queue: Some(self.queue.clone()), state: Some(state), ..JobQuery::default() };
+        let (filter, now) = (Filter::of_query(&query), self.parts.clock.now().wall);
+        let (mut cursor, mut scanned, mut deleted) = (None::<String>, 0, 0);
+        while scanned < SCANNED_MAX {
+            let page = self.parts.registry.list_jobs(&filter, cursor.as_deref(), Some(PAGE_MAX), now).await?;
+            for job in page.jobs.iter().filter(|job| is_deleted(job)) {
+                deleted += 1;
+                self.note_workflow(job);
+            }
+            // A page of large jobs has few of them, but takes as long as a full one.
+            (cursor, scanned) = (page.next, scanned + u64::from(PAGE_MAX));
+            if cursor.is_none() {
+                return Ok(deleted);
+            }
+        }
+        self.count.is_partial = true;
+        Ok(deleted)
+    }
+
+    fn note_workflow(&mut self, job: &JobView) {
+        let may_run = !job.state.is_final() || job.state == JobState::Dead;
+        match Membership::of(&job.headers).filter(|_| may_run) {
+            Some(of) if self.workflows.len() < WORKFLOWS_MAX => _ = self.workflows.insert(of.workflow),
+            Some(_) => self.count.is_partial = true,
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Tests that the dashboard and the command line say what a deletion would remove.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use windlass_tests::http;
+use windlass_tests::process::binary;
+
+use crate::workflows::{Site, assert_mentions};
+
+/// Posts a form of the dashboard as its script does, and returns the status and the answer.
+fn post(site: &Site, path: &str, fields: &str) -> (u16, String) {
+    let headers = [("Content-Type", "application/x-www-form-urlencoded"), ("Accept", "application/json")];
+    let answer = http::send(site.server.http, "POST", path, &headers, fields.as_bytes()).expect("a response");
+    (answer.status, answer.body)
+}
+
+fn details(site: &Site, fields: &str) -> String {
+    let (status, text) = post(site, "/do", &format!("{fields}&count=yes"));
+    let answer: Value = serde_json::from_str(&text).unwrap_or_default();
+    answer["details"].as_str().unwrap_or_else(|| panic!("{status}: {text}")).trim().to_owned()
+}
+
+/// Returns a server whose queue `default` has stored two jobs an hour ago, and one now.
+fn with_stored_jobs() -> Site {
+    let site = Site::new();
+    site.ok("PUT /queues/default/retention", &json!({"succeeded_ms": 86_400_000}));
+    (0..2).for_each(|_| drop(site.running_job("k", json!({})).ack(Value::Null)));
+    site.advance(3_600_000);
+    site.running_job("k", json!({})).ack(Value::Null);
+    site
+}
+
+#[test]
+fn deletion_of_a_queue_counts_stored_jobs_and_is_refused_if_more_have_arrived() {
+    let site = with_stored_jobs();
+    assert_eq!(details(&site, "do=queue:delete&queue=default"), "This deletes 3 jobs.");
+    assert_eq!(details(&site, "do=queue:purge&queue=default"), "This deletes 0 jobs.");
+    site.ok("POST /jobs", &json!({"kind": "k"}));
+    let (status, text) = post(&site, "/do", "do=queue:delete&queue=default&confirm=yes&agreed=3");
+    assert!(status == 409 && text.contains("from 3 to 4"), "{status}: {text}");
+    assert_eq!(post(&site, "/do", "do=queue:delete&queue=default&confirm=yes&agreed=4").0, 200);
+}
+
+#[test]
+fn shorter_retention_counts_the_jobs_that_it_no_longer_covers() {
+    let site = with_stored_jobs();
+    for (time, expected) in [("2d", "0 jobs"), ("2h", "0 jobs"), ("3m", "2 jobs"), ("", "3 jobs")] {
+        let fields = format!("do=retention:set&queue=default&old_succeeded=1d&succeeded={time}");
+        assert_eq!(details(&site, &fields), format!("This deletes {expected}."), "{time:?}");
+    }
+    let mut command = Command::new(binary());
+    command.args(["queue", "retention", "default", "--succeeded", "3m", "--server", &site.server.address()]);
+    assert_mentions(
+        &String::from_utf8_lossy(&command.output().unwrap().stderr),
+        &["deletes 2 jobs (2 stored)"],
+    );
+}
+
+#[test]
+fn deletion_of_jobs_counts_the_workflows_that_it_cancels() {
+    let site = Site::new();
+    site.start("w", json!({"a": {}, "b": {"after": ["a"]}}));
+    let run = site.take("a");
+    run.die("refused");
+    site.until_state("w", "dead");
+    let job = format!("do=job:delete&queue=default&id={}", run.job["id"].as_str().unwrap());
+    assert_eq!(details(&site, &job), "This cancels 1 workflow.");
+    assert_eq!(
+        details(&site, "do=dead:delete&queue=default"),
+        "This deletes 1 job. This cancels 1 workflow."
+    );
+    assert_eq!(details(&site, "do=dead:delete&queue=default&kind=other"), "This deletes 0 jobs.");
+}
+
+#[test]
+fn form_for_a_new_schedule_does_not_replace_one() {
+    let site = Site::new();
+    let create = |kind| post(&site, "/schedules/new", &format!("name=nightly&every_s=3600&kind={kind}")).0;
+    assert_eq!([create("report"), create("other")], [303, 409]);
+    assert_mentions(&site.get("/schedules/nightly").to_string(), &["report"]);
+}
+
+#[test]
+fn namespace_with_stored_jobs_is_not_empty() {
+    let site = Site::with(&[]);
+    site.ok("PUT /namespaces/shop", &json!({}));
+    let shop = site.in_namespace("shop");
+    shop.ok("POST /jobs", &json!({"kind": "k", "retention_ms": 86_400_000}));
+    shop.take("k").ack(Value::Null);
+    assert_mentions(&site.refused("DELETE /namespaces/shop", &Value::Null, "conflict"), &["stored jobs: 1"]);
+}
