@@ -14,6 +14,7 @@ use super::record::LeaseRecord;
 use super::replace::replaced_reason;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState, OnCancel};
+use crate::limits::WORKFLOW_RETENTION_MS_DEFAULT;
 use crate::requests::JobView;
 use crate::store::keys::{self, JobPosition};
 use crate::time::Now;
@@ -38,9 +39,7 @@ impl Queue {
         let terminates = ending == Some(Ending::AtOnce);
         let on_cancel = job.on_cancel().filter(|_| !terminates);
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
-        let ends_dead = on_cancel.is_some()
-            || job.on_cancel() == Some(OnCancel::Woken)
-            || matches!(ending, Some(Ending::EvenIfDead { .. }));
+        let ends_dead = on_cancel.is_some() || ending.is_some();
         let has_ended = state.is_final() && !(state == JobState::Dead && ends_dead);
         // The descendants of a cancelled job may still compensate.
         let ends_descendants = terminates && state == JobState::Cancelled && job.has_steps();
@@ -116,13 +115,14 @@ impl Queue {
         ending: Option<Ending>,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
-        let cause = if let Some(Ending::EvenIfDead { retention_ms }) = ending {
-            let options = Arc::make_mut(&mut job).options.get_or_insert_default();
-            options.retention_ms = options.retention_ms.max(Some(retention_ms));
-            "its workflow was cancelled or has failed"
-        } else {
-            "it was terminated"
+        let (cause, retention_ms) = match ending {
+            Some(Ending::EvenIfDead { retention_ms }) => {
+                ("its workflow was cancelled or has failed", retention_ms)
+            }
+            _ => ("it was terminated", WORKFLOW_RETENTION_MS_DEFAULT),
         };
+        let options = Arc::make_mut(&mut job).options.get_or_insert_default();
+        options.retention_ms = options.retention_ms.max(Some(retention_ms));
         let reason = format!("{cause} while it was dead: {}", self.show(&job, JobState::Dead).reason);
         self.ready.groups.unblock(&job);
         // The workflow must stop counting the job as dead.

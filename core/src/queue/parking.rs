@@ -96,10 +96,13 @@ impl Queue {
         }
     }
 
-    /// Returns whether only loads in flight keep the queue from being [parked](Queue::park).
+    /// Returns whether the queue is idle, and holds more than its window allows until its loads have ended.
+    /// A load in flight prevents [parking](Queue::park), and keeps the evicted jobs in memory.
     #[must_use]
-    pub fn parks_after_loads(&self, now: Mono) -> bool {
-        self.loads > 0 && self.waiting_workers.is_empty() && now >= self.parking.busy_until
+    pub fn holds_jobs_for_loads(&self, now: Mono) -> bool {
+        let is_idle = self.waiting_workers.is_empty() && now >= self.parking.busy_until;
+        let (bytes, window) = self.held();
+        self.loads > 0 && is_idle && bytes + self.unflushed.newest_bytes(window.load) > window.bytes
     }
 
     /// Returns the time at which the longest-waiting job became ready. Only the information in memory is

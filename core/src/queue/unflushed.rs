@@ -169,4 +169,10 @@ impl Unflushed {
     pub(super) fn is_empty(&self) -> bool {
         self.map.is_empty() && self.together.is_empty()
     }
+
+    /// Returns the size in bytes of the `count` jobs that were tracked last.
+    pub(super) fn newest_bytes(&self, count: usize) -> usize {
+        let jobs = self.order.iter().rev().take(count).filter_map(|(_, id)| self.map.get(id)?.at.as_ref());
+        jobs.map(|(_, job)| job.weight()).sum()
+    }
 }

@@ -48,9 +48,11 @@ impl Planner<'_> {
             .ok_or_else(|| no_stream(&wanted.stream))?;
         Selection::parse(&wanted.topics, &wanted.filter)?;
         self.ensure_queue(queue, None)?;
-        // The bindings go first, because a crash in between would otherwise deliver messages twice.
-        self.replace_topics(queue, &[], &MessageFilter::default())?;
         let known = table.feed(queue);
+        if known.is_none() {
+            // The bindings go first, because a crash in between would otherwise deliver messages twice.
+            self.replace_topics(queue, &[], &MessageFilter::default())?;
+        }
         if known.is_some_and(|known| known.stream != stream) {
             return Err(conflict(format!(
                 "queue {queue} is subscribed to another stream, and can have only one; use another queue, or \

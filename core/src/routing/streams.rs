@@ -204,16 +204,22 @@ impl Planner<'_> {
                 self.create_stream(name, change.apply_to(StreamLimits::default())?, None)?;
             }
         }
-        let (options, exists) = (self.table.options(name), self.table.stream(name).is_some());
+        let (mut options, known) = (self.table.options(name), self.table.stream(name));
+        if let Some(StreamRecord { limits: old, declared: Some(_), .. }) = known {
+            let new = change.apply_to(*old)?;
+            options.chosen_limits[0] |= new.max_age_ms != old.max_age_ms;
+            options.chosen_limits[1] |= new.max_bytes != old.max_bytes;
+        }
         if let Some(consumer_expiry_ms) =
             change.consumer_expiry_ms().filter(|ms| *ms != options.consumer_expiry_ms)
         {
-            if exists {
+            if known.is_some() {
                 self.context.requester.check(Operation::LimitStream, Some(name))?;
                 self.plan.audit = Some(Operation::LimitStream);
             }
-            self.put_options(name, DeclaredOptions { consumer_expiry_ms, ..options });
+            options.consumer_expiry_ms = consumer_expiry_ms;
         }
+        self.put_options(name, options);
         let Some(topics) = &change.topics else { return Ok(()) };
         self.check_binding_rights(Operation::PutStream, TOPIC_EXCHANGE, &Destination::Queue(name.clone()))?;
         self.replace_topics(name, topics, &MessageFilter::default())
@@ -254,11 +260,15 @@ impl Planner<'_> {
     ) -> Result<(), RoutingError> {
         let (Some(declared), options) = (known.declared, self.table.options(name)) else { return Ok(()) };
         let old = options.imported_limits.unwrap_or(declared);
-        let choose = |limit: fn(&StreamLimits) -> Option<u64>| {
-            limit(if limit(&known.limits) == limit(&old) { &new } else { &known.limits })
+        // Older versions did not record which limits were chosen.
+        let choose = |at: usize, limit: fn(&StreamLimits) -> Option<u64>| {
+            let is_chosen = options.chosen_limits[at] || limit(&known.limits) != limit(&old);
+            limit(if is_chosen { &known.limits } else { &new })
         };
-        let limits =
-            StreamLimits { max_age_ms: choose(|it| it.max_age_ms), max_bytes: choose(|it| it.max_bytes) };
+        let limits = StreamLimits {
+            max_age_ms: choose(0, |it| it.max_age_ms),
+            max_bytes: choose(1, |it| it.max_bytes),
+        };
         self.put_options(
             name,
             DeclaredOptions { imported_limits: (new != declared).then_some(new), ..options },

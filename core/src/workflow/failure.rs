@@ -165,7 +165,7 @@ impl Workflow {
     /// Like [`cancel`](Workflow::cancel), but nothing compensates.
     pub(super) fn terminate(&mut self, now: Timestamp) -> bool {
         let state = self.state();
-        if matches!(state, WorkflowState::Running | WorkflowState::Dead) || self.has_jobs_to_cancel() {
+        if state != WorkflowState::Succeeded && self.has_jobs() || state == WorkflowState::Dead {
             (self.is_cancelled, self.extension.is_terminated) = (true, true);
             self.stop_nodes(None);
             self.advance(now);

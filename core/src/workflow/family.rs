@@ -18,15 +18,13 @@ impl Workflow {
     /// Whether the dead jobs of the workflow and of its descendants are cancelled.
     pub(super) fn ends_dead(&self) -> bool {
         let is_asked = self.extension.ends_dead || self.is_cancelled && self.extension.has_compensation;
-        is_asked && self.failing().is_none() && !self.extension.is_terminated || self.awaits_cancellations()
+        is_asked && self.failing().is_none() || self.extension.is_terminated || self.awaits_cancellations()
     }
 
     /// Whether a job of the workflow itself can still run, if only by a retry.
     pub(super) fn has_jobs(&self) -> bool {
-        let has_dead = || !self.extension.is_terminated && self.nodes.iter().any(|node| node.counts.dead > 0);
         self.state() == WorkflowState::Running
-            || self.nodes.iter().any(|node| node.counts.pending() > 0)
-            || has_dead()
+            || self.nodes.iter().any(|node| node.counts.pending() + node.counts.dead > 0)
     }
 
     /// Whether the workflow has yet to pass its cancellation on to the children of jobs that have ended.
@@ -44,6 +42,15 @@ impl Workflow {
         self.extension.ends_dead
             && self.state() == WorkflowState::Cancelled
             && self.parent.as_ref().is_some_and(|parent| parent.signal == ParentSignal::Held)
+    }
+
+    /// Releases the signal of a workflow that [delays](Workflow::delays_its_signal) it.
+    pub(super) fn release_signal(&mut self) {
+        self.set_parent_signal(ParentSignal::Due);
+        // Nothing is left to end, and older versions can read the record without these flags.
+        self.extension.ends_dead = false;
+        self.extension.has_ended_descendants &= self.ends_dead() || self.extension.terminates_descendants;
+        self.chores_at = None;
     }
 
     /// Whether the workflow was cancelled because its parent was woken.

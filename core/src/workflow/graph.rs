@@ -140,7 +140,7 @@ impl Workflow {
             .is_some_and(|parent| parent.signal == ParentSignal::Held && is_decided(parent))
         {
             // The parent may react to a cancellation by undoing the work, so all of it must end first.
-            match self.state() == WorkflowState::Cancelled && !self.extension.is_terminated {
+            match self.state() == WorkflowState::Cancelled {
                 true => self.extension.ends_dead = true,
                 false => self.set_parent_signal(ParentSignal::Due),
             }

@@ -73,6 +73,8 @@ impl AmqpSession {
             let priority = self.read_arguments(&request)?;
             let settings = self.state.router().settings_of(queue.name()).unwrap_or_default();
             let single_active = settings.single_active_consumer;
+            // RabbitMQ accepts the flag on a quorum queue, where it has no effect.
+            let exclusive = exclusive && !(single_active && settings.is_quorum());
             if single_active && exclusive {
                 let text = format!(
                     "queue '{}' has x-single-active-consumer, so a consumer cannot be exclusive",

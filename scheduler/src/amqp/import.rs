@@ -130,9 +130,7 @@ pub(crate) fn rehearse(
             };
             let change = declare(&mut topology, other)
                 .map_or_else(|why| format!("cannot follow: {why}"), |(_, text)| text);
-            text.extend(
-                (!change.is_empty()).then(|| format!("\n{name:?}, which is not in the file: {change}")),
-            );
+            text.extend((!change.is_empty()).then(|| format!("\n{name:?}, by its policy: {change}")));
         }
         Ok(if text.is_empty() {
             effect

@@ -129,13 +129,13 @@ impl MemoryShare {
         self.permit = permit.or(self.permit.take());
     }
 
-    /// Releases the permit, unless the queue holds too much and can be parked only after its other loads.
+    /// Releases the permit, unless the queue holds too much until its other loads have ended.
     /// These would otherwise wait behind the loads of all queues, which would each hold a job by then.
     pub(super) fn release_permit(&mut self, queue: &Queue, now: Mono) {
         if self.permit.is_none() {
             return;
         }
-        if !(self.must_park(queue) && queue.parks_after_loads(now)) {
+        if !queue.holds_jobs_for_loads(now) {
             self.permit = None;
         }
         let keeps = self.permit.is_some();
@@ -146,10 +146,6 @@ impl MemoryShare {
     pub(super) fn drop_permit(&mut self) {
         self.permit = None;
         self.keeps_permit.send_replace(false);
-    }
-
-    fn must_park(&self, queue: &Queue) -> bool {
-        self.must_shrink() && self.mine > queue.held().1.bytes
     }
 
     /// Updates the queue's share of the budget, and adjusts how many waiting jobs it may hold in memory.
@@ -179,7 +175,7 @@ impl MemoryShare {
             queue.resize(window);
             self.note(queue.held().0);
         }
-        if self.must_park(queue) {
+        if self.must_shrink() && self.mine > window.bytes {
             queue.park(now);
             self.note(queue.held().0);
         }

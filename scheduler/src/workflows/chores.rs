@@ -182,8 +182,7 @@ impl Workflows {
             Membership::of(&job.headers)
                 .is_some_and(|of| of.workflow == workflow.id() && nodes.contains(&of.node))
         };
-        let ends_dead = matches!(ending, Some(Ending::EvenIfDead { .. }));
-        for state in SCANNED_STATES.into_iter().filter(|state| ends_dead || *state != JobState::Dead) {
+        for state in SCANNED_STATES.into_iter().filter(|state| ending.is_some() || *state != JobState::Dead) {
             let query = JobQuery { queue: Some(name.clone()), state: Some(state), ..JobQuery::default() };
             let (filter, now, mut cursor) = (Filter::of_query(&query), self.now(), None::<String>);
             loop {

@@ -32,12 +32,15 @@ fn until_all_have(api: &Api, jobs: usize) {
 #[test]
 #[ignore = "long"]
 fn large_message_for_many_queues_and_readers_fits_the_memory_also_after_a_kill() -> Result<()> {
-    let queues: usize = std::env::var("WINDLASS_QUEUES").map_or(Ok(120), |text| text.parse())?;
+    let queues: usize = std::env::var("WINDLASS_QUEUES").map_or(Ok(160), |text| text.parse())?;
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &["--memory", "32MiB"])?;
     let api = Api::new(server.http);
     api.ok("PUT /streams/log", &json!({"topics": ["#"]}));
     (0..queues).for_each(|no| drop(api.ok(&format!("PUT /subscriptions/q{no}"), &json!({"stream": "log"}))));
+    // A large job is evicted in another way if it is not the first of its queue.
+    (0..queues / 2)
+        .for_each(|no| drop(api.ok("POST /jobs", &json!({"kind": "k", "queue": format!("q{}", 2 * no)}))));
     api.ok("POST /publish/a", &json!("x".repeat(4_190_000)));
     let stall = |_| {
         let mut socket = TcpStream::connect(server.http)?;
@@ -45,16 +48,17 @@ fn large_message_for_many_queues_and_readers_fits_the_memory_also_after_a_kill()
         socket.write_all(request.as_bytes()).map(|()| socket)
     };
     let readers = (0..2 * queues).map(stall).collect::<Result<Vec<_>, _>>()?;
-    until_all_have(&api, queues);
+    until_all_have(&api, queues + queues / 2);
     check_peak(&mut server, "while copying")?;
     drop(readers);
     server.kill()?;
     server.restart()?;
     let api = Api::new(server.http);
     api.ok("POST /publish/a", &json!(1));
-    until_all_have(&api, 2 * queues);
+    until_all_have(&api, 2 * queues + queues / 2);
     // The loads of the other queues go before this one.
-    let last = api.ok("POST /fetch", &json!({"queues": [format!("q{}", queues - 1)], "wait_ms": 30_000}));
+    let last =
+        api.ok("POST /fetch", &json!({"queues": [format!("q{}", (queues - 2) | 1)], "wait_ms": 30_000}));
     ensure!(last.to_string().len() > 4_190_000, "the large job does not come first");
     check_peak(&mut server, "after the restart")
 }

@@ -139,3 +139,13 @@ fn message_does_not_overtake_the_jobs_from_before_its_group_was_ordered() {
         run.ack(Value::Null);
     }
 }
+
+#[test]
+fn change_of_a_subscription_keeps_the_bindings_of_its_queue() {
+    let site = site();
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["a"]}));
+    site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "default", "routing_key": "other"}));
+    site.ok("PUT /subscriptions/default", &json!({"topics": ["a", "b"]}));
+    publish(&site, "other", [1]);
+    assert_eq!(site.take("other").payload()["n"], 1);
+}

@@ -38,20 +38,20 @@ fn parent_with_other_children_is_refused_and_its_signal_has_the_digest() {
 }
 
 #[test]
-fn dead_child_runs_when_it_is_retried_after_the_end_of_its_parent_or_a_cancellation() {
+fn dead_child_runs_when_it_is_retried_after_its_parent_has_ended_or_was_cancelled() {
     let site = Site::new();
-    for (on, state) in [("end", "dead"), ("success", "cancelled")] {
+    for on in ["end", "success"] {
         let (parent, name) = suspended_parent(&site, on);
         site.take("member").ack(json!(1));
         site.take("member").die("bad row");
         match on {
             "end" => site.take("parent").ack(Value::Null),
-            _ => _ = site.post(&format!("/workflows/{name}/cancel")),
+            _ => _ = site.post(&format!("{}/cancel", parent.path())),
         }
         site.catch_up();
         assert_eq!(
             (&site.get(&format!("/workflows/{name}"))["state"], &site.get("/workflow-counts")["stalled"]),
-            (&json!(state), &json!(0))
+            (&json!("dead"), &json!(0))
         );
         site.post("/queues/default/dead/retry");
         site.advance(60_000);

@@ -180,3 +180,15 @@ fn termination_of_a_failed_compensation_lets_the_failure_node_start() {
     assert_eq!(site.post(&format!("{}/terminate", child.path()))["state"], "cancelled");
     assert_eq!(site.take("refund").job["attempt"], 1);
 }
+
+#[test]
+fn parent_learns_of_a_termination_when_no_descendant_can_run_any_more() {
+    let site = Site::new();
+    let parent = site.running_job("parent", json!({}));
+    let (name, child) = run_child(&site, &parent, "success");
+    let (_, grandchild) = run_child(&site, &child, "success");
+    grandchild.die("no courier");
+    site.post(&format!("/workflows/{name}/terminate"));
+    assert!(site.take("parent").wait("thumbs", None)["value"]["error"].is_string());
+    assert_eq!(grandchild.view()["state"], "cancelled");
+}

@@ -157,7 +157,7 @@ fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -
     assert_eq!([&stream["max_age_ms"], &stream["max_bytes"]], [90 * 86_400_000_u64, 6_000_000]);
     let policies = json!({"policies": [{"pattern": "", "definition": {"max-length-bytes": 7_000_000}}]});
     let notes = import_json(&server, &policies)?.1["notes"].to_string();
-    assert!(notes.contains("which is not in the file"), "{notes}");
+    assert!(notes.contains("by its policy"), "{notes}");
     let stream = api.get("/streams/own");
     assert_eq!([&stream["max_age_ms"], &stream["max_bytes"]], [3_600_000, 7_000_000]);
     import_json(&server, &json!({"queues": [{"name": "own", "durable": true, "arguments": own}]}))?;

@@ -118,8 +118,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 (workflow.extension.end_signal, workflow.chores_at) = (Some(ParentSignal::Due), None);
             }
             if workflow.delays_its_signal() {
-                workflow.set_parent_signal(ParentSignal::Due);
-                workflow.chores_at = None;
+                workflow.release_signal();
             }
             if let Some(ancestor) = self.ancestor_of(id)? {
                 self.store.delete(keys::ancestor(id));

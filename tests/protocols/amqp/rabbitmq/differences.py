@@ -123,7 +123,10 @@ def quorum_exceeds_limit(found):
 def quorum_orders_priorities(found):
     bodies = [[it["body"] for it in messages(seen)] for seen in (found.rabbitmq, found.windlass)]
     has_priorities = any(published(found, "priority"))
-    return has_quorum(found) and has_priorities and len(bodies[0]) == len(bodies[1]) and bodies[0] != bodies[1]
+    is_reordered = len(bodies[0]) == len(bodies[1]) and bodies[0] != bodies[1]
+    # A length limit drops the next message, which may have another size.
+    drops_others = any(more != 0 and is_quorum(it) and "x-max-length-bytes" in it for it, more in surplus(found))
+    return has_quorum(found) and has_priorities and (is_reordered or drops_others)
 
 
 def quorum_orders_requeued(found):
@@ -195,6 +198,11 @@ KNOWN = [
         [declare(max_length=0, overflow="reject-publish"), CONSUME, publish("a")],
         delivers_despite_limit_of_zero,
     ),
+    Known(
+        "a default value that only one of two declarations names",
+        [declare(), declare(overflow="drop-head")],
+        refused_with("'drop-head' of type", "'false' of type"),
+    ),
     Known("`x-delivery-limit` on a classic queue", [declare(delivery_limit=2)], limits_classic_deliveries),
     Known(
         "`multiple` with a tag that is already acknowledged",
@@ -213,7 +221,7 @@ KNOWN = [
     ),
     Known(
         "a predefined exchange declared again with other flags",
-        [(0, "Exchange.Declare", {"exchange": "amq.topic", "type": "topic", "durable": True, "internal": True})],
+        [(0, "Exchange.Declare", {"exchange": "amq.topic", "type": "topic", "durable": True, "auto_delete": True})],
         refused_with("for exchange 'amq."),
     ),
     Known(
@@ -230,6 +238,11 @@ KNOWN = [
         "quorum queue: not durable, or with `x-max-priority`",
         [declare(queue_type="quorum", max_priority=5)],
         refused_with("invalid property", "of queue type rabbit_quorum_queue"),
+    ),
+    Known(
+        "quorum queue: declared again with `x-max-priority`",
+        [QUORUM, declare(queue_type="quorum", max_priority=5)],
+        lambda found: not found.texts[0] and "'x-max-priority'" in str(found.texts[1]) and has_quorum(found),
     ),
     Known(
         "quorum queue: a dead letter from another quorum queue",
