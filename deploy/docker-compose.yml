@@ -46,6 +46,9 @@ x-windlass: &windlass
     # The HTTP port rejects requests for host names that are not listed.
     WINDLASS_HOSTS: windlass,windlass-1,windlass-2,windlass-3
     WINDLASS_MEMORY: 256MiB
+    # Set listeners here, because the image's variables override a mounted windlass.toml. For Celery and
+    # RabbitMQ clients, use 0.0.0.0:5672.
+    WINDLASS_AMQP: "off"
   # Twice the memory for the jobs of all namespaces, plus 256 MiB for connections. Without a limit, one node
   # could starve the other nodes.
   mem_limit: 768m

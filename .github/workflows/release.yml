@@ -34,6 +34,8 @@ jobs:
           persist-credentials: false
       - name: Compare the tag with Cargo.toml and the changelog
         id: read
+        env:
+          MAINTAINER: ${{ vars.MAINTAINER }}
         run: |
           version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
           echo "windlass=$version" >>"$GITHUB_OUTPUT"
@@ -45,6 +47,10 @@ jobs:
           fi
           if ! grep -q "^## $version ([0-9-]*)$" CHANGELOG.md; then
             echo "::error::CHANGELOG.md needs the heading \"## $version (YYYY-MM-DD)\""
+            exit 1
+          fi
+          if [ -z "$MAINTAINER" ]; then
+            echo "::error::the Debian package needs a contact; set the repository variable MAINTAINER to NAME <ADDRESS>"
             exit 1
           fi
 
@@ -79,6 +85,7 @@ jobs:
     env:
       BUILD: cargo build --release --locked --package windlass-scheduler --bin windlass --target-dir target/server
       MACOSX_DEPLOYMENT_TARGET: "11.0"
+      MAINTAINER: ${{ vars.MAINTAINER }}
       PLATFORM: ${{ matrix.platform }}
       RUST: ${{ needs.versions.outputs.rust }}
       VERSION: ${{ needs.versions.outputs.windlass }}
@@ -96,7 +103,6 @@ jobs:
       # A container runs as root, and would create a folder to which later steps cannot write.
       - run: mkdir target
       - name: Install Rust
-        if: matrix.wheel != 'musllinux'
         run: rustup toolchain install "$RUST" --profile minimal --no-self-update
 
       - name: Build against glibc 2.28
@@ -111,14 +117,26 @@ jobs:
         if: matrix.wheel == 'macosx'
         run: RUSTUP_TOOLCHAIN=$RUST sh -c "$BUILD"
 
+      - name: Install the licence notice of musl
+        if: matrix.wheel == 'musllinux'
+        run: sudo apt-get update && sudo apt-get install --yes --no-install-recommends musl
       - name: Pack
         run: |
           formats=(python npm archive)
           [ "$WHEEL" != manylinux ] || formats+=(deb)
-          deploy/dist --binary target/server/release/windlass --repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "${formats[@]}"
+          # With --repository, this fails unless it can collect the licence notices of all dependencies.
+          RUSTUP_TOOLCHAIN=$RUST deploy/dist --binary target/server/release/windlass --maintainer "$MAINTAINER" \
+            --repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "${formats[@]}"
           # deploy/dist names the files after the binary's headers, so this fails if the binary is not the intended one.
           ls target/dist/windlass_server-*-"$WHEEL"_*.whl "target/dist/windlass-$VERSION-$PLATFORM.tar.gz"
 
+      - name: Check that every package with the server has the licence notices
+        run: python -m unittest discover --start-directory deploy/tests --pattern test_notices.py -k Packages --verbose
+      - name: Lint the Debian package
+        if: matrix.wheel == 'manylinux' && vars.MAINTAINER != ''
+        run: |
+          sudo apt-get update && sudo apt-get install --yes --no-install-recommends lintian
+          lintian --profile debian --fail-on error target/dist/*.deb
       - name: Install the packages and run jobs
         if: matrix.wheel != 'musllinux'
         run: python -m unittest discover --start-directory deploy/tests --pattern test_install.py --verbose
@@ -172,6 +190,8 @@ jobs:
         run: |
           docker build --file deploy/docker/Dockerfile --build-arg "RUST_VERSION=$RUST" \
             --label "org.opencontainers.image.source=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" --tag "windlass:$ARCH" .
+      - name: Check the licence notices
+        run: docker run --rm --entrypoint grep "windlass:$ARCH" '^tokio ' /usr/share/doc/windlass/LICENSE-THIRD-PARTY
       - name: Run a job
         run: |
           token=wl_$(openssl rand -hex 32)

@@ -12,6 +12,8 @@ ARG RUST_VERSION=1.89
 ARG DEBIAN=bookworm
 
 FROM rust:${RUST_VERSION}-${DEBIAN} AS build
+# Python collects the licence notices.
+RUN apt-get update && apt-get install -y --no-install-recommends python3
 WORKDIR /src
 COPY . .
 # Downloads and build output stay in cache mounts and are not part of any layer, so the binary must be copied
@@ -19,7 +21,8 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     cargo build --release --locked --package windlass-scheduler --bin windlass \
- && cp target/release/windlass /windlass
+ && cp target/release/windlass /windlass \
+ && PYTHONPATH=deploy python3 -B -m pack.notices > /LICENSE-THIRD-PARTY
 
 FROM debian:${DEBIAN}-slim
 # Install CA certificates, for TLS connections to databases and other servers, and the time zone rules. The
@@ -29,11 +32,13 @@ RUN apt-get update \
  && rm -rf /var/lib/apt/lists/* \
  && install -d -o 10001 -g 10001 -m 0700 /var/lib/windlass
 COPY --from=build /windlass /usr/local/bin/windlass
+COPY --from=build /src/LICENSE-MIT /src/LICENSE-APACHE /LICENSE-THIRD-PARTY /usr/share/doc/windlass/
 
 # Use a numeric user id, because a cluster that forbids root can only verify a number.
 USER 10001:10001
 # Listen on all addresses, because loopback is not reachable from outside the container. All other settings
-# keep the defaults in docs/configuration.md.
+# keep the defaults in docs/configuration.md. Variables override a mounted windlass.toml, so change a listener
+# with its variable, or make the variable empty to use the file: `docker run --env WINDLASS_FAKTORY=`.
 ENV WINDLASS_DATA_DIR=/var/lib/windlass \
     WINDLASS_HTTP=0.0.0.0:7420 \
     WINDLASS_NATIVE=0.0.0.0:7421 \

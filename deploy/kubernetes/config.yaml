@@ -12,6 +12,9 @@ data:
     native = "0.0.0.0:7421"
     faktory = "0.0.0.0:7419"
     gossip = "0.0.0.0:7422"
+    # For Celery and RabbitMQ clients, set this to "0.0.0.0:5672". The Service and the NetworkPolicy already
+    # have that port.
+    amqp = "off"
     # All nodes that share a database use the same cluster name. Each other cluster needs a different name.
     cluster = "windlass"
     # The headless Service resolves to one address per node, and all of them are tried.

@@ -15,6 +15,7 @@ spec:
         - { port: native, protocol: TCP }
         - { port: http, protocol: TCP }
         - { port: faktory, protocol: TCP }
+        - { port: amqp, protocol: TCP }
     - ports:
         - { port: gossip, protocol: UDP }
       from:

@@ -30,8 +30,9 @@ spec:
       # itself.
       fsync: "on"
       full_page_writes: "on"
-      # Each node uses at most 8 connections. The rest are for administrators, backups and the operator.
-      max_connections: "50"
+      # Allow 8 connections per node and 3 for each further namespace. This is enough for three nodes and 50
+      # namespaces, and leaves more than 20 for administrators, backups and the operator.
+      max_connections: "200"
   storage:
     size: 20Gi
   # Use a separate volume for the WAL. Journal rows are deleted soon after they are written, so there is more

@@ -14,6 +14,8 @@ spec:
     # "Ports and host names").
     - { name: http, port: 7420, targetPort: http }
     - { name: faktory, port: 7419, targetPort: faktory }
+    # This port refuses connections until config.yaml enables AMQP.
+    - { name: amqp, port: 5672, targetPort: amqp }
 ---
 # The headless Service for gossip and for Prometheus. Its name resolves to the addresses of all nodes.
 apiVersion: v1

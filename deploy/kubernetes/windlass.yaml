@@ -65,10 +65,16 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            # The image sets these variables, which would override config.yaml. An empty one counts as unset.
+            - { name: WINDLASS_HTTP, value: "" }
+            - { name: WINDLASS_NATIVE, value: "" }
+            - { name: WINDLASS_FAKTORY, value: "" }
+            - { name: WINDLASS_GOSSIP, value: "" }
           ports:
             - { name: faktory, containerPort: 7419 }
             - { name: http, containerPort: 7420 }
             - { name: native, containerPort: 7421 }
+            - { name: amqp, containerPort: 5672 }
             - { name: gossip, containerPort: 7422, protocol: UDP }
           # With TLS, a standby forwards even /healthz to the owner, and closes the connection if there is no
           # owner. In that case, change the first two probes to `tcpSocket: { port: native }`, or a database

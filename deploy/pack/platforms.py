@@ -34,6 +34,11 @@ class Platform:
     def name(self) -> str:
         return f"{self.os}-{self.cpu}{'-musl' if self.is_musl else ''}"
 
+    @property
+    def rust_target(self) -> str:
+        system = "apple-darwin" if self.os == "darwin" else f"unknown-linux-{'musl' if self.is_musl else 'gnu'}"
+        return f"{'x86_64' if self.cpu == 'x64' else 'aarch64'}-{system}"
+
 
 def of_binary(binary: Path) -> Platform:
     """Returns the platform of a binary for this operating system."""

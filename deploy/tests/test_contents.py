@@ -52,6 +52,14 @@ class Contents(EmptyProject):
         for path in (*DIST.glob("*.whl"), *DIST.glob("*.tgz"), package("*.tar.gz")):
             self.assertLessEqual(LICENCES, file_names(path), path.name)
 
+    def test_descriptions_make_sense_outside_the_repository(self) -> None:
+        descriptions = [wheel_metadata(path).get_payload() for path in DIST.glob("*.whl")]
+        for path in DIST.glob("*.tgz"):
+            with tarfile.open(path) as tar:
+                descriptions.append(tar.extractfile("package/README.md").read().decode())
+        for description in descriptions:
+            self.assertNotRegex(description, r"\]\((?!https://)|target/dist|this folder|\./check")
+
     def test_checksums_cover_every_file(self):
         done = self.run_command("sh", "-c", 'cd "$0" && sha256sum --check SHA256SUMS', DIST, PATH=os.environ["PATH"])
         files = sorted(path.name for path in DIST.iterdir() if path.name != "SHA256SUMS")
@@ -90,8 +98,9 @@ class DebianPackage(EmptyProject):
         for path in ("bash-completion/completions/windlass", "zsh/*/_windlass", "fish/*/windlass.fish"):
             (completions,) = (root / "usr/share").glob(path)
             self.assertIn("enqueue", completions.read_text())
-        for name in LICENCES:
-            self.assertIn((ROOT / name).read_text(), (root / "usr/share/doc/windlass/copyright").read_text())
+        licences = (root / "usr/share/doc/windlass/copyright").read_text()
+        self.assertIn((ROOT / "LICENSE-MIT").read_text(), licences)
+        self.assertIn("/usr/share/common-licenses/Apache-2.0", licences)
         self.assert_runs_a_shell_job(root / "usr/bin/windlass")
 
         (root / "etc/windlass/admin-token").write_text("token")

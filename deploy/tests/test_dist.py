@@ -9,10 +9,13 @@ import tarfile
 import unittest
 
 from support import ROOT, VERSION, EmptyProject
+from test_contents import wheel_metadata
 
 sys.path.insert(0, str(ROOT / "deploy"))
 
 from pack import formats, platforms, server, tools
+
+REPOSITORY = "https://example.org/windlass"
 
 
 def readelf(machine, libraries=(), versions=()):
@@ -72,7 +75,10 @@ class Command(EmptyProject):
 
     def test_default_binary_is_the_release_build_and_old_packages_are_replaced(self):
         message = json.dumps({"reason": "compiler-artifact", "executable": str(self.small_server())})
-        script = f"#!/bin/sh\n[ \"$1 $2\" = 'build --release' ] && echo '{message}'\n"
+        crates, graph = [{"id": "a", "name": "windlass-scheduler"}], {"nodes": [{"id": "a", "deps": []}]}
+        metadata = json.dumps({"packages": crates, "resolve": graph, "workspace_members": ["a"]})
+        cases = f"'build --release') echo '{message}';; metadata*) echo '{metadata}';; *) exit 1"
+        script = f'#!/bin/sh\ncase "$1 $2" in {cases};; esac\n'
         formats.write(self.folder / "tools/cargo", script, 0o755)
         for name in ("windlass_server-0.0.1-py3-none-any.whl", "notes.txt"):
             formats.write(self.out / name, "")
@@ -86,6 +92,7 @@ class Command(EmptyProject):
         formats.write(earlier, "")
         for arguments, status, message in (
             (["rpm"], 2, "the formats are python, npm, deb, archive"),
+            (["--maintainer", "A name"], 2, "needs a name and an e-mail address"),
             (["deb"], 1, "needs dpkg-deb"),
             ([], 1, "skipping deb: dpkg-deb is not installed\ndeploy/dist: cargo is not installed"),
             (["--binary", "absent"], 1, "there is no file absent"),
@@ -94,12 +101,41 @@ class Command(EmptyProject):
             self.assertIn(message, self.dist(*arguments, status=status).stderr)
         self.assertEqual(list(self.out.iterdir()), [earlier])
 
+    def test_packages_without_licence_notices_cannot_be_built_for_publishing(self) -> None:
+        arguments = ["--binary", self.small_server(), "archive"]
+        self.assertIn("need the licence notices", self.dist(*arguments, "--repository", REPOSITORY, status=1).stderr)
+        self.assertEqual(list(self.out.iterdir()), [])
+        self.assertIn("do not distribute", self.dist(*arguments).stderr)
+
+    def test_wheels_for_publishing_link_to_files_of_their_version(self) -> None:
+        self.out.mkdir()
+        context = formats.Context(server.prepare(self.small_server(), self.folder), self.folder, self.out, REPOSITORY)
+        for build in formats.BUILDERS["python"]:
+            build(context)
+        for pattern in ("windlass_queue-*.whl", "windlass_server-*.whl"):
+            metadata = wheel_metadata(*self.out.glob(pattern))
+            self.assertIn(f"Source, {REPOSITORY}", metadata.get_all("Project-URL"))
+            links = re.findall(r"\]\(([^)#]*)", metadata.get_payload())
+            self.assertTrue(links)
+            for link in links:
+                self.assertTrue((ROOT / link.removeprefix(f"{REPOSITORY}/blob/v{VERSION}/")).is_file(), link)
+
+    def test_lintian_finds_no_error_in_the_debian_package(self) -> None:
+        if shutil.which("lintian") is None:
+            self.skipTest("lintian is not installed")
+        # The real server would take lintian most of a minute. The release workflow lints that package.
+        binary = self.small_server()
+        self.env["PATH"] = os.environ["PATH"]
+        self.dist("--binary", binary, "--repository", REPOSITORY, "--maintainer", "Test <test@example.org>", "deb")
+        self.run_command("lintian", "--profile", "debian", "--fail-on", "error", *self.out.glob("*.deb"))
+
     def test_launcher_for_publishing_names_the_repository_and_all_platforms(self):
         self.out.mkdir()
         prepared = server.prepare(self.small_server(), self.folder)
-        formats.npm_launcher(formats.Context(prepared, self.folder, self.out, "https://example.org/windlass"))
+        formats.npm_launcher(formats.Context(prepared, self.folder, self.out, REPOSITORY))
         with tarfile.open(self.out / f"windlass-server-{VERSION}.tgz") as tar:
             manifest = json.load(tar.extractfile("package/package.json"))
         self.assertEqual(manifest["repository"]["url"], "git+https://example.org/windlass.git")
+        self.assertEqual(manifest["homepage"], REPOSITORY)
         expected = {f"@windlass-queue/server-{name}": VERSION for name in platforms.RELEASED}
         self.assertEqual(manifest["optionalDependencies"], expected)

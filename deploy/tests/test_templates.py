@@ -1,0 +1,80 @@
+"""Checks that the files for systemd, Docker and Kubernetes allow the features that they are meant to run."""
+
+import json
+import os
+import re
+import shutil
+from typing import Any
+
+import yaml
+from support import ROOT, EmptyProject
+
+DEPLOY = ROOT / "deploy"
+UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
+# Before you extend these lists, look up in systemd's manual that version 247 has the addition.
+SPECIFIERS_OF_247 = "%HnN"
+SETTINGS_OF_247 = """
+    After AmbientCapabilities CapabilityBoundingSet Description DynamicUser Environment ExecStart KillMode KillSignal
+    LimitCORE LimitNOFILE LoadCredential LockPersonality MemoryDenyWriteExecute MemoryMax MemorySwapMax NoNewPrivileges
+    PrivateDevices PrivateTmp PrivateUsers ProcSubset ProtectClock ProtectControlGroups ProtectHome ProtectHostname
+    ProtectKernelLogs ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem RemoveIPC RequiresMountsFor
+    Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies RestrictNamespaces RestrictRealtime
+    RestrictSUIDSGID StartLimitIntervalSec StateDirectory StateDirectoryMode SupplementaryGroups SystemCallArchitectures
+    SystemCallErrorNumber SystemCallFilter TimeoutStartSec TimeoutStopSec Type UMask WantedBy Wants WorkingDirectory
+"""
+LISTENERS = ("http", "native", "faktory", "gossip", "amqp")
+
+
+def manifest(name: str) -> dict[str, Any]:
+    """Returns the first document of a Kubernetes file."""
+    return next(yaml.safe_load_all((DEPLOY / "kubernetes" / name).read_text()))
+
+
+def container() -> dict[str, Any]:
+    return manifest("windlass.yaml")["spec"]["template"]["spec"]["containers"][0]
+
+
+class Systemd(EmptyProject):
+    def test_units_and_their_commented_lines_use_only_features_of_systemd_247(self) -> None:
+        for unit in UNITS:
+            # The text before the first section has shell commands.
+            text = unit.read_text().partition("\n[Unit]\n")[2]
+            self.assertLessEqual(set(re.findall(r"%(.)", text)), set(SPECIFIERS_OF_247), unit.name)
+            self.assertLessEqual(set(re.findall(r"(?m)^#?(\w+)=", text)), set(SETTINGS_OF_247.split()), unit.name)
+            loaded = re.findall(r"LoadCredential=([\w-]+):", text)
+            self.assertEqual(set(re.findall(r"\$\{CREDENTIALS_DIRECTORY\}/([\w-]+)", text)), set(loaded), unit.name)
+
+    def test_units_allow_unix_sockets(self) -> None:
+        for unit in UNITS:
+            for families in re.findall(r"(?m)^RestrictAddressFamilies=(.*)", unit.read_text()):
+                self.assertIn("AF_UNIX", families.split(), unit.name)
+
+
+class Kubernetes(EmptyProject):
+    def test_listeners_of_the_config_map_override_those_of_the_image(self) -> None:
+        binary = shutil.which(os.environ.get("WINDLASS_BINARY", ""))
+        if binary is None:
+            self.skipTest("WINDLASS_BINARY is not set")
+        (image,) = re.findall(r"(?m)^ENV ((?:.*\\\n)*.*)", (DEPLOY / "docker/Dockerfile").read_text())
+        variables = dict(re.findall(r"(\w+)=(\S+)", image))
+        variables.update({entry["name"]: entry["value"] for entry in container()["env"] if "value" in entry})
+        wanted = {name: f"127.0.0.1:{9000 + number}" for number, name in enumerate(LISTENERS)} | {"faktory": "off"}
+        (self.folder / "windlass.toml").write_text("".join(f'{name} = "{value}"\n' for name, value in wanted.items()))
+        variables["WINDLASS_DATA_DIR"] = str(self.folder / "data")
+        settings = json.loads(self.run_command(os.path.abspath(binary), "check", "--json", **variables).stdout)
+        self.assertEqual({name: settings[name]["value"] for name in LISTENERS}, wanted)
+
+    def test_every_listener_has_a_setting_and_a_port_that_the_network_policy_admits(self) -> None:
+        settings = re.findall(r"(?m)^(\w+) = ", manifest("config.yaml")["data"]["windlass.toml"])
+        self.assertLessEqual(set(LISTENERS), set(settings))
+        self.assertCountEqual([port["name"] for port in container()["ports"]], LISTENERS)
+        rules = manifest("network.yaml")["spec"]["ingress"]
+        self.assertCountEqual([port["port"] for rule in rules for port in rule["ports"]], LISTENERS)
+        served = [port["targetPort"] for port in manifest("services.yaml")["spec"]["ports"]]
+        self.assertCountEqual([*served, "gossip"], LISTENERS)
+
+    def test_database_has_connections_for_50_namespaces_and_its_administrators(self) -> None:
+        # The rule is in docs/cluster.md, "Load on PostgreSQL".
+        needed = 8 * manifest("windlass.yaml")["spec"]["replicas"] + 3 * 49 + 20
+        limit = manifest("postgres.yaml")["spec"]["postgresql"]["parameters"]["max_connections"]
+        self.assertGreaterEqual(int(limit), needed)
