@@ -174,8 +174,8 @@ impl Process {
         Ok(kib * 1024)
     }
 
-    /// Returns the peak resident memory in bytes. Mapped files are left out, because the code of a debug build
-    /// alone takes over 40 MiB.
+    /// Returns the peak resident memory in bytes. Mapped files are left out, because the code of a debug
+    /// build alone takes over 40 MiB.
     ///
     /// # Errors
     /// Fails if the process no longer exists.

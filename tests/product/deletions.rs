@@ -25,7 +25,7 @@ fn details(site: &Site, fields: &str) -> String {
 fn with_stored_jobs() -> Site {
     let site = Site::new();
     site.ok("PUT /queues/default/retention", &json!({"succeeded_ms": 86_400_000}));
-    (0..2).for_each(|_| drop(site.running_job("k", json!({})).ack(Value::Null)));
+    (0..2).for_each(|_| site.running_job("k", json!({})).ack(Value::Null));
     site.advance(3_600_000);
     site.running_job("k", json!({})).ack(Value::Null);
     site

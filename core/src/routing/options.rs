@@ -24,7 +24,7 @@ pub struct DeclaredOptions {
     pub keeps_dead_letters: bool,
     /// The limits that the last import gave to a stream, if clients declare others.
     pub imported_limits: Option<StreamLimits>,
-    /// Whether an operator has set the age and the size limit of a declared stream, which an import then keeps.
+    /// Whether an operator has set the age and the size limit of a declared stream. An import keeps those.
     pub chosen_limits: [bool; 2],
     /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
     pub consumer_expiry_ms: Option<u64>,

@@ -73,7 +73,7 @@ impl AmqpSession {
         let changed = changed.map_err(|error| self.refusal(error))?;
         match changed.audit {
             Some(operation @ Operation::PutStream) => {
-                self.audit.note_change(&self.caller, operation, target()).await
+                self.audit.note_change(&self.caller, operation, target()).await;
             }
             Some(operation) => self.audit.note(&self.caller, operation, target(), Ok(changed.count)).await,
             None => {}

@@ -82,7 +82,7 @@ pub(crate) struct Ledger {
     rules: BTreeMap<String, Rule>,
     /// Queues that may still be delivering to a disconnected auto-ack consumer.
     leaking: BTreeSet<String>,
-    /// For each stream with a [`SUBSCRIBER`], the messages that must be in that queue or be counted as missed.
+    /// For each stream with a [`SUBSCRIBER`], the messages that must be in it or be counted as missed.
     pub(crate) subscribed: BTreeMap<String, BTreeSet<Mark>>,
     marks: Mark,
     confirmed: usize,

@@ -155,6 +155,12 @@ fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -
     assert!(notes.contains("max age stays 90d") && notes.contains("max size changes from"), "{notes}");
     let stream = api.get("/streams/log");
     assert_eq!([&stream["max_age_ms"], &stream["max_bytes"]], [90 * 86_400_000_u64, 6_000_000]);
+    // The limit stays the operator's although a policy has had the same value.
+    for age in ["90D", "2s"] {
+        definitions["policies"][0]["definition"]["max-age"] = json!(age);
+        import_json(&server, &definitions)?;
+    }
+    assert_eq!(api.get("/streams/log")["max_age_ms"], 90 * 86_400_000_u64);
     let policies = json!({"policies": [{"pattern": "", "definition": {"max-length-bytes": 7_000_000}}]});
     let notes = import_json(&server, &policies)?.1["notes"].to_string();
     assert!(notes.contains("by its policy"), "{notes}");

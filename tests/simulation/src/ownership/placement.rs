@@ -12,7 +12,7 @@
 //! | every move is needed | a shard moves only to its pin, or to a steady node that has two fewer |
 //! | lost shards are spread | a fail-over or a drain leaves the remaining nodes even, within one |
 //! | moves are rare | a node keeps the interval between moves, and retries a failed move less and less often |
-//! | drained nodes own nothing | a drained node serves only the shards that no other node takes |
+//! | drained nodes own nothing | a drained node serves only what no other node takes |
 //! | deleted shards are released | the owner of a deleted shard stops serving it |
 //!
 //! Statements are never lost or delayed here, and there are no jobs. The parent module covers both.

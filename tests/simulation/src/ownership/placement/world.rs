@@ -60,13 +60,13 @@ pub(super) struct Node {
     pub(super) drained_at: u64,
     pub(super) drained_until: u64,
     pub(super) rebalance: bool,
-    has_second: bool,
+    pub(super) has_second: bool,
     /// Whether all its claims fail before they reach the database.
     pub(super) is_unable: bool,
     pub(super) terms: BTreeMap<ShardNo, Term>,
     pub(super) moves: usize,
     pub(super) moved_at: Option<u64>,
-    planner: Planner,
+    pub(super) planner: Planner,
     heartbeat: Option<Heartbeat>,
 }
 
@@ -95,9 +95,9 @@ impl Node {
 
 /// A leader row and the index of its database.
 #[derive(Debug)]
-struct Row {
+pub(super) struct Row {
     leader: LeaderRow,
-    database: usize,
+    pub(super) database: usize,
 }
 
 #[derive(Debug)]
@@ -107,7 +107,7 @@ pub(super) struct World {
     pub(super) nodes: Vec<Node>,
     /// The catalog.
     pub(super) specs: Vec<ShardSpec>,
-    rows: BTreeMap<ShardNo, Row>,
+    pub(super) rows: BTreeMap<ShardNo, Row>,
     /// The shards whose store cannot be opened.
     pub(super) damaged: BTreeSet<ShardNo>,
     pub(super) deleted_at: BTreeMap<ShardNo, u64>,
