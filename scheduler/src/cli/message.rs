@@ -173,7 +173,7 @@ async fn may_unsubscribe(server: &Server, queue: &QueueName) -> Result<bool, Cli
         };
         output::note(format!(
             "queue {queue} has a lag of {} in stream {name}; to get these messages later, subscribe it with \
-             --stream {name} --from {offset}",
+             --stream {name} --from {offset}, which repeats those that a binding has delivered",
             output::count(*lag)
         ));
         return Ok(!std::io::stdin().is_terminal() || output::confirmed("unsubscribe it?")?);

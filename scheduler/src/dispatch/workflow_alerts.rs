@@ -6,7 +6,9 @@ use windlass_core::access::Grant;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobState, Membership};
 use windlass_core::queue::Queue;
-use windlass_core::requests::{Alert, AlertCode, GroupView, JobView, QueueView, WorkflowNodeState};
+use windlass_core::requests::{
+    Alert, AlertCode, GroupView, JobView, QueueView, WorkflowNode, WorkflowNodeState,
+};
 use windlass_core::workflow::{Stall, Workflow, read};
 
 use super::DispatcherParts;
@@ -27,6 +29,15 @@ fn describe(workflow: &Workflow, stall: Stall) -> String {
     let (name, nodes) = (workflow.name(), workflow.view().nodes);
     let open = nodes.iter().find(|node| node.batch.is_some_and(|counts| counts.open));
     let held = nodes.iter().find(|node| node.state == WorkflowNodeState::Held);
+    let is_dead =
+        |node: &&WorkflowNode| node.batch.map_or(node.state == WorkflowNodeState::Dead, |it| it.dead > 0);
+    if let (Stall::Cancellation, Some(node)) = (stall, nodes.iter().find(is_dead)) {
+        let job = node.job.map_or_else(|| "a job".to_owned(), |id| format!("job {id}"));
+        return format!(
+            "workflow {name} is being cancelled, but the compensation of {job} in {} is dead; retry or terminate it",
+            node.name
+        );
+    }
     match (stall, open, held) {
         (Stall::OpenBatch, Some(node), _) => format!(
             "batch {} of workflow {name} is open, but has got no job for an hour; close it or cancel the workflow",

@@ -177,6 +177,9 @@ fn termination_of_a_failed_compensation_lets_the_failure_node_start() {
     child.wait("approved", None);
     site.post("/workflows/w/cancel");
     compensating(site.take("member")).die("no courier");
+    site.catch_up();
+    site.advance(6 * 60_000);
+    site.until("/alerts", |alerts| alerts.to_string().contains("the compensation of a job in jobs is dead"));
     assert_eq!(site.post(&format!("{}/terminate", child.path()))["state"], "cancelled");
     assert_eq!(site.take("refund").job["attempt"], 1);
 }

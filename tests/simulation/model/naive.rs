@@ -83,7 +83,7 @@ pub(crate) struct Lease {
 pub(crate) enum Status {
     Waiting,
     Running(Lease),
-    /// The job is dead. The number orders dead jobs by the time they died.
+    /// The job is dead. The number orders dead jobs by the time they died or were updated.
     Dead(u64),
     /// The job has finished and is stored until the given time.
     Kept(JobState, u64),
@@ -105,6 +105,8 @@ pub(crate) struct Job {
     /// Whether the job was scheduled or delayed, as opposed to being ready on arrival.
     pub(crate) timed: bool,
     pub(crate) arrival: u64,
+    /// Whether the job has been updated while it was dead.
+    pub(crate) was_corrected: bool,
     pub(crate) ended_at: Option<u64>,
     pub(crate) status: Status,
 }
@@ -352,6 +354,7 @@ impl Naive {
                 crashes: 0,
                 timed: run_at > self.wall,
                 arrival: self.arrival(),
+                was_corrected: false,
                 ended_at: None,
                 status: Status::Waiting,
                 spec: spec.clone(),

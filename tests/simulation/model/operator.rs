@@ -42,6 +42,12 @@ impl Naive {
 
     pub(crate) fn update(&mut self, id: Id, priority: i8, delay_ms: Option<u64>) {
         let Some(state) = self.state(id) else { return self.answers.push(Answer::NoJob(id)) };
+        if state == JobState::Dead && delay_ms.is_none() {
+            let order = self.arrival();
+            let job = self.job(id);
+            (job.spec.priority, job.status, job.was_corrected) = (priority, Status::Dead(order), true);
+            return self.answers.push(Answer::Job(self.steps, id, state));
+        }
         if state == JobState::Running || state.is_final() {
             return self.answers.push(Answer::WrongState(id, state));
         }

@@ -137,13 +137,15 @@ pub(crate) enum Step {
 
 /// Returns whether the model can predict the result of a step.
 pub(crate) fn is_predictable(model: &Naive, step: &Step) -> bool {
-    // A dead job that outlasts the queue's retention because of its own is deleted at a later, unspecified
-    // time. The tests in `core` cover that case.
+    // A dead job that outlasts the queue's retention because of its own, or that an update has put behind
+    // newer ones, is deleted at a later, unspecified time. The tests in `core` cover that case.
     let mut after = model.clone();
     after.step(step);
     let mut jobs = model.jobs.values().chain(after.jobs.values());
     if after.retention.dead_ms.is_some()
-        && jobs.any(|job| matches!(job.status, Status::Dead(_)) && job.spec.retention_ms.is_some())
+        && jobs.any(|job| {
+            matches!(job.status, Status::Dead(_)) && (job.spec.retention_ms.is_some() || job.was_corrected)
+        })
     {
         return false;
     }

@@ -220,11 +220,6 @@ KNOWN = [
         waits_briefly_without_ttl,
     ),
     Known(
-        "a predefined exchange declared again with other flags",
-        [(0, "Exchange.Declare", {"exchange": "amq.topic", "type": "topic", "durable": True, "auto_delete": True})],
-        refused_with("for exchange 'amq."),
-    ),
-    Known(
         "unbinding with an invalid `x-match`",
         [declare(), (0, "Queue.Unbind", {"queue": "$q", "exchange": "amq.headers", "routing_key": "", "arguments": {"x-match": "some"}})],
         lambda found: found.program[-1][1].endswith("Unbind") and "x-match" in str(found.texts[1]),

@@ -82,6 +82,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"a,b\r1,2\r3,4,5\r", "line 3 has \"5\" in column 3"),
         (b"a,,b\n1,2,3\n", "line 2 has \"2\" in column 2"),
         (b",country\nde,Germany\nfr,France\n", "--header-line 1 or --header-line 2"),
+        (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
         (b",index\n0,a\n", "line 2 has \"0\" in column 1"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
