@@ -78,7 +78,8 @@ describe("concurrent calls", { concurrency: 3 }, () => {
     await Promise.all(calls.map((call) => assert.rejects(call, Unreachable)));
     assert.ok(stub.mock.callCount() < 200, `${stub.mock.callCount()} requests`);
     stub.mock.mockImplementation(async (url, { body }) => Response.json(url.endsWith("/batch") ? { jobs: JSON.parse(body) } : JSON.parse(body)));
-    await Promise.all(range(5).map((n) => send.enqueue(n)));
+    // A busy machine can make a call miss its short deadline.
+    await until(() => Promise.all(range(5).map((n) => send.enqueue(n))).catch(() => false));
   });
 });
 

@@ -45,7 +45,9 @@ def normalize(seen, session, hide_known):
             for reply in replies:
                 if reply.get("queue") == queue:
                     del reply["consumer_count"]
-    return without_times(seen)
+    # Whether a confirm precedes an error that closes its channel depends on timing.
+    closed = [key.replace("error", "confirms", 1) for key in seen if key.startswith("error")]
+    return without_times({key: value for key, value in seen.items() if key not in closed})
 
 
 def without_times(value):
@@ -160,6 +162,12 @@ def checks_properties_first(found):
     return found.program[-1][1] == "Basic.Publish" and "exchange" in theirs and ours.startswith("PRECONDITION_FAILED")
 
 
+def omits_blind_copies(found):
+    keeps_keys = any("x-dead-letter-exchange" in it and "x-dead-letter-routing-key" not in it for it in found.queues.values())
+    has_fewer = any(more < 0 for _, more in surplus(found)) or len(messages(found.windlass)) < len(messages(found.rabbitmq))
+    return keeps_keys and has_fewer and any(headers and headers.get("BCC") for headers in published(found, "headers"))
+
+
 def quorum_counts_consumers(found):
     return any(more == 0 and is_quorum(it) for it, more in surplus(found))
 
@@ -202,6 +210,24 @@ KNOWN = [
         "a default value that only one of two declarations names",
         [declare(), declare(overflow="drop-head")],
         refused_with("'drop-head' of type", "'false' of type"),
+    ),
+    Known(
+        "a second mistake in a method on an exclusive queue",
+        [
+            (0, "Queue.Declare", {"queue": "$q", "exclusive": True}),
+            (2, "Queue.Bind", {"queue": "$q", "exchange": "$missing", "routing_key": ""}),
+        ],
+        lambda found: "RESOURCE_LOCKED" in str(found.texts[1]) and any(it in str(found.texts[0]) for it in ("no exchange", "reserved prefix")),
+    ),
+    Known(
+        "a dead letter of a message with `BCC`",
+        [
+            declare("$copy"),
+            declare(max_length=1, dead_letter_exchange=""),
+            publish("a", headers={"BCC": ["$copy"]}),
+            publish("b"),
+        ],
+        omits_blind_copies,
     ),
     Known("`x-delivery-limit` on a classic queue", [declare(delivery_limit=2)], limits_classic_deliveries),
     Known(
