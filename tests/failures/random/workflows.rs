@@ -68,9 +68,14 @@ fn list_jobs(world: &mut World, views: &[WorkflowView]) -> Result<BTreeMap<(Work
     Ok(nodes)
 }
 
+/// Returns whether `node` is the failure node of a workflow that has failed, and waits for other jobs to stop.
+fn awaits_cancellation(node: &WorkflowNode) -> bool {
+    node.state == NodeState::Held && node.reason.starts_with("waits for the cancellation")
+}
+
 /// Checks that an edge keeps a held node waiting, and that none skips or cancels it.
 fn check_held(view: &WorkflowView, node: &WorkflowNode) -> Result<()> {
-    let mut waits = false;
+    let mut waits = awaits_cancellation(node) || node.reason == "runs if the workflow fails";
     for edge in &node.after {
         let earlier = view.nodes.iter().find(|it| it.name == edge.node).context("an edge has no node")?;
         let has_death = earlier.batch.is_some_and(|batch| batch.dead > 0);
@@ -122,7 +127,7 @@ fn check_workflow(view: &WorkflowView, jobs: &BTreeMap<(WorkflowId, usize), Jobs
     }
     let has = |state| view.nodes.iter().any(|node| node.state == state);
     let is_right = match view.state {
-        WorkflowState::Running => has(NodeState::Running),
+        WorkflowState::Running => has(NodeState::Running) || view.nodes.iter().any(awaits_cancellation),
         WorkflowState::Dead => has(NodeState::Dead) && !has(NodeState::Running),
         WorkflowState::Cancelled => !has(NodeState::Held),
         WorkflowState::Succeeded => {

@@ -68,6 +68,14 @@ def rejects(arguments):
     return has_limit(arguments) and arguments.get("x-overflow", "drop-head") != "drop-head"
 
 
+def checks_owner_first(found):
+    """Matches a step that Windlass refuses for the owner of its queue, where RabbitMQ checks the rest first."""
+    theirs, ours = (str(texts) for texts in found.texts)
+    has_other_mistake = "no exchange" in theirs or "reserved prefix" in theirs
+    is_ignored = found.program[-1][1] == "Queue.Unbind" and not found.texts[0]
+    return "RESOURCE_LOCKED" in ours and (has_other_mistake or is_ignored)
+
+
 def refused_with(*phrases):
     """Matches a step that only RabbitMQ refuses, with one of these texts."""
     return lambda found: not found.texts[1] and any(phrase in text for text in found.texts[0] for phrase in phrases)
@@ -217,7 +225,7 @@ KNOWN = [
             (0, "Queue.Declare", {"queue": "$q", "exclusive": True}),
             (2, "Queue.Bind", {"queue": "$q", "exchange": "$missing", "routing_key": ""}),
         ],
-        lambda found: "RESOURCE_LOCKED" in str(found.texts[1]) and any(it in str(found.texts[0]) for it in ("no exchange", "reserved prefix")),
+        checks_owner_first,
     ),
     Known(
         "a dead letter of a message with `BCC`",

@@ -26,6 +26,7 @@ impl Fact {
         let until = self.params.as_ref().and_then(|params| Some(params.unique?.1));
         self.has_key
             && match self.phase {
+                Phase::Live if self.lease.is_some_and(|lease| lease.cancel) => false,
                 Phase::Live if self.has_rerun() => self.lease.is_none(),
                 Phase::Live if until == Some(UniqueUntil::Start) => {
                     self.lease.is_none() && !self.is_between_attempts()

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 
 use windlass_core::id::{JobId, RequestId, WorkerId};
+use windlass_core::job::JobState;
 use windlass_core::queue::driver::{SessionLink, Shell};
 use windlass_core::queue::{Command, Effects, Queue, QueueOutput, Refusal, Reply, Ticket, invariants};
+use windlass_core::store::keys::JobPosition;
 use windlass_core::time::{Now, Timestamp};
 use windlass_core::wire::{ReportResult, Token, Verdict};
 
@@ -76,6 +78,9 @@ pub struct Notes {
     tickets: BTreeMap<RequestId, Ticket>,
     /// The pending reports that only release jobs. The driver makes such reports itself, without a caller.
     releases: BTreeSet<RequestId>,
+    /// The new sequence number of each dead job that was updated. A page that was read before the update has
+    /// the old record, which the queue must skip.
+    updated_dead: BTreeMap<JobId, u64>,
     wall: Timestamp,
     own: Option<RequestId>,
     about: About,
@@ -112,7 +117,11 @@ impl Notes {
         let (call, firing) =
             command.request().and_then(|request| self.callers.remove(&request)).unwrap_or_default();
         let page = |dead: &[windlass_core::queue::Stored]| {
-            dead.iter().map(|stored| (stored.job.id, stored.job.attempts())).collect()
+            let current = dead.iter().filter(|stored| {
+                let moved_to = self.updated_dead.get(&stored.job.id);
+                !matches!((stored.place, moved_to), (JobPosition::Dead { seq }, Some(new)) if seq < *new)
+            });
+            current.map(|stored| (stored.job.id, stored.job.attempts())).collect()
         };
         match command {
             Command::Enqueue { new, .. } => {
@@ -243,6 +252,12 @@ impl Shell for Notes {
             Ok(effects) => {
                 self.tickets.extend(self.own.map(|request| (request, last)));
                 let ticket = effects.ticket.unwrap_or(last);
+                let is_dead = |out: &QueueOutput| matches!(out, QueueOutput::Reply(_, Reply::Job(job)) if job.state == JobState::Dead);
+                if let About::Job(_, Act::Update(..), id) = about
+                    && effects.outs.iter().any(|(_, out)| is_dead(out))
+                {
+                    self.updated_dead.extend(queue.history_end(JobState::Dead).map(|end| (id, end - 1)));
+                }
                 effects.outs.iter().for_each(|(_, out)| self.out(&about, ticket, out));
             }
             Err(_) => {
