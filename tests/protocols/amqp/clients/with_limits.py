@@ -53,10 +53,12 @@ def declare(queue, **arguments):
 
 
 def refusal(method, *arguments, **options):
-    try:
-        getattr(connection.channel(), method)(*arguments, **options)
-    except ChannelClosedByBroker as error:
-        return error.reply_code
+    # On the shared connection, pika would raise the error again in the next `sleep`.
+    with connect() as other:
+        try:
+            getattr(other.channel(), method)(*arguments, **options)
+        except ChannelClosedByBroker as error:
+            return error.reply_code
     return None
 
 
