@@ -147,9 +147,8 @@ def consumer_that_misses_messages():
 
 
 def many_readers_of_large_messages():
+    # No subscriptions here: `--test` would store their copies in memory. `failures/streams/memory.rs` has them.
     declare("large", queue_type="stream")
-    for number in range(120):
-        api(f"/subscriptions/fed{number}", {"stream": "large"}, "PUT")
     channel.basic_publish("", "large", b"x" * (3 * MIB))
     readers, received = connect(), []
     for _ in range(120):
