@@ -68,7 +68,7 @@ fn list_jobs(world: &mut World, views: &[WorkflowView]) -> Result<BTreeMap<(Work
     Ok(nodes)
 }
 
-/// Returns whether `node` is the failure node of a workflow that has failed, and waits for other jobs to stop.
+/// Returns whether `node` is the failure node of a failed workflow, and waits for other jobs to stop.
 fn awaits_cancellation(node: &WorkflowNode) -> bool {
     node.state == NodeState::Held && node.reason.starts_with("waits for the cancellation")
 }
