@@ -55,6 +55,32 @@ async fn backup_continues_after_a_lost_connection_and_fails_if_the_server_stays_
     Ok(())
 }
 
+/// Forwards one connection to `server`, and drops all responses after the first 2.5 MiB without closing it.
+fn stalling_proxy(server: SocketAddr) -> Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let address = listener.local_addr()?.to_string();
+    std::thread::spawn(move || -> std::io::Result<()> {
+        let (client, server) = (listener.accept()?.0, TcpStream::connect(server)?);
+        std::thread::scope(|scope| {
+            scope.spawn(|| std::io::copy(&mut (&server).take(5 << 19), &mut &client));
+            let _ = std::io::copy(&mut &client, &mut &server);
+            server.shutdown(Shutdown::Both)
+        })
+    });
+    Ok(address)
+}
+
+#[tokio::test]
+async fn backup_fails_if_the_server_sends_nothing_for_the_stall_timeout() -> Result<()> {
+    let (data, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let (server, _client) = server_with(data.path(), 4).await?;
+    let proxy = stalling_proxy(server.native)?;
+    let flags = ["--server", &proxy, "--no-follow", "--stall-timeout", "1s"];
+    expect(&backup(&dir.path().join("copy"), &flags).output()?, 5, "has sent nothing for 1s")?;
+    ensure!(is_empty(dir.path()));
+    Ok(())
+}
+
 #[tokio::test]
 async fn restart_of_the_server_fails_the_backups_in_progress() -> Result<()> {
     let dir = tempfile::tempdir()?;
