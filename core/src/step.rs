@@ -5,7 +5,7 @@
 //! and the name. The time separates jobs that reuse an id.
 //!
 //! If a saved step has the same name as a wait or signal, the later of the two has the key of the name's
-//! [twin](names::twin). That key exists only while the other one does.
+//! twin (see `names::twin`). That key exists only while the other one does.
 
 pub(crate) mod names;
 
