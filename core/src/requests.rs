@@ -245,7 +245,7 @@ pub enum Response {
     WorkflowCounts(WorkflowCounts),
     /// A page of a stream, with the stream's incarnation.
     IncarnationPage(IncarnationPage),
-    /// What a deletion would remove.
+    /// The counts of the items that a deletion would remove.
     DeletionCount(DeletionCount),
 }
 

@@ -54,7 +54,7 @@ impl Deletion {
     }
 }
 
-/// What a [`Deletion`] would remove.
+/// The counts of the items that a [`Deletion`] would remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
 #[non_exhaustive]
 pub struct DeletionCount {

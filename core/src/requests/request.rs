@@ -693,7 +693,7 @@ pub enum Request {
     /// Like [`Request::ReadStream`], but refused if the stream has another incarnation. Answer:
     /// [`Response::IncarnationPage`].
     ReadIncarnation {
-        /// What to read.
+        /// The parameters of the read.
         read: Box<StreamRead>,
         /// The incarnation of an earlier page, or `None` for any.
         incarnation: Option<u64>,

@@ -55,7 +55,7 @@ impl fmt::Display for Hold {
     }
 }
 
-/// What limits the next page of a subscription.
+/// The limits on the next page of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FeedRoom {
     /// The queue's jobs.

@@ -31,7 +31,7 @@ const MAX_BYTES: &str = "x-max-length-bytes";
 pub(super) const OFFSET: &str = "x-stream-offset";
 /// The arguments of `queue.declare` that have an effect on a stream.
 pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
-/// What a connection learns about one of its consumers of streams.
+/// An event from a stream consumer to its connection.
 pub(super) enum StreamEvent {
     /// The stream has a message for it.
     Arrived(ConsumerId),

@@ -34,7 +34,7 @@ struct Subscribed {
     settings: QueueSettings,
 }
 
-/// What the task of a feed remembers between pages.
+/// The state that a feed's task keeps between pages.
 #[derive(Default)]
 struct Feeder {
     pause: Duration,

@@ -11,7 +11,7 @@ pub(super) const FREE_PAGE: PageSize = PageSize { messages: 16, bytes: 4 * 1024 
 /// The memory of a message in a page beyond its stored size, in bytes.
 const ENTRY_BYTES: usize = 256;
 
-/// Who reads a page. Each has a budget of its own, so that no client can stop the subscriptions.
+/// The kind of reader. Each kind has its own budget, so that no client can stop the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lane {
     Clients,
