@@ -18,12 +18,27 @@ const WARNED_KEYS_MAX: usize = 1_000;
 /// Like `serde_json::to_vec`, but refuses NaN and infinity, which would arrive as `null`.
 pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
     let json = serde_json::to_vec(value)?;
-    if contains(&json, b"null")
-        && let Err(finding @ Finding::NotFinite(_)) = value.serialize(Inspector::NUMBERS)
-    {
-        return Err(serde_json::Error::custom(finding));
+    if contains(&json, b"null") {
+        match Inspector::numbers(value) {
+            Err(finding @ Finding::NotFinite(_)) => return Err(serde_json::Error::custom(finding)),
+            Ok(true) => warn_of_nested_none(type_name::<T>()),
+            _ => {}
+        }
     }
     Ok(json)
+}
+
+/// `Some(None)` is not refused, because a type with its own `Deserialize` can restore it.
+#[cold]
+fn warn_of_nested_none(of_type: &'static str) {
+    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(of_type) {
+        tracing::warn!(
+            of_type,
+            "a value contains Some(None), which is written as null and normally arrives as None; use an enum, \
+             or serde_with::rust::double_option"
+        );
+    }
 }
 
 /// Returns an error message if `value`, whose JSON is `json`, is a `Result::Err` or a list with one. This is
@@ -32,7 +47,7 @@ pub(crate) fn hidden_error<T: Serialize + ?Sized>(value: &T, json: &[u8]) -> Opt
     if !contains(json, b"{\"Err\":") {
         return None;
     }
-    let Err(Finding::Error(error)) = value.serialize(Inspector::ERRORS) else { return None };
+    let Err(Finding::Error(error)) = Inspector::errors(value) else { return None };
     Some(format!(
         "{error} (this error was returned inside `Ok`; add `?`, or put it into a struct to keep it)"
     ))
@@ -106,6 +121,14 @@ mod tests {
         }
         let nested = Report { value: BTreeMap::from([("a", Err::<(), _>((1, f32::NAN)))]) };
         assert!(to_vec(&nested).unwrap_err().to_string().contains("NaN"));
+    }
+
+    #[test]
+    fn only_none_directly_inside_some_is_reported() {
+        assert!(Inspector::numbers(&Report { value: [Some(None::<u8>)] }).unwrap());
+        assert!(!Inspector::numbers(&Some(Report { value: None::<u8> })).unwrap());
+        assert!(!Inspector::numbers(&Some([None::<u8>])).unwrap());
+        assert!(to_vec(&(Some(None::<u8>), f64::NAN)).is_err());
     }
 
     #[test]

@@ -222,21 +222,21 @@ pub(crate) async fn enqueue_batch(
     Ok(json(if is_repeated { StatusCode::OK } else { StatusCode::CREATED }, &TakenAll { jobs }))
 }
 
-/// Enqueues jobs, and marks those whose derived id belongs to a job of another kind.
+/// Enqueues jobs, and marks those whose chosen id belongs to a job of another kind.
 async fn take(
     dashboard: &Dashboard,
     queue: QueueName,
     jobs: Vec<JobSpec>,
     key: Option<IdempotencyKey>,
 ) -> Result<Vec<Taken>, Problem> {
-    let derived = |(index, job): (usize, &JobSpec)| {
-        job.id.filter(JobId::is_derived).map(|id| (index, id, job.kind.clone()))
+    let chosen = |(index, job): (usize, &JobSpec)| {
+        job.id.filter(|id| id.time().is_none()).map(|id| (index, id, job.kind.clone()))
     };
-    let mut derived: Vec<_> = jobs.iter().enumerate().filter_map(derived).collect();
+    let mut chosen: Vec<_> = jobs.iter().enumerate().filter_map(chosen).collect();
     let entries = submit_once(dashboard, queue.clone(), jobs, key).await?;
     let mut taken: Vec<_> = entries.iter().map(Taken::from).collect();
-    derived.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
-    for (index, id, kind) in derived {
+    chosen.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
+    for (index, id, kind) in chosen {
         match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
             Ok(known) => taken[index].other_kind = known.kind_other_than(&kind).map(str::to_owned),
             Err(error) if error.code != ErrorCode::NotFound => return Err(error.into()),

@@ -98,13 +98,14 @@ fn name_in_base64_reaches_the_same_queue_as_a_percent_encoded_one() {
 }
 
 #[test]
-fn duplicate_names_the_other_kind_that_has_used_a_derived_id() {
+fn duplicate_names_the_other_kind_that_has_used_a_chosen_id() {
     let site = Site::open();
-    let id = "01890a5d-ac96-874b-bcce-b302099a8057";
-    site.enqueue(json!({"kind": "receipt", "id": id}));
-    let jobs = json!([{"kind": "new"}, {"kind": "invoice", "id": id}]);
-    let batch = site.post("/api/v1/jobs/batch", json!({"jobs": jobs})).json();
-    assert_eq!(batch["jobs"][1], json!({"id": id, "duplicate_of": id, "other_kind": "receipt"}));
-    let again = site.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
-    assert_eq!(again, json!({"id": id, "duplicate_of": id}));
+    for id in ["01890a5d-ac96-874b-bcce-b302099a8057", "01890a5d-ac96-474b-bcce-b302099a8057"] {
+        site.enqueue(json!({"kind": "receipt", "id": id}));
+        let jobs = json!([{"kind": "new"}, {"kind": "invoice", "id": id}]);
+        let batch = site.post("/api/v1/jobs/batch", json!({"jobs": jobs})).json();
+        assert_eq!(batch["jobs"][1], json!({"id": id, "duplicate_of": id, "other_kind": "receipt"}));
+        let again = site.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
+        assert_eq!(again, json!({"id": id, "duplicate_of": id}));
+    }
 }

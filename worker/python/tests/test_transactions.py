@@ -467,3 +467,61 @@ def test_step_must_commit_what_it_has_written_in_an_implicit_transaction(windlas
     engine.dispose()
     expected = ("dead", True) if ending == "nothing" else ("succeeded", False)
     assert (handle.status().state, "has not committed its writes" in handle.status().reason) == expected
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "async psycopg", "asyncpg"])
+def test_step_inside_a_block_of_a_driver_is_refused(windlass_fake, database, driver):
+    jobs = Windlass()
+
+    @jobs.job
+    def blocking() -> None:
+        with psycopg.connect(database) as connection:
+            with connection.transaction():
+                connection.execute("SELECT 1")
+            current_job().save("after", 1)
+            with connection.transaction():
+                current_job().save("inside", 1)
+
+    @jobs.job
+    async def asynchronous() -> None:
+        connection = await (asyncpg.connect if driver == "asyncpg" else psycopg.AsyncConnection.connect)(database)
+
+        async def query() -> None:
+            async with connection.transaction():
+                await connection.execute("SELECT 1")
+
+        try:
+            await current_job().astep("around", query)
+            await query()
+            await current_job().asave("after", 1)
+            async with connection.transaction():
+                await current_job().asave("inside", 1)
+        finally:
+            await connection.close()
+
+    (blocking if driver == "psycopg" else asynchronous).enqueue()
+    with pytest.raises(RuntimeError, match="'inside' is inside a database transaction"):
+        windlass_fake.run_all(jobs)
+
+
+@pytest.mark.parametrize("ending", ["nothing", "commit", "autocommit", "fixture"])
+def test_step_must_commit_what_it_has_written_with_psycopg(windlass_fake, database, ending):
+    jobs = Windlass()
+
+    def charge() -> None:
+        connection.execute("DELETE FROM windlass_outbox")
+        if ending == "commit":
+            connection.commit()
+        connection.execute("SELECT 1")
+
+    @jobs.job
+    def order() -> None:
+        current_job().step("charge", charge)
+
+    handle = order.enqueue()
+    with psycopg.connect(database, autocommit=ending == "autocommit") as connection:
+        around = connection.transaction(force_rollback=True) if ending == "fixture" else contextlib.nullcontext()
+        with around:
+            windlass_fake.run_all(jobs, raise_errors=False)
+    expected = ("dead", True) if ending == "nothing" else ("succeeded", False)
+    assert (handle.status().state, "has not committed its writes" in handle.status().reason) == expected

@@ -1,5 +1,7 @@
 //! A serialiser that writes nothing, and stops at what JSON would hide.
 
+use std::cell::Cell;
+
 use serde::ser::{self, Serialize, Serializer};
 
 /// The reason why the [`Inspector`] stopped.
@@ -24,20 +26,36 @@ type Inspected = Result<(), Finding>;
 
 /// Looks either for numbers that are not finite, or for a `Result::Err` outside structs and maps.
 #[derive(Clone, Copy)]
-pub(super) struct Inspector {
+pub(super) struct Inspector<'a> {
     finds_errors: bool,
+    /// Whether the value is directly inside a `Some`.
+    is_in_some: bool,
+    /// Set if there is a `Some(None)`, which does not stop the inspection.
+    has_nested_none: &'a Cell<bool>,
 }
 
-impl Inspector {
-    pub(super) const NUMBERS: Inspector = Inspector { finds_errors: false };
-    pub(super) const ERRORS: Inspector = Inspector { finds_errors: true };
+impl Inspector<'_> {
+    /// Looks for numbers that are not finite, and returns whether the value contains `Some(None)`.
+    pub(super) fn numbers<T: Serialize + ?Sized>(value: &T) -> Result<bool, Finding> {
+        let has_nested_none = &Cell::new(false);
+        value.serialize(Inspector { finds_errors: false, is_in_some: false, has_nested_none })?;
+        Ok(has_nested_none.get())
+    }
+
+    pub(super) fn errors<T: Serialize + ?Sized>(value: &T) -> Inspected {
+        value.serialize(Inspector {
+            finds_errors: true,
+            is_in_some: false,
+            has_nested_none: &Cell::new(false),
+        })
+    }
 
     fn element<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
-        value.serialize(self)
+        value.serialize(Inspector { is_in_some: false, ..self })
     }
 
     fn field<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
-        if self.finds_errors { Ok(()) } else { value.serialize(self) }
+        if self.finds_errors { Ok(()) } else { self.element(value) }
     }
 }
 
@@ -50,26 +68,26 @@ macro_rules! constant {
     )*};
 }
 
-impl Serializer for Inspector {
+impl Serializer for Inspector<'_> {
     type Ok = ();
     type Error = Finding;
-    type SerializeSeq = Inspector;
-    type SerializeTuple = Inspector;
-    type SerializeTupleStruct = Inspector;
-    type SerializeTupleVariant = Inspector;
-    type SerializeMap = Inspector;
-    type SerializeStruct = Inspector;
-    type SerializeStructVariant = Inspector;
+    type SerializeSeq = Self;
+    type SerializeTuple = Self;
+    type SerializeTupleStruct = Self;
+    type SerializeTupleVariant = Self;
+    type SerializeMap = Self;
+    type SerializeStruct = Self;
+    type SerializeStructVariant = Self;
 
     constant! { () = |_| ();
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
-        serialize_none() serialize_unit() serialize_unit_struct(&'static str)
+        serialize_unit() serialize_unit_struct(&'static str)
         serialize_unit_variant(&'static str, u32, &'static str)
     }
 
-    constant! { Inspector = std::convert::identity;
+    constant! { Self = std::convert::identity;
         serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
         serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
         serialize_tuple_variant(&'static str, u32, &'static str, usize)
@@ -84,8 +102,13 @@ impl Serializer for Inspector {
         if number.is_finite() || self.finds_errors { Ok(()) } else { Err(Finding::NotFinite(number)) }
     }
 
+    fn serialize_none(self) -> Inspected {
+        self.has_nested_none.set(self.has_nested_none.get() || self.is_in_some);
+        Ok(())
+    }
+
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Inspected {
-        self.element(value)
+        value.serialize(Inspector { is_in_some: true, ..self })
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Inspected {
@@ -113,7 +136,7 @@ impl Serializer for Inspector {
 /// Implements a trait for the parts of a compound value, which are passed to the method `$inspect`.
 macro_rules! compound {
     ($($name:ident: $($method:ident($($key:ty)?)),+ => $inspect:ident;)*) => {$(
-        impl ser::$name for Inspector {
+        impl ser::$name for Inspector<'_> {
             type Ok = ();
             type Error = Finding;
 

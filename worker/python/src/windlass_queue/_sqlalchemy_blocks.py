@@ -20,7 +20,7 @@ from ._running import running
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
 #: The transactions in which the function of the current step has written.
 _written: ContextVar[set[Any] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
-_WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
+WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
 #: The module, class and event by which SQLAlchemy reports its work. An entry is removed once it has a listener.
 _unwatched = [
     ("sqlalchemy", "Engine", "begin"),
@@ -62,7 +62,7 @@ def _count_unflushed() -> int:
 
 
 def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
-    if (written := _written.get()) is None or not _WRITE.match(statement) or not hasattr(connection, "get_transaction"):
+    if (written := _written.get()) is None or not WRITE.match(statement) or not hasattr(connection, "get_transaction"):
         return
     # SQLAlchemy keeps a transaction object in autocommit mode too.
     driver = getattr(connection.connection, "dbapi_connection", None)

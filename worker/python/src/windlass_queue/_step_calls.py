@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from ._errors import Dead, Snooze, WindlassError
 from ._forks import ending_forks
 from ._http import in_thread
-from ._sqlalchemy_blocks import watching_writes
 from ._step_table import FAILED, Key
 from ._step_values import check_not_coroutine, encode, result_codec, unwrap
+from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
 
 if TYPE_CHECKING:

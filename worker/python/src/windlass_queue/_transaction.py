@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from . import _sqlalchemy_blocks
+from . import _driver_blocks, _sqlalchemy_blocks
 from ._errors import WindlassError
 from ._options import OutgoingJob, encode_json, without_none
 
@@ -66,7 +66,14 @@ list_open_in_django: Callable[[], Sequence[object]] = tuple
 
 def list_open() -> Sequence[object]:
     """Returns an object for each transaction that the application has explicitly opened in this thread or task."""
-    return [*list_open_in_django(), *_sqlalchemy_blocks.open_blocks()]
+    return [*list_open_in_django(), *_sqlalchemy_blocks.open_blocks(), *_driver_blocks.open_blocks()]
+
+
+@contextmanager
+def watching_writes() -> Iterator[Callable[[], bool]]:
+    """Yields a function that says whether the block has written something to a database without committing it."""
+    with _sqlalchemy_blocks.watching_writes() as in_sqlalchemy, _driver_blocks.watching_writes() as in_driver:
+        yield lambda: in_sqlalchemy() or in_driver()
 
 
 def resolve(tx: object) -> object:

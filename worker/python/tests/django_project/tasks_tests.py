@@ -95,9 +95,9 @@ def test_worker_starts_as_manage_py_does_and_replaces_a_broken_connection(worker
     shared, isolated = (finished(it.enqueue()).return_value for it in (tasks.shared_process, tasks.isolated_process))
     assert (shared["is_set_up"], isolated["is_set_up"]) == (True, True)
     assert shared["pid"] not in (isolated["pid"], isolated["parent"])
-    # With another default, a pool cannot import Django's models in any process.
     if multiprocessing.get_all_start_methods()[0] == "fork":
-        assert finished(tasks.use_a_pool.enqueue()).return_value["parent"] == shared["pid"]
+        assert finished(tasks.use_a_pool.enqueue(None)).return_value["parent"] == shared["pid"]
+    assert finished(tasks.use_a_pool.enqueue("forkserver")).return_value["pid"] != shared["pid"]
 
     backend = database_process.using(max_attempts=1)
     first = backend.enqueue().result(DEADLINE)

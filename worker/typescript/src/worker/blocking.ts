@@ -2,6 +2,7 @@
 
 import { type AsyncHook, createHook } from "node:async_hooks";
 import { type CallContext, currentCall } from "./call-context.js";
+import { watchTransactions } from "./transactions.js";
 
 /** A shorter callback is ordinary sharing of the event loop. */
 const BLOCK_MS_MIN = 50;
@@ -30,6 +31,7 @@ export function stopMeasuringBlocking(): void {
 
 /** Runs the beginning of a handler, which has no callback of its own, in the context of its call. */
 export function runAs<Value>(call: CallContext, run: () => Value): Value {
+  watchTransactions();
   if (!hook) return currentCall.run(call, run);
   enter(call);
   try {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import multiprocessing
 import runpy
 import sys
 
@@ -93,6 +94,8 @@ def load_through_script() -> list[Windlass]:
 
 def load() -> list[Windlass]:
     """The target that each process of `manage.py windlass_worker` runs."""
+    if "forkserver" in multiprocessing.get_all_start_methods():
+        multiprocessing.set_forkserver_preload(["__main__", f"{__package__}._preload"])
     if not apps.ready:
         django.setup()
     # Each idle thread keeps a connection, and after a restart of the database each would fail one task.

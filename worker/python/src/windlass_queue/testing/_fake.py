@@ -147,7 +147,7 @@ class Store:
 
     def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
         if (known := self._jobs.get((job.queue, id))) is not None:
-            is_reused = job.topic is None and uuid.UUID(id).version == 8 and known.view["kind"] != job.kind
+            is_reused = job.topic is None and uuid.UUID(id).version != 7 and known.view["kind"] != job.kind
             return Receipt(id, duplicate=True, other_kind=known.view["kind"] if is_reused else None)
         body, now_ms = json.loads(data), _now_ms()
         self.recorded.append(dataclasses.replace(job, payload=body["payload"]))

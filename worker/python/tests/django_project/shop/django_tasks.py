@@ -67,8 +67,8 @@ def isolated_process():
 
 
 @task
-def use_a_pool():
-    with multiprocessing.Pool(1) as pool:
+def use_a_pool(start_method):
+    with multiprocessing.get_context(start_method).Pool(1) as pool:
         return pool.apply_async(describe_process).get(60)
 
 

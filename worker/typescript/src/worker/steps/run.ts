@@ -1,6 +1,5 @@
 // Coordinates the steps and waits of one run of a handler, and detects their misuse.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { hasCode, messageOf } from "../../errors.js";
 import { parseValue } from "../../json.js";
@@ -11,32 +10,13 @@ import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
 import { LeaseLost } from "../stop-reasons.js";
+import { isInTransaction } from "../transactions.js";
 import { watch } from "../watched-promise.js";
 import { Names, type Turn } from "./names.js";
+import { currentPlace, type Operation, type Place } from "./place.js";
 import { StepValues, type Table } from "./values.js";
 
-/** The place in the handler from which a method is called. */
-interface Place {
-  /** The step whose function is running. A wait inside it would wait for that step for ever. */
-  inside: Operation | undefined;
-  turn: Turn | undefined;
-  /** Whether the code runs in the function of `onCancel`. */
-  isCompensation: boolean;
-}
-
-/** A call of a method by the handler. */
-export interface Operation extends Place {
-  method: string;
-  /** Describes it in messages, such as `sleep("grace")`. */
-  label: string;
-  /** Whether a step inside this one has thrown the job's reason to stop. */
-  wasStopped?: boolean;
-  /** The names of the steps inside this one, at any depth. */
-  inner?: Set<string>;
-}
-
-/** A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory. */
-const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
+export type { Operation };
 
 /** Each call returns a new promise, so that the handler that awaits it can be garbage-collected. */
 const never = (): Promise<never> => new Promise(() => {});
@@ -223,6 +203,7 @@ export class StepRun {
   }
 
   claim(operation: Operation, table: Table, name: string): void {
+    this.#checkNotInTransaction(operation);
     this.checked(() => this.names.claim(table, name, operation.method, operation.turn));
     if (operation.method !== "save") for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
   }
@@ -263,6 +244,15 @@ export class StepRun {
     let { turn } = place;
     while (turn?.hasEnded) turn = turn.outer;
     return { inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined, turn, isCompensation: place.isCompensation };
+  }
+
+  /** Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever. */
+  #checkNotInTransaction({ label, inside }: Operation): void {
+    const places: (Operation | undefined)[] = [undefined];
+    for (let outer = inside; outer; outer = outer.inside) places.push(outer);
+    if (!isInTransaction(this.job.context, places)) return;
+    const cause = "a rollback would undo the work, but not the record that it is done";
+    throw new Dead(`${label} is inside a database transaction, and ${cause}; open the transaction inside the function of each step`);
   }
 
   /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */

@@ -1,0 +1,136 @@
+"""Finds the transactions that a handler has opened with psycopg or asyncpg, and its uncommitted writes with psycopg.
+
+The drivers have no events, so a few of their public methods are wrapped once a handler runs. Neither is imported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import sys
+import threading
+import weakref
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from typing import Any
+
+from ._running import running
+from ._sqlalchemy_blocks import WRITE
+
+#: The `transaction()` blocks that this thread or task has entered and not left.
+_blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", default=())
+#: The connections on which the function of the current step has written in their present transaction.
+_written: ContextVar[set[Any] | None] = ContextVar("windlass_driver_writes", default=None)
+#: The connections whose present transaction a handler has begun. That of a test's fixture does not count.
+_begun: weakref.WeakSet[Any] = weakref.WeakSet()
+#: The status that libpq reports outside a transaction.
+_IDLE = 0
+#: These packages send their statements through psycopg, and are asked about their transactions directly.
+_FRAMEWORKS = ("django.", "sqlalchemy.")
+#: How many callers of a statement are searched for a framework. Tracing libraries add a few.
+_CALLERS_MAX = 8
+_lock = threading.Lock()
+
+
+def _enter(block: Any, *_: Any, **__: Any) -> None:
+    _blocks.set((*_blocks.get(), block))
+    if getattr(block, "_outer_transaction", False):
+        _begin(block.connection)
+
+
+def _leave(block: Any, *_: Any, **__: Any) -> None:
+    _blocks.set(tuple(it for it in _blocks.get() if it is not block))
+
+
+def _begin(connection: Any) -> None:
+    _begun.add(connection)
+    (_written.get() or set()).discard(connection)
+
+
+def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
+    connection = cursor.connection
+    if connection.pgconn.transaction_status == _IDLE:
+        _begin(connection)
+    if (written := _written.get()) is not None and connection in _begun and not _is_called_by_framework():
+        text = query.decode(errors="replace") if isinstance(query, bytes) else query
+        if isinstance(text, str) and WRITE.match(text):
+            written.add(connection)
+
+
+def _is_called_by_framework() -> bool:
+    frame = inspect.currentframe()
+    for _ in range(_CALLERS_MAX):
+        if frame is None or (frame := frame.f_back) is None:
+            break
+        if frame.f_globals.get("__name__", "").startswith(_FRAMEWORKS):
+            return True
+    return False
+
+
+#: The module, class and method to wrap, with the function that is told of its calls. Wrapped ones are removed.
+_unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
+    ("psycopg", "Transaction", "__enter__", _enter),
+    ("psycopg", "Transaction", "__exit__", _leave),
+    ("psycopg", "AsyncTransaction", "__aenter__", _enter),
+    ("psycopg", "AsyncTransaction", "__aexit__", _leave),
+    ("asyncpg.transaction", "Transaction", "__aenter__", _enter),
+    ("asyncpg.transaction", "Transaction", "__aexit__", _leave),
+    *(
+        ("psycopg", name, method, _execute)
+        for name in ("Cursor", "AsyncCursor")
+        for method in ("execute", "executemany")
+    ),
+]
+
+
+def _wrap(method: Callable[..., Any], notify: Callable[..., None]) -> Callable[..., Any]:
+    """Notifies before each call in a handler. A block is reported afterwards, because entering it may fail."""
+
+    @contextlib.contextmanager
+    def notifying(args: Any, kwargs: Any) -> Iterator[None]:
+        if notify is not _enter:
+            notify(*args, **kwargs)
+        yield
+        if notify is _enter:
+            notify(*args, **kwargs)
+
+    @functools.wraps(method)
+    def call(*args: Any, **kwargs: Any) -> Any:
+        if running.get(None) is None:
+            return method(*args, **kwargs)
+        with notifying(args, kwargs):
+            return method(*args, **kwargs)
+
+    @functools.wraps(method)
+    async def acall(*args: Any, **kwargs: Any) -> Any:
+        if running.get(None) is None:
+            return await method(*args, **kwargs)
+        with notifying(args, kwargs):
+            return await method(*args, **kwargs)
+
+    return acall if inspect.iscoroutinefunction(method) else call
+
+
+def open_blocks() -> tuple[object, ...]:
+    """Returns the blocks that a handler has entered since the first call, and has not left."""
+    if "psycopg" in sys.modules or "asyncpg" in sys.modules:
+        with _lock:
+            for entry in list(_unwrapped):
+                module, name, method, notify = entry
+                # Another thread may still be importing the module.
+                if (target := getattr(sys.modules.get(module), name, None)) is not None:
+                    setattr(target, method, _wrap(getattr(target, method), notify))
+                    _unwrapped.remove(entry)
+    return _blocks.get()
+
+
+@contextlib.contextmanager
+def watching_writes() -> Iterator[Callable[[], bool]]:
+    """Yields a function that says whether the block has written something that is not committed."""
+    written: set[Any] = set()
+    token = _written.set(written)
+    try:
+        yield lambda: any(not it.closed and it.pgconn.transaction_status != _IDLE for it in written)
+    finally:
+        _written.reset(token)

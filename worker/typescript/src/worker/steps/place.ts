@@ -1,0 +1,27 @@
+// Describes where in a handler a step or wait is called.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+import type { Turn } from "./names.js";
+
+/** The place in the handler from which a method is called. */
+export interface Place {
+  /** The step whose function is running. A wait inside it would wait for that step for ever. */
+  inside: Operation | undefined;
+  turn: Turn | undefined;
+  /** Whether the code runs in the function of `onCancel`. */
+  isCompensation: boolean;
+}
+
+/** A call of a method by the handler. */
+export interface Operation extends Place {
+  method: string;
+  /** Describes it in messages, such as `sleep("grace")`. */
+  label: string;
+  /** Whether a step inside this one has thrown the job's reason to stop. */
+  wasStopped?: boolean;
+  /** The names of the steps inside this one, at any depth. */
+  inner?: Set<string>;
+}
+
+/** A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory. */
+export const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
