@@ -85,6 +85,9 @@ pub enum Change {
     DeclareQueueWith(Box<QueueDeclaration>),
     /// Replaces the [policies](Topology::policies).
     PutPolicies(Option<Arc<str>>),
+    /// Like [`FeedQueue`](Change::FeedQueue), for a restart at an offset that the subscription has not passed.
+    /// It is no replay, so the messages that a binding has delivered are still skipped.
+    AdvanceFeed(Box<StreamSubscription>, (StreamNo, u64)),
 }
 
 /// The conditions for deleting a queue. The default is to delete it unconditionally.
@@ -125,7 +128,7 @@ impl Change {
             | Change::PutStream(name, _)
             | Change::DeclareStream { name, .. }
             | Change::DeleteStream(name) => Some(name),
-            Change::FeedQueue(wanted, _) => Some(&wanted.queue),
+            Change::FeedQueue(wanted, _) | Change::AdvanceFeed(wanted, _) => Some(&wanted.queue),
             Change::DeclareQueueWith(wanted) => Some(&wanted.name),
             Change::PutPolicies(_) => None,
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
@@ -318,7 +321,8 @@ impl Topology {
                 planner.declare_stream(name, *declared, *imported)?;
             }
             Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
-            Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start)?,
+            Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start, false)?,
+            Change::AdvanceFeed(wanted, start) => planner.feed_queue(wanted, *start, true)?,
             Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
             Change::PutPolicies(policies) => planner.put_policies(policies.as_ref())?,
         }

@@ -1,12 +1,14 @@
 //! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only
 //! what its stream receives.
 
+use std::sync::Arc;
+
 use super::change::Planner;
 use super::patterns::overlap;
 use super::records::json;
 use super::streams::{conflict, key};
 use super::topology::Edit;
-use super::{Destination, Feed, MessageFilter, RoutingError, Topology, no_stream};
+use super::{Binding, Destination, Feed, MessageFilter, RoutingError, Topology, no_stream};
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::limits::STREAM_CONSUMERS_MAX;
@@ -30,6 +32,21 @@ impl Topology {
         let received = || bindings().map(|binding| binding.routing_key.as_str()).chain([stream.as_str()]);
         topics.find(|topic| !received().any(|pattern| overlap(pattern, topic)))
     }
+
+    /// Returns whether the queue of a binding already selects its topic through a filter or a stream. The
+    /// binding would bypass either.
+    #[must_use]
+    pub fn is_superseded(&self, binding: &Binding) -> bool {
+        let Destination::Queue(queue) = &binding.to else { return false };
+        let is_filtered = |other: &Arc<Binding>| {
+            other.exchange == binding.exchange
+                && other.routing_key == binding.routing_key
+                && !other.filter.text().is_empty()
+        };
+        let is_fed =
+            |feed: &Feed| binding.exchange == TOPIC_EXCHANGE && feed.topics.contains(&binding.routing_key);
+        self.feed(queue).is_some_and(is_fed) || self.bindings_to(binding.to.clone()).any(is_filtered)
+    }
 }
 
 impl Planner<'_> {
@@ -37,6 +54,7 @@ impl Planner<'_> {
         &mut self,
         wanted: &StreamSubscription,
         (stream, start): (StreamNo, u64),
+        is_forward: bool,
     ) -> Result<(), RoutingError> {
         let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
         requester.check(Operation::SubscribeToStream, Some(&wanted.stream))?;
@@ -76,9 +94,10 @@ impl Planner<'_> {
                 wanted.stream
             )));
         }
-        let (no, start) = match known.filter(|_| !wanted.restart) {
-            Some(known) => (known.no, known.start),
-            None => (self.next_no(), start),
+        let (no, start) = match known {
+            Some(known) if !wanted.restart => (known.no, known.start),
+            Some(known) if is_forward => (known.no, start),
+            _ => (self.next_no(), start),
         };
         let filter = MessageFilter::parse(&wanted.filter)?;
         let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
@@ -123,6 +142,6 @@ impl Planner<'_> {
             filter,
             ..StreamSubscription::default()
         };
-        self.feed_queue(&wanted, (feed.stream, feed.start))
+        self.feed_queue(&wanted, (feed.stream, feed.start), false)
     }
 }

@@ -70,7 +70,7 @@ impl Topology {
         logs: &Logs,
         now: Timestamp,
     ) -> Option<StreamConsumer> {
-        let position = logs.position(feed.stream, &Reader::Feed(feed.no)).unwrap_or(Position::at(feed.start));
+        let position = logs.feed_position(feed);
         let hold = logs.readers(feed.stream)?.holds.get(&feed.no);
         let problem = match (self.unreceived(stream, feed.topics.iter()), hold) {
             (_, Some((_, since))) if now.since_ms(*since) >= HELD_MINUTES * 60_000 => {
@@ -93,7 +93,7 @@ impl Topology {
     #[must_use]
     pub fn lag_of(&self, queue: &QueueName, logs: &Logs) -> Option<u64> {
         let feed = self.feed(queue)?;
-        let offset = logs.position(feed.stream, &Reader::Feed(feed.no)).map_or(feed.start, |it| it.offset);
+        let offset = logs.feed_position(feed).offset;
         logs.bounds(feed.stream)
             .map(|bounds| bounds.end.offset.saturating_sub(offset.max(bounds.first.offset)))
     }

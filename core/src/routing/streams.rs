@@ -37,12 +37,12 @@ pub struct StreamRecord {
 /// The subscription of a queue to a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Feed {
-    /// Identifies the stored position. A subscription that is moved gets a new number, so that a page in
+    /// Identifies the stored position. A subscription that is moved back gets a new number, so that a page in
     /// flight cannot overwrite the move.
     pub no: u64,
     /// The stream.
     pub stream: StreamNo,
-    /// The offset at which to start while there is no stored position.
+    /// The offset at which to go on, unless the stored position is further.
     pub start: u64,
     /// The topic patterns. An empty list matches all topics.
     pub topics: Vec<String>,

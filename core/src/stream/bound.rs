@@ -1,15 +1,25 @@
 //! Keeps a subscription from repeating the messages that its queue has got through a binding.
 //!
-//! A stored message lists these subscriptions by number. The list is made when the message is published, so
-//! later changes of topics or bindings can neither lose nor repeat it. A replay has a new number, and
-//! therefore includes the message.
+//! A stored message lists the [tags](tag) of these subscriptions. The list is made when the message is
+//! published, so later changes of topics or bindings can neither lose nor repeat it. A replay has a new tag,
+//! and therefore includes the message.
 
+use sha2::{Digest, Sha256};
+
+use crate::id::QueueName;
 use crate::job::{JobOptions, JobSpec};
 
-/// The header with the numbers, separated by spaces. Readers never see it.
+/// The header with the tags, separated by spaces. Readers never see it.
 const HEADER: &str = "windlass-bound";
 /// The most that one subscription adds to the size of a message, in bytes.
 pub(super) const BYTES_PER_FEED: usize = 21;
+
+/// Identifies a subscription in the list. Messages are marked before the subscription is stored, so its number
+/// alone could pass to another queue after a crash.
+pub(super) fn tag(queue: &QueueName, no: u64) -> u64 {
+    let digest = Sha256::new().chain_update(no.to_be_bytes()).chain_update(queue.as_str()).finalize();
+    digest.first_chunk().copied().map_or(no, u64::from_be_bytes)
+}
 
 /// Adds the subscriptions whose queues get the message through a binding.
 pub(super) fn mark(message: &mut JobSpec, feeds: impl Iterator<Item = u64>) {

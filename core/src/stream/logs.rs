@@ -10,7 +10,7 @@ use crate::id::{JobId, QueueName};
 use crate::job::{Chunk, Job};
 use crate::limits::{CHUNK_BYTES_MAX, CHUNK_JOBS_MAX};
 use crate::requests::{ApiError, ErrorCode};
-use crate::routing::Topology;
+use crate::routing::{Feed, Topology};
 use crate::store::{ReadError, Store, Write, versioned};
 use crate::time::Timestamp;
 
@@ -28,8 +28,10 @@ struct Log {
 pub struct Logs {
     logs: BTreeMap<StreamNo, Log>,
     recent: RecentRequests,
-    /// The stream and the number of each queue's subscription.
+    /// The stream and the tag of each queue's subscription.
     feeds: BTreeMap<QueueName, (StreamNo, u64)>,
+    /// The queue in `feeds` whose subscription is not stored yet.
+    expected: Option<QueueName>,
 }
 
 /// What a batch in flight appends. It must be passed to [`Logs::settle`].
@@ -102,7 +104,26 @@ impl Logs {
 
     /// Takes note of the subscriptions. It must be called whenever they change.
     pub fn follow_feeds(&mut self, table: &Topology) {
-        self.feeds = table.feeds().map(|(queue, feed)| (queue.clone(), (feed.stream, feed.no))).collect();
+        let entry =
+            |(queue, feed): (&QueueName, &Feed)| (queue.clone(), (feed.stream, bound::tag(queue, feed.no)));
+        (self.feeds, self.expected) = (table.feeds().map(entry).collect(), None);
+    }
+
+    /// Takes note of the next subscription of `table` before it is stored, because its queue may still be
+    /// bound meanwhile. Returns the first offset whose message takes it into account.
+    pub fn expect_feed(&mut self, table: &Topology, queue: &QueueName, stream: StreamNo) -> u64 {
+        if let Some(refused) = self.expected.replace(queue.clone()) {
+            self.feeds.remove(&refused);
+        }
+        self.feeds.insert(queue.clone(), (stream, bound::tag(queue, table.last_stream_no() + 1)));
+        self.logs.get(&stream).map_or(0, |log| log.head.offset)
+    }
+
+    /// Returns the position of a subscription.
+    #[must_use]
+    pub fn feed_position(&self, feed: &Feed) -> Position {
+        let stored = self.position(feed.stream, &Reader::Feed(feed.no)).unwrap_or_default();
+        Position { offset: stored.offset.max(feed.start), ..stored }
     }
 
     /// Returns the part of a stream that readers can see, or `None` if it has been deleted.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::keys::{ChunkKey, chunks_from, each_chunk};
 use super::{Bounds, ChunkCache, StreamNo, bound};
+use crate::id::QueueName;
 use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
 use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
@@ -33,8 +34,11 @@ impl Selection {
 
     /// Selects the messages for a subscription, without those that its queue has got through a binding.
     #[must_use]
-    pub fn of_feed(feed: &Feed) -> Selection {
-        Selection { feed: Some(feed.no), ..Selection::new(&feed.topics, feed.filter.clone()) }
+    pub fn of_feed(queue: &QueueName, feed: &Feed) -> Selection {
+        Selection {
+            feed: Some(bound::tag(queue, feed.no)),
+            ..Selection::new(&feed.topics, feed.filter.clone())
+        }
     }
 
     /// Like [`new`](Selection::new), for a user's input.

@@ -155,16 +155,29 @@ impl<T> Outgoing<T> {
         &mut self,
         message: JobSpec,
         copies: Vec<(QueueName, T, JobCopy)>,
+        streams: (&[StreamNo], Option<JobId>),
+    ) {
+        self.add_partly_refused(message, (copies, &[]), streams);
+    }
+
+    /// Like [`add_with_streams`](Outgoing::add_with_streams), for a message that some queues have refused. Their
+    /// subscriptions skip it, because the publisher will send it again.
+    pub fn add_partly_refused(
+        &mut self,
+        message: JobSpec,
+        (copies, refused_by): (Vec<(QueueName, T, JobCopy)>, &[QueueName]),
         (streams, request): (&[StreamNo], Option<JobId>),
     ) {
-        if copies.is_empty() {
+        if copies.is_empty() && refused_by.is_empty() {
             return self.appends.add(message, streams, request);
         }
         if !streams.is_empty() {
-            let queues = copies.iter().map(|(queue, ..)| queue.clone()).collect();
+            let queues = copies.iter().map(|(queue, ..)| queue).chain(refused_by).cloned().collect();
             self.appends.add_beside(message.clone(), (streams, request), Some(&queues));
         }
-        self.add(message, copies);
+        if !copies.is_empty() {
+            self.add(message, copies);
+        }
     }
 
     /// Removes the messages for streams, whose writes go into the same batch as those of

@@ -64,6 +64,11 @@ fn policy_of(topology: &Topology, policy: &[u8], select: impl Fn(&Policies) -> F
     }
 }
 
+/// Returns a change that only checks the caller's right to import.
+fn no_change(topology: &Topology) -> Change {
+    Change::PutPolicies(topology.policies().cloned())
+}
+
 fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpError> {
     Ok(match declaration {
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
@@ -81,7 +86,7 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
             }
             change
         }
-        Declaration::Policies { json: None } => Change::PutPolicies(topology.policies().cloned()),
+        Declaration::Policies { json: None } => no_change(topology),
         Declaration::Policies { json: Some(json) } => {
             let policies = Policies::parse(json)
                 .map_err(|why| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, why))?;
@@ -92,7 +97,8 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
                 true => Destination::Exchange(destination.clone()),
                 false => Destination::Queue(queue_name(destination)?),
             };
-            Change::Bind(binding(topology, to, (source, routing_key), &table(&[arguments]))?)
+            let binding = binding(topology, to, (source, routing_key), &table(&[arguments]))?;
+            if topology.is_superseded(&binding) { no_change(topology) } else { Change::Bind(binding) }
         }
     })
 }

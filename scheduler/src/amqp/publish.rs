@@ -134,9 +134,9 @@ impl Publishes {
         self.count > 0
     }
 
-    /// Adds a message to a batch. The message must have at least one destination. `is_refused` is set
-    /// if another of its destination queues has already refused it.
-    fn add(&mut self, publisher: Publisher, (job, copies, streams): Addressed, is_refused: bool) {
+    /// Adds a message to a batch. The message must have at least one destination. `refused_by` names the
+    /// queues that have refused it, or have refused the message that it is a dead letter of.
+    fn add(&mut self, publisher: Publisher, (job, copies, streams): Addressed, refused_by: &[QueueName]) {
         let is_shared = copies.len() > 1 || !streams.is_empty();
         // A conflict on a unique key fails the whole batch, so such a job is sent in a batch of its own.
         let needs_own_batch = job.unique().is_some_and(|unique| unique.on_conflict == OnConflict::Refuse);
@@ -144,13 +144,13 @@ impl Publishes {
             self.flush();
         }
         self.count += 1;
-        self.open.insert(self.count, OpenPublish { publisher, is_refused });
+        self.open.insert(self.count, OpenPublish { publisher, is_refused: !refused_by.is_empty() });
         self.bytes += job.weight();
         let gathered = match &copies[..] {
             [(queue, ..)] if !is_shared => self.gathered.entry(queue.clone()).or_default(),
             _ => &mut self.shared,
         };
-        gathered.messages.add_with_streams(job, copies, (&streams, None));
+        gathered.messages.add_partly_refused(job, (copies, refused_by), (&streams, None));
         gathered.publishes.push(self.count);
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
@@ -229,8 +229,8 @@ pub(super) struct Routed {
     job: JobSpec,
     copies: Vec<CopyFor>,
     streams: Vec<StreamNo>,
-    /// Whether a queue refused the message because of its length limit.
-    is_refused: bool,
+    /// The queues that refused the message because of their length limits.
+    refused_by: Vec<QueueName>,
     /// The dead letters from the queues that refused the message.
     letters: Vec<Letter>,
 }
@@ -243,7 +243,7 @@ impl Routed {
             job,
             copies: Vec::new(),
             streams: Vec::new(),
-            is_refused: false,
+            refused_by: Vec::new(),
             letters: Vec::new(),
         }
     }
@@ -390,7 +390,7 @@ impl AmqpSession {
         let mut bytes = 0;
         for (queue, settings) in full {
             let (queue, message) = (queue.name(), &routed.message);
-            routed.is_refused = true;
+            routed.refused_by.push(queue.clone());
             self.count_dropped(DropReason::QueueFull, message, format_args!("queue {queue} is full"));
             let Some(target) = settings.dead_letter.as_ref().filter(|_| settings.dead_letters_refused) else {
                 continue;
@@ -418,7 +418,7 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, is_refused, mut letters } = routed;
+        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters } = routed;
         // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
         let last = if copies.is_empty() && streams.is_empty() {
             letters.pop().map(|last| (last.job, last.copies, last.streams))
@@ -427,12 +427,12 @@ impl AmqpSession {
         };
         let of_letters = if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed };
         for letter in letters {
-            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), true);
+            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by);
         }
         if let Some(last) = last {
-            return self.publishes.add(publisher, last, is_refused);
+            return self.publishes.add(publisher, last, &refused_by);
         }
-        if is_refused {
+        if !refused_by.is_empty() {
             return self.notify_publishers(vec![(publisher, false)]);
         }
         let is_reply = message.exchange.is_empty() && self.state.inner.reply_addresses.send(&message);

@@ -58,6 +58,7 @@ impl Router {
             self.drain_dead_letters(name).await;
         }
         let _change_lock = self.inner.change_lock.lock().await;
+        let change = self.with_exact_start(change).await?;
         let mut queue = self.queue_facts(&change).await?;
         if let Some(name) = change.queue()
             && !queue.is_stored

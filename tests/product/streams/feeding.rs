@@ -149,3 +149,40 @@ fn change_of_a_subscription_keeps_the_bindings_of_its_queue() {
     publish(&site, "other", [1]);
     assert_eq!(site.take("other").payload()["n"], 1);
 }
+
+#[test]
+fn move_forwards_does_not_repeat_what_a_binding_has_delivered() {
+    let site = site();
+    subscribe(&site);
+    site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "default", "routing_key": "bound"}));
+    // The subscription waits at 10,000 ready jobs.
+    (0..2).for_each(|_| drop(site.ok("POST /jobs/batch", &json!(vec![json!({"kind": "k"}); 5_000]))));
+    publish(&site, "plain", [0]);
+    publish(&site, "bound", [1]);
+    publish(&site, "plain", [2]);
+    until_held(&site);
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "from": 1, "restart": true}));
+    until_lag(&site, 2);
+    site.ok("POST /bulk", &json!({"act": "delete", "filter": "kind:k"}));
+    until_lag(&site, 0);
+    site.until("/queues/default", |view| view["queue"]["counts"]["ready"].as_u64() < Some(4));
+    assert_eq!(numbers_in(&site.jobs("default", "ready")), [1, 2]);
+}
+
+#[test]
+fn queue_that_changes_from_topics_to_a_stream_under_load_gets_each_message_once() {
+    let site = site();
+    site.ok("PUT /subscriptions/default", &json!({"topics": ["a"]}));
+    std::thread::scope(|threads| {
+        let site = &site;
+        (0..4).for_each(|thread| {
+            drop(threads.spawn(move || (0..25).for_each(|n| drop(publish(site, "a", [25 * thread + n])))))
+        });
+        site.until("/streams/log", |view| view["end"].as_u64() > Some(10));
+        site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["a"]}));
+    });
+    until_lag(&site, 0);
+    let mut numbers = numbers_in(&site.jobs("default", "ready"));
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(0..100));
+}

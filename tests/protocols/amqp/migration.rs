@@ -287,3 +287,29 @@ fn retries_and_stored_policies_apply_and_readers_stay_within_the_sizing_rule() -
     run(python.command().arg(file("clients/with_limits.py")).args(arguments))?;
     server.stop()
 }
+
+#[test]
+fn repeated_import_does_not_bypass_the_filter_of_a_subscription() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let api = Api::new(server.http);
+    let binding = |to| json!({"source": "amq.topic", "destination": to, "destination_type": "queue", "routing_key": "o.#"});
+    let definitions = json!({
+        "queues": [
+            {"name": "bound", "durable": true},
+            {"name": "fed", "durable": true},
+            {"name": "log", "durable": true, "arguments": {"x-queue-type": "stream"}},
+        ],
+        "bindings": [binding("bound"), binding("fed"), binding("log")],
+    });
+    import_json(&server, &definitions)?;
+    api.ok("PUT /subscriptions/bound", &json!({"topics": ["o.#"], "filter": "args.n>1"}));
+    api.ok("PUT /subscriptions/fed", &json!({"topics": ["o.#"], "filter": "args.n>1", "stream": "log"}));
+    let (status, report) = import_json(&server, &definitions)?;
+    assert_eq!((status, totals(&report)), (Some(0), [0, 0, 6, 0]));
+    api.ok("POST /publish/o.a", &json!({"n": 1}));
+    for queue in ["bound", "fed"] {
+        assert_eq!(api.get(&format!("/queues/{queue}"))["queue"]["counts"]["ready"], 0, "{queue}");
+    }
+    Ok(())
+}

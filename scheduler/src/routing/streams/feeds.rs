@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep, timeout};
 use windlass_core::id::QueueName;
 use windlass_core::job::dead_letter;
 use windlass_core::queue::{Length, Origin, Queue};
-use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::routing::{Feed, QueueSettings};
+use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
+use windlass_core::routing::{Change, Feed, QueueSettings};
 use windlass_core::stream::{Entry, FeedRoom, Hold, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
@@ -62,9 +62,8 @@ pub(super) fn feed(router: &Router, queue: QueueName, no: u64) -> tokio::task::J
 
 impl Feeder {
     async fn step(&mut self, router: &Router, queue: &QueueName, feed: &Feed) -> Result<(), ApiError> {
-        let (&Feed { no, stream, start, .. }, streams) = (feed, &router.inner.streams);
-        let position =
-            streams.state().logs.position(stream, &Reader::Feed(no)).unwrap_or(Position::at(start));
+        let (&Feed { no, stream, .. }, streams) = (feed, &router.inner.streams);
+        let position = streams.state().logs.feed_position(feed);
         if self.unstored_since.take_if(|since| since.elapsed() >= WAIT).is_some() {
             let write = Reader::Feed(no).write(stream, Some(position));
             router.inner.writer.write(vec![write], true).await.map_err(unwritten)?;
@@ -74,7 +73,9 @@ impl Feeder {
         };
         arrived?;
         // The subscription and the limits may have changed during the wait.
-        let Some(subscribed) = router.subscribed(queue, no) else { return Ok(()) };
+        let Some(subscribed) = router.subscribed(queue, no).filter(|now| now.feed.start == feed.start) else {
+            return Ok(());
+        };
         let hold = self.feed_page(router, &subscribed, position).await?;
         self.pause = hold.map_or(Duration::ZERO, |_| (self.pause * 2).clamp(PAUSE_MIN, WAIT));
         let now = router.clock().now().wall;
@@ -107,7 +108,7 @@ impl Feeder {
             Ok(size) => size,
             Err(hold) => return Ok(Some(hold)),
         };
-        let selection = Arc::new(Selection::of_feed(&to.feed));
+        let selection = Arc::new(Selection::of_feed(to.queue.name(), &to.feed));
         let cursor = StreamCursor { stream, offset: position.offset, selection, size, lane: Lane::Feeds };
         let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
         if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {
@@ -138,6 +139,29 @@ impl Feeder {
 }
 
 impl Router {
+    /// Adjusts the start of a subscription so that it repeats no message that a binding of its queue delivers.
+    /// The caller must hold the lock for changes.
+    pub(in crate::routing) async fn with_exact_start(&self, change: Change) -> Result<Change, ApiError> {
+        let Change::FeedQueue(wanted, (stream, mut start)) = change else { return Ok(change) };
+        let first_marked = {
+            let state = self.state();
+            let logs = &mut self.inner.streams.state().logs;
+            match state.table.feed(&wanted.queue) {
+                Some(feed) if start >= logs.feed_position(feed).offset => {
+                    return Ok(Change::AdvanceFeed(wanted, (stream, start)));
+                }
+                Some(_) => return Ok(Change::FeedQueue(wanted, (stream, start))),
+                None => logs.expect_feed(&state.table, &wanted.queue, stream),
+            }
+        };
+        if wanted.from == StreamStart::Next && start < first_marked {
+            // The messages in flight may be refused, or wait for space.
+            _ = timeout(WAIT, self.await_messages(stream, first_marked - 1)).await;
+            start = self.inner.streams.bounds(stream)?.end.offset.min(first_marked);
+        }
+        Ok(Change::FeedQueue(wanted, (stream, start)))
+    }
+
     fn subscribed(&self, name: &QueueName, no: u64) -> Option<Subscribed> {
         let state = self.state();
         let feed = state.table.feed(name).filter(|feed| feed.no == no)?.clone();

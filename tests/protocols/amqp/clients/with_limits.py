@@ -4,6 +4,7 @@ The arguments are the AMQP and HTTP ports and the process id of a server with a 
 stored policy that limits the queues `short.*` to two messages.
 """
 
+import contextlib
 import json
 import re
 import sys
@@ -146,6 +147,22 @@ def consumer_that_misses_messages():
     until(lambda: "disconnected readers)' had read them; missed: 2" in str(api("/alerts")))
 
 
+def refused_message_beside_a_subscription():
+    declare("small", max_length=1, overflow="reject-publish")
+    declare("copies", queue_type="stream")
+    for name in ("small", "copies"):
+        channel.queue_bind(name, "amq.direct", "both")
+    api("/subscriptions/small", {"stream": "copies"}, "PUT")
+    channel.basic_publish("amq.direct", "both", b"accepted")
+    with contextlib.suppress(pika.exceptions.NackError):
+        channel.basic_publish("amq.direct", "both", b"refused")
+    channel.basic_publish("", "copies", b"last")
+    for expected in (b"accepted", b"last"):
+        method, _, body = take("small")
+        channel.basic_ack(method.delivery_tag)
+        assert body == expected, body
+
+
 def many_readers_of_large_messages():
     # No subscriptions here: `--test` would store their copies in memory. `failures/streams/memory.rs` has them.
     declare("large", queue_type="stream")
@@ -187,6 +204,7 @@ dead_letters()
 declarations()
 expiry_with_http_fetches()
 consumer_that_misses_messages()
+refused_message_beside_a_subscription()
 many_readers_of_large_messages()
 unfinished_messages()
 if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():
