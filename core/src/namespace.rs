@@ -14,4 +14,6 @@ pub use name::NamespaceName;
 pub use record::{
     DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState,
 };
-pub use stored::{decode_catalog, guard_write, mirror_writes, read_catalog, store_write};
+pub use stored::{
+    decode_catalog, guard_write, mirror_writes, own_record_write, read_catalog, read_own_record, store_write,
+};

@@ -45,7 +45,7 @@ use std::collections::BTreeMap;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-pub use backup::{BackupPart, BackupView};
+pub use backup::{BackupPart, BackupView, RestoreRecords, RestoreSpec};
 pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
 pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
@@ -247,6 +247,8 @@ pub enum Response {
     IncarnationPage(IncarnationPage),
     /// The counts of the items that a deletion would remove.
     DeletionCount(DeletionCount),
+    /// Names of nodes, sorted.
+    NodeNames(Vec<String>),
 }
 
 /// The result of enqueueing one job.

@@ -180,6 +180,10 @@ impl Gateway {
         Err(reasons)
     }
 
+    fn is_in_maintenance(&self) -> bool {
+        self.shared.directory.as_ref().is_some_and(|directory| directory.is_in_maintenance())
+    }
+
     /// Returns the dashboard that serves probes and static files, which need no namespace.
     fn for_node(&self) -> Dashboard {
         let default = NamespaceName::default();

@@ -3,6 +3,8 @@
 //! Numbers are not parsed, so `12345678901234567890` and `1.10` are shown as they are; a browser's
 //! `JSON.parse` would change them.
 
+use std::borrow::Cow;
+
 use askama::filters::{Html, escape};
 
 /// The maximum number of bytes of a document that a page formats. The page links to the complete document.
@@ -49,8 +51,8 @@ pub(crate) fn to_html(source: &str) -> Option<String> {
                 line(&mut out, depth);
             }
             ':' => out.push_str(": "),
-            '"' if rest.starts_with(':') => span(&mut out, "k", token),
-            '"' => span(&mut out, "s", token),
+            '"' if rest.starts_with(':') => span(&mut out, "k", &readable(token)),
+            '"' => span(&mut out, "s", &readable(token)),
             't' | 'f' | 'n' => span(&mut out, "w", token),
             _ => span(&mut out, "n", token),
         }
@@ -60,6 +62,12 @@ pub(crate) fn to_html(source: &str) -> Option<String> {
         }
     }
     Some(out)
+}
+
+/// Writes a string literal without needless `\u` escapes. Python escapes all text that is not ASCII.
+fn readable(literal: &str) -> Cow<'_, str> {
+    let text = literal.contains("\\u").then(|| serde_json::from_str::<String>(literal).ok()).flatten();
+    text.map_or(Cow::Borrowed(literal), |text| Cow::Owned(serde_json::Value::from(text).to_string()))
 }
 
 /// Length of the string literal at the start of `text`, including its quotes.
@@ -121,6 +129,12 @@ mod tests {
         assert!(!html.contains("<script>"));
         let shown: String = plain(&html).chars().filter(|c| !c.is_whitespace()).collect();
         assert_eq!(shown, source.replace(' ', ""));
+    }
+
+    #[test]
+    fn unicode_escapes_are_shown_as_text() {
+        let shown = plain(&to_html(r#"["\u8ba2\u5355\u003c", "\\u8ba2", "\u0000", "\ud83d"]"#).unwrap());
+        assert_eq!(shown.replace([' ', '\n'], ""), r#"["订单<","\\u8ba2","\u0000","\ud83d"]"#);
     }
 
     #[test]

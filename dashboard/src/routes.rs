@@ -373,6 +373,12 @@ pub const ROUTES: &[Route] = &[
     route!(Post Steer "/api/v1/nodes/{name}/drain" => api::cluster::drain,
         doc("cluster", "route.node_drain").query(query::DRAIN).returns::<Count>()
             .errors(&[404, 409, 422, 504])),
+    route!(Get Read "/api/v1/maintenance" => api::cluster::maintenance,
+        doc("cluster", "route.maintenance").returns_list::<String>()),
+    route!(Put Steer "/api/v1/maintenance/{name}" => api::cluster::begin_maintenance,
+        doc("cluster", "route.maintenance_begin").returns::<Count>().errors(&[404, 409])),
+    route!(Delete Steer "/api/v1/maintenance/{name}" => api::cluster::end_maintenance,
+        doc("cluster", "route.maintenance_end").returns::<Count>().errors(&[404, 409])),
     route!(Get Read "/api/v1/namespaces" => api::namespaces::list,
         doc("namespaces", "route.namespaces").returns_list::<NamespaceView>()),
     route!(Get Read "/api/v1/namespaces/{namespace}" => api::namespaces::get,

@@ -24,6 +24,7 @@ mod messages;
 mod namespaces;
 mod overview;
 mod request_limits;
+mod restore;
 mod series;
 mod settings;
 mod steps;

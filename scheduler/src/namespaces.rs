@@ -5,6 +5,7 @@
 //! connections and stores the catalog (`node/`).
 
 mod editor;
+pub(crate) mod restores;
 mod shared_catalog;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView};
 
 pub(crate) use editor::{CatalogEdit, CatalogEditor};
+pub(crate) use restores::Restores;
 pub(crate) use shared_catalog::SharedCatalog;
 
 /// The parts of a client's handshake that select its namespace.
@@ -51,6 +53,18 @@ pub(crate) trait Places: Send + Sync {
     /// # Errors
     /// Returns `Invalid` with the names that exist.
     fn check(&self, change: &NamespaceChange) -> Result<(), ApiError>;
+
+    /// Returns the restores in progress on this node.
+    fn restores(&self) -> &Restores;
+
+    /// Returns the settings of the store in this database, or of the main store for `None`.
+    fn store_in(&self, database: Option<&str>) -> crate::store::StoreConfig;
+
+    /// Returns the names of the nodes in maintenance.
+    fn maintenance(&self) -> Vec<String>;
+
+    /// Begins or ends the maintenance of a node. The cluster must have a catalog.
+    fn set_maintenance<'a>(&'a self, node: &'a str, is_on: bool) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
 impl Scope {

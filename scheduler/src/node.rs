@@ -47,6 +47,7 @@ mod handle;
 mod host;
 mod keeper;
 mod leadership;
+mod maintenance;
 mod pg_catalog;
 mod port_roles;
 mod ports;

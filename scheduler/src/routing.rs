@@ -178,8 +178,11 @@ impl Router {
         limits: TopologyLimits,
     ) -> Result<Router, RoutingRecoverError> {
         let is_stored = |name: &QueueName| registry.find(name).is_some_and(|queue| !queue.is_vacant());
-        let Recovered { table, skipped, cleanup } =
+        let Recovered { mut table, skipped, cleanup } =
             Topology::recover(&**writer.store(), clock.now().mono, &is_stored)?;
+        if writer.store().is_shared() {
+            table.inherit_transient_queues();
+        }
         let names = table.queues().map(|(name, _)| name.clone()).collect();
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();

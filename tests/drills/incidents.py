@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 
 from drill import Drill
+from servers import Violation, until
 from workers import LANGUAGES
 
 #: How long an incident lasts, in seconds. It exceeds a lease.
@@ -18,6 +19,8 @@ class Incident:
     happen: Callable[[Drill], None]
     #: What the drill must be set up with: `cluster`, `small disk` or `proxy`.
     need: str | None = None
+    #: Whether it is left out of pairs, because its commands need the processes that other incidents stop.
+    is_alone: bool = False
 
 
 def crash(drill: Drill) -> None:
@@ -46,6 +49,42 @@ def stop_database(drill: Drill) -> None:
     drill.servers.postgres.kill()
     time.sleep(DURATION)
     drill.servers.postgres.start()
+
+
+def lose_last_node(drill: Drill) -> None:
+    """One standby is drained and the other is in maintenance. One of them must take over all the same."""
+    owner = drill.servers.owner()
+    drained, maintained = (node for node in drill.servers.nodes if node is not owner)
+    # With a second namespace, standbys can be drained.
+    drill.servers.request("PUT", "/namespaces/other", {})
+    drill.servers.succeed("node", "maintenance", maintained.name)
+    drill.servers.succeed("node", "drain", drained.name, "--for", "1h")
+    owner.kill()
+    drill.servers.request("GET", "/queues")
+    owner.start()
+    until("the returned node owns the queues again", lambda: drill.servers.owner() is owner)
+
+
+def back_up_during_outage(drill: Drill) -> None:
+    backup = drill.servers.disk / "during-outage"
+    drill.servers.postgres.kill()
+    result = drill.servers.command("backup", str(backup), "--stall-timeout", "5s")
+    drill.servers.postgres.start()
+    if result.returncode == 0 or backup.exists():
+        raise Violation(f"a backup without a database has left a result: {result.stdout}{result.stderr}")
+    drill.servers.succeed("backup", str(backup))
+
+
+def restore_namespace(drill: Drill) -> None:
+    servers, backup = drill.servers, str(drill.servers.disk / "team")
+    servers.request("PUT", "/namespaces/team", {"max_connections": 9})
+    servers.succeed("job", "enqueue", "report", "--namespace", "team", "--unique")
+    servers.succeed("backup", backup, "--namespace", "team")
+    servers.succeed("namespace", "delete", "team", "--force")
+    servers.succeed("namespace", "restore", "team", backup)
+    jobs = servers.succeed("job", "list", "--namespace", "team")
+    if "report" not in jobs or servers.request("GET", "/namespaces/team")["max_connections"] != 9:
+        raise Violation("the restored namespace lacks its job or its settings")
 
 
 def break_proxy(drill: Drill) -> None:
@@ -82,5 +121,8 @@ INCIDENTS = {
     "killed-node": Incident(kill_owner, "cluster"),
     "suspended-node": Incident(suspend_owner, "cluster"),
     "database-outage": Incident(stop_database, "cluster"),
+    "last-node-lost": Incident(lose_last_node, "cluster", is_alone=True),
+    "backup-in-outage": Incident(back_up_during_outage, "cluster", is_alone=True),
+    "restore": Incident(restore_namespace, "cluster", is_alone=True),
     "full-disk": Incident(fill_disk, "small disk"),
 }

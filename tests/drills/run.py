@@ -55,6 +55,7 @@ def main() -> int:
     if unknown := set(arguments.incidents) - set(INCIDENTS):
         parser.error(f"there is no incident {min(unknown)}")
     chosen = [name for name in INCIDENTS if name in (arguments.incidents or INCIDENTS)]
+    chosen = [name for name in chosen if not (arguments.pairs and INCIDENTS[name].is_alone)]
     drills = itertools.combinations(chosen, 2 if arguments.pairs else 1)
     results = [run(names, arguments.binary.resolve(), arguments.seed) for names in drills]
     return 0 if all(results) else 1

@@ -104,6 +104,7 @@ class Node:
 class Servers:
     def __init__(self, stack: contextlib.ExitStack, binary: Path, directory: Path, needs: set[str]) -> None:
         self.nodes: list[Node] = []
+        self._binary = binary
         self.disk = directory / "disk"
         self.disk.mkdir()
         if "small disk" in needs:
@@ -128,6 +129,21 @@ class Servers:
             return next(([answer] for answer in found if answer is not None), [])
 
         return until(f"{method} {path} is answered", answers)[0]
+
+    def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        """Runs the command line against all nodes."""
+        servers = ",".join(f"127.0.0.1:{node.native}" for node in self.nodes)
+        command = [str(self._binary), *arguments, "--server", servers]
+        return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+
+    def succeed(self, *arguments: str) -> str:
+        """Repeats a command until it succeeds, because another incident may be under way, and returns its output."""
+
+        def output() -> list[str]:
+            result = self.command(*arguments)
+            return [result.stdout] if result.returncode == 0 else []
+
+        return until(f"`{' '.join(arguments)}` succeeds", output)[0]
 
     def owner(self) -> Node:
         name = self.request("GET", "/overview")["node"]["id"]

@@ -62,29 +62,46 @@ pub fn declare_queue_with(
     queue: &str,
     arguments: &[(&str, &str)],
 ) -> Result<()> {
-    let login = long(&[b"\0any\0", password.as_bytes()].concat());
-    let steps = [
-        (b"AMQP\0\0\x09\x01".to_vec(), [10, 10]),
-        (method(0, (10, 11), &[&table(&[]), &short("PLAIN"), &login, &short("en_US")]), [10, 30]),
-        (
-            [
-                method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, 0]]),
-                method(0, (10, 40), &[&short(virtual_host), b"\0\0"]),
-            ]
-            .concat(),
-            [10, 41],
-        ),
-        (method(1, (20, 10), &[b"\0"]), [20, 11]),
-        (method(1, (50, 10), &[b"\0\0", &short(queue), b"\x02", &table(arguments)]), [50, 11]),
-    ];
-    let mut stream = TcpStream::connect(at)?;
-    stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-    for (frames, expected) in steps {
-        stream.write_all(&frames)?;
-        let mut head = [0; 7];
-        stream.read_exact(&mut head)?;
-        let mut payload = vec![0; u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize + 1];
-        stream.read_exact(&mut payload)?;
+    let declare = method(1, (50, 10), &[b"\0\0", &short(queue), b"\x02", &table(arguments)]);
+    Session::open(at, virtual_host, password)?.call(&declare, [50, 11]).map(drop)
+}
+
+/// A connection with the open channel 1.
+pub struct Session(TcpStream);
+
+impl Session {
+    /// Logs in to a virtual host.
+    ///
+    /// # Errors
+    /// Fails like [`declare_queue`].
+    pub fn open(at: SocketAddr, virtual_host: &str, password: &str) -> Result<Session> {
+        let mut session = Session(TcpStream::connect(at)?);
+        session.0.set_read_timeout(Some(Duration::from_secs(60)))?;
+        let login = long(&[b"\0any\0", password.as_bytes()].concat());
+        session.call(b"AMQP\0\0\x09\x01", [10, 10])?;
+        session
+            .call(&method(0, (10, 11), &[&table(&[]), &short("PLAIN"), &login, &short("en_US")]), [10, 30])?;
+        let tune = method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, 0]]);
+        session.call(&[tune, method(0, (10, 40), &[&short(virtual_host), b"\0\0"])].concat(), [10, 41])?;
+        session.call(&method(1, (20, 10), &[b"\0"]), [20, 11])?;
+        Ok(session)
+    }
+
+    /// Sends frames, and returns the arguments of the next method. Frames with content are skipped.
+    ///
+    /// # Errors
+    /// Fails like [`declare_queue`].
+    pub fn call(&mut self, frames: &[u8], expected: [u8; 2]) -> Result<Vec<u8>> {
+        self.0.write_all(frames)?;
+        let mut payload = loop {
+            let mut head = [0; 7];
+            self.0.read_exact(&mut head)?;
+            let mut payload = vec![0; u32::from_be_bytes([head[3], head[4], head[5], head[6]]) as usize + 1];
+            self.0.read_exact(&mut payload)?;
+            if head[0] == 1 {
+                break payload;
+            }
+        };
         if let [0, 10, 0, 50, high, low, length, text @ ..] = &payload[..] {
             bail!(
                 "{} {}",
@@ -93,6 +110,7 @@ pub fn declare_queue_with(
             );
         }
         ensure!([payload[1], payload[3]] == expected, "expected the method {expected:?}, got {payload:?}");
+        payload.pop();
+        Ok(payload.split_off(4))
     }
-    Ok(())
 }

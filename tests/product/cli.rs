@@ -15,6 +15,7 @@ mod messages;
 mod namespaces;
 mod operations;
 mod queues;
+mod restore;
 mod retention;
 mod rows;
 mod shell_worker;

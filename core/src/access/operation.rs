@@ -223,6 +223,11 @@ operations! {
     StorePosition "stream.consumer.store" Consume Repeat 5 "Store a position in one incarnation of a stream.";
     PutStreamWith "stream.put.expiry" Enqueue Repeat 5 "Create or change a stream, with the expiry of its consumers.";
     CountDeletion "queue.deletion.count" Read Repeat 5 "Count what a deletion would remove.";
+    SetMaintenance "node.maintenance.set" Steer Repeat 5 "Begin or end the maintenance of a node.";
+    ListMaintenance "node.maintenance.list" Read Repeat 5 "List the nodes that are in maintenance.";
+    StartRestore "namespace.restore.start" Manage Repeat 5 "Begin to restore a backup as a new namespace.";
+    WriteRestore "namespace.restore.write" Manage Repeat 5 "Add records to a restore.";
+    EndRestore "namespace.restore.end" Manage Repeat 5 "Complete or cancel a restore.";
 }
 
 impl Request {
@@ -351,6 +356,7 @@ impl Operation {
                     | Operation::ListClusterTokens
                     | Operation::ReadBackup
                     | Operation::EndBackup
+                    | Operation::WriteRestore
             )
     }
 
@@ -367,6 +373,7 @@ impl Operation {
                 self,
                 Operation::Mutate
                     | Operation::DrainNode
+                    | Operation::SetMaintenance
                     | Operation::ListOutboxes
                     | Operation::ListNamespaces
                     | Operation::AddAnnotation
@@ -511,6 +518,11 @@ impl<'a> Target<'a> {
             | Request::FindWorkflows { .. }
             | Request::CountWorkflows
             | Request::ListStreams
+            | Request::SetMaintenance { .. }
+            | Request::ListMaintenance
+            | Request::StartRestore(_)
+            | Request::WriteRestore { .. }
+            | Request::EndRestore { .. }
             | Request::DrainNode { .. } => Target::Nothing,
         }
     }

@@ -37,6 +37,12 @@ impl NodeStatus {
         self.silent_ms < limits::NODE_SILENCE_MS && self.drained_ms == 0
     }
 
+    /// Returns whether the node is in maintenance, which is a drain without an end.
+    #[must_use]
+    pub fn is_in_maintenance(&self) -> bool {
+        self.drained_ms > limits::MAINTENANCE_MS_MIN
+    }
+
     fn can_take(&self, spec: &ShardSpec) -> bool {
         self.is_candidate() && spec.database.as_ref().is_none_or(|name| self.databases.contains(name))
     }
@@ -123,6 +129,11 @@ impl<'a> Placement<'a> {
     /// Returns `None` while a shard is changing its owner, because the numbers are about to change.
     #[must_use]
     pub fn next_move(&self) -> Option<Move> {
+        self.next_move_sparing(&BTreeSet::new())
+    }
+
+    /// Like [`next_move`](Placement::next_move), but moves a shard in `spared` only to its pinned node.
+    pub(super) fn next_move_sparing(&self, spared: &BTreeSet<ShardNo>) -> Option<Move> {
         let counted = || self.shards.iter().filter(|state| !state.failed);
         let settled = counted().map(|state| Some((state.spec, self.server(state)?)));
         let settled: Vec<(&ShardSpec, &NodeStatus)> = settled.collect::<Option<_>>()?;
@@ -142,7 +153,9 @@ impl<'a> Placement<'a> {
         let loads = loads(counted());
         let load = |name: &NodeName| loads.get(name).copied().unwrap_or(0);
         let mut movable = settled;
-        movable.retain(|(spec, owner)| owner.rebalance && self.pinned_node(spec).is_none());
+        movable.retain(|(spec, owner)| {
+            owner.rebalance && self.pinned_node(spec).is_none() && !spared.contains(&spec.shard)
+        });
         // Shard 0 moves last, because its owner also manages the other shards.
         movable.sort_by_key(|(spec, owner)| Reverse((load(&owner.name), spec.shard)));
         movable.into_iter().find_map(|(spec, owner)| {

@@ -108,6 +108,17 @@ fn shard_moves_at_a_difference_of_two_but_not_of_one() {
 }
 
 #[test]
+fn spared_shard_moves_only_to_its_pinned_node() {
+    let mut cluster = cluster("ab", "aaab");
+    let next = |cluster: &Cluster, spared: &[ShardNo]| {
+        cluster.placement().next_move_sparing(&spared.iter().copied().collect()).map(|it| it.shard)
+    };
+    assert_eq!((next(&cluster, &[2]), next(&cluster, &[0, 1, 2])), (Some(1), None));
+    cluster.specs[2].pin = Some(name("b"));
+    assert_eq!(next(&cluster, &[0, 1, 2]), Some(2));
+}
+
+#[test]
 fn third_node_gets_its_share_in_two_moves() {
     assert_eq!(cluster("abc", "ababab").next_move().unwrap(), "5bc");
     assert_eq!(cluster("abc", "ababac").next_move().unwrap(), "4ac");

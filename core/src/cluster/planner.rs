@@ -115,6 +115,8 @@ pub struct Planner {
     /// The end of a drain that is recorded in this node's row.
     ordered_until: Mono,
     last_move: Option<LastMove>,
+    /// The shards that are not moved to even out the load.
+    spared: BTreeSet<ShardNo>,
 }
 
 impl Planner {
@@ -129,6 +131,7 @@ impl Planner {
             drained_until: Mono::default(),
             ordered_until: Mono::default(),
             last_move: None,
+            spared: BTreeSet::new(),
         }
     }
 
@@ -253,6 +256,11 @@ impl Planner {
         self.shards.values_mut().for_each(|tracked| tracked.rescued_at = None);
     }
 
+    /// Replaces the shards that this node does not give up to even out the load. Pins and drains still apply.
+    pub fn spare(&mut self, shards: BTreeSet<ShardNo>) {
+        self.spared = shards;
+    }
+
     /// Returns whether this node keeps a shard despite its drain, because no other node has taken it. Only a
     /// node that has become available since then gets it; the others have already failed to.
     #[must_use]
@@ -348,7 +356,8 @@ impl Planner {
         if self.shards.values().any(|tracked| now < tracked.since.plus_ms(QUIET_MS)) {
             return None;
         }
-        let planned = self.placement(now).next_move().filter(|planned| planned.from == self.me)?;
+        let planned =
+            self.placement(now).next_move_sparing(&self.spared).filter(|planned| planned.from == self.me)?;
         let failed = self.last_move.as_ref().filter(|last| last.planned == planned && !last.arrived);
         let wait_ms = failed.map_or(limits::MOVE_INTERVAL_MS, |last| last.retry_ms);
         if self.last_move.as_ref().is_some_and(|last| now < last.at.plus_ms(wait_ms)) {

@@ -96,6 +96,12 @@ impl Catalog {
         self.records.get(&shard)
     }
 
+    /// Returns the newest record with this id, in any state.
+    #[must_use]
+    pub fn with_id(&self, id: NamespaceId) -> Option<&NamespaceRecord> {
+        self.records.values().rfind(|record| record.id == id)
+    }
+
     /// Returns the cluster tokens, by id.
     pub fn tokens(&self) -> impl Iterator<Item = &AccessTokenRecord> {
         self.tokens.values()
@@ -126,7 +132,9 @@ impl Catalog {
         change.validate()?;
         if let Some(record) = self.named(name) {
             let text = match record.state {
-                NamespaceState::Deleting => format!("namespace {name} is being deleted; try again later"),
+                NamespaceState::Deleting => {
+                    format!("namespace {name} is being deleted or restored; try again later")
+                }
                 _ => format!("namespace {name} already exists"),
             };
             return Err(ApiError::new(ErrorCode::Conflict, text));
@@ -138,12 +146,17 @@ impl Catalog {
             );
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        let record = NamespaceRecord::new(self.next_shard()?, name.clone(), id);
+        let record = NamespaceRecord::new(self.shard_after(DEFAULT_SHARD)?, name.clone(), id);
         Ok(change.applied_to(NamespaceRecord { database: change.database_name(), ..record }))
     }
 
-    fn next_shard(&self) -> Result<ShardNo, ApiError> {
-        let last = self.records.keys().next_back().copied().unwrap_or(DEFAULT_SHARD);
+    /// Returns the first number above `taken` and above all shards of the catalog. A database can have shards of an
+    /// earlier installation.
+    ///
+    /// # Errors
+    /// Returns `Invalid` if the numbers are used up.
+    pub fn shard_after(&self, taken: ShardNo) -> Result<ShardNo, ApiError> {
+        let last = self.records.keys().next_back().map_or(taken, |last| taken.max(*last));
         if last >= limits::SHARD_NO_MAX {
             let text = format!("no more than {last} namespaces can be created in the lifetime of a store");
             return Err(ApiError::new(ErrorCode::Invalid, text));
@@ -173,7 +186,7 @@ impl Catalog {
                 format!("namespace {name} is already in the database {}", database.unwrap_or(MAIN_DATABASE));
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
-        let (shard, database) = (self.next_shard()?, database.map(str::to_owned));
+        let (shard, database) = (self.shard_after(DEFAULT_SHARD)?, database.map(str::to_owned));
         Ok((old.clone(), NamespaceRecord { shard, database, ..old.clone() }))
     }
 

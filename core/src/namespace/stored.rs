@@ -16,11 +16,13 @@ use bytes::Bytes;
 use super::{Catalog, CatalogWrite, NamespaceRecord};
 use crate::access::{decode_token, encode_token};
 use crate::job::{BadRecord, body_of};
-use crate::store::keys::{region, region_range};
+use crate::store::keys::{meta_key, region, region_range};
 use crate::store::{Store, Write};
 use crate::wire::{decode_exact, encode_into};
 
 const LAYOUT: u8 = 1;
+/// The name of the metadata value with a copy of the namespace's record.
+const OWN_RECORD: &str = "namespace-record";
 
 fn key(kind: &[u8], rest: &[u8]) -> Bytes {
     [&[region::NAMESPACES][..], kind, rest].concat().into()
@@ -48,6 +50,21 @@ pub fn store_write(write: &CatalogWrite) -> Write {
         CatalogWrite::RevokeToken(id) => Write::Delete { key: key(b"t", &id.0.to_be_bytes()) },
         CatalogWrite::RequireAuthentication => Write::Put { key: key(b"a", b""), value: Bytes::new() },
     }
+}
+
+/// Returns the write that keeps a copy of a namespace's record in its own store, for its backups.
+#[must_use]
+pub fn own_record_write(record: &NamespaceRecord) -> Write {
+    let mut value = vec![LAYOUT];
+    encode_into(&mut value, record);
+    Write::Put { key: meta_key(OWN_RECORD), value: value.into() }
+}
+
+/// Reads the record of [`own_record_write`]. Backups of older versions have none.
+#[must_use]
+pub fn read_own_record(store: &dyn Store) -> Option<NamespaceRecord> {
+    let value = store.get(&meta_key(OWN_RECORD)).ok()??;
+    decode_exact(body_of(&value, LAYOUT).ok()?).ok()
 }
 
 fn decode(key: &[u8], value: &[u8]) -> Result<Option<CatalogWrite>, BadRecord> {

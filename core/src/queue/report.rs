@@ -84,7 +84,10 @@ impl Queue {
         match verdict {
             Verdict::Done(result) => self.succeed(now, lease, result, fx),
             Verdict::Retry { error, retry_in_ms } => self.fail(now, lease, error, retry_in_ms, fx),
-            Verdict::Throttle { .. } if throttled_ms.is_some() => {
+            // An AMQP message that returns at once keeps its position, even if that does not count as a release.
+            Verdict::Throttle { ms } | Verdict::Snooze { ms }
+                if throttled_ms.is_some() || ms == 0 && !is_return && lease.worker.is_amqp() =>
+            {
                 self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
                 self.make_ready_again(lease.place, lease.job, fx);
             }

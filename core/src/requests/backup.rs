@@ -51,3 +51,27 @@ impl fmt::Debug for BackupPart {
         f.debug_struct("BackupPart").field("bytes", &self.data.len()).field("is_last", &self.is_last).finish()
     }
 }
+
+/// The namespace that a restore creates.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
+#[non_exhaustive]
+pub struct RestoreSpec {
+    /// The name, which must be free.
+    pub name: crate::namespace::NamespaceName,
+    /// A new random id, which also identifies the restore.
+    pub id: crate::namespace::NamespaceId,
+    /// The settings.
+    pub settings: super::NamespaceChange,
+    /// The epoch of the backup's store. The namespace gets a higher one.
+    pub epoch: u64,
+}
+
+/// Keys and values of a backup. They are left out of debug output, because they can contain secrets.
+#[derive(Clone, PartialEq, Eq, Default, Encode, Decode)]
+pub struct RestoreRecords(pub Vec<(Vec<u8>, Vec<u8>)>);
+
+impl std::fmt::Debug for RestoreRecords {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} records", self.0.len())
+    }
+}

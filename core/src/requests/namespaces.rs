@@ -62,6 +62,18 @@ impl NamespaceChange {
         Ok(())
     }
 
+    /// Returns the settings that give a new namespace the quotas of `record`.
+    #[must_use]
+    pub fn with_quotas_of(record: &NamespaceRecord) -> NamespaceChange {
+        let NamespaceSettings { memory_bytes, max_bytes, max_connections } = record.settings;
+        NamespaceChange {
+            memory_bytes: memory_bytes.map(Some),
+            max_bytes: max_bytes.map(Some),
+            max_connections: max_connections.map(Some),
+            ..NamespaceChange::default()
+        }
+    }
+
     /// Returns the name of the additional database, or `None` for the main store.
     #[must_use]
     pub fn database_name(&self) -> Option<String> {
@@ -182,7 +194,22 @@ pub struct NamespaceView {
     pub figures: NamespaceFigures,
 }
 
+/// The error of a namespace whose state is unknown.
+const UNKNOWN: &str =
+    "its state is unknown, because its owner's reports do not arrive; check that node and the main database";
+
 impl NamespaceView {
+    /// Records that the last known owner has not reported the namespace's state recently.
+    pub fn set_unknown(&mut self, owner: Option<String>) {
+        (self.owner, self.error) = (owner, Some(UNKNOWN.to_owned()));
+    }
+
+    /// Returns whether the state and the figures are unknown.
+    #[must_use]
+    pub fn is_unknown(&self) -> bool {
+        self.error.as_deref() == Some(UNKNOWN)
+    }
+
     /// Describes a namespace that has no owner.
     #[must_use]
     pub fn of(record: &NamespaceRecord) -> NamespaceView {

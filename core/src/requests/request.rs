@@ -725,6 +725,32 @@ pub enum Request {
         /// The deletion.
         deletion: super::Deletion,
     },
+    /// Begin or end the maintenance of a node. The node hands its namespaces over afterwards. Answer:
+    /// [`Response::Done`].
+    SetMaintenance {
+        /// The node's name.
+        node: String,
+        /// Whether the maintenance begins.
+        is_on: bool,
+    },
+    /// List the nodes that are in maintenance. Answer: [`Response::NodeNames`].
+    ListMaintenance,
+    /// Begin to restore a backup as a new namespace. Answer: [`Response::Done`].
+    StartRestore(Box<super::RestoreSpec>),
+    /// Add records of the backup to a restore. Answer: [`Response::Done`].
+    WriteRestore {
+        /// The id of the new namespace.
+        id: crate::namespace::NamespaceId,
+        /// The keys and values.
+        records: super::RestoreRecords,
+    },
+    /// Complete or cancel a restore. Answer: [`Response::Done`].
+    EndRestore {
+        /// The id of the new namespace.
+        id: crate::namespace::NamespaceId,
+        /// The number of records that were sent, or `None` to cancel.
+        records: Option<u64>,
+    },
 }
 
 impl Request {

@@ -78,6 +78,7 @@ values! {
     super::WorkflowCounts = WorkflowCounts;
     super::IncarnationPage = IncarnationPage;
     super::DeletionCount = DeletionCount;
+    Vec<String> = NodeNames;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

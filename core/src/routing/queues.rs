@@ -10,6 +10,7 @@ use super::{
 };
 use crate::access::Operation;
 use crate::id::QueueName;
+use crate::limits::AUTO_DELETE_GRACE_MS;
 use crate::time::Mono;
 
 impl Planner<'_> {
@@ -281,7 +282,9 @@ impl DeclaredQueue {
 
 impl Topology {
     fn has_expired(&self, name: &QueueName, queue: &DeclaredQueue, now: Mono) -> bool {
-        let is_overdue = queue.settings.expires_ms.is_some_and(|ms| now >= queue.used_at.plus_ms(ms));
+        let grace_ms = self.inherited.contains(name).then_some(AUTO_DELETE_GRACE_MS);
+        let is_overdue =
+            queue.settings.expires_ms.or(grace_ms).is_some_and(|ms| now >= queue.used_at.plus_ms(ms));
         is_overdue && self.consumers(name) == 0
     }
 
@@ -300,7 +303,14 @@ impl Topology {
     /// Returns the queues that should be deleted with [`Ending::Restarted`] after recovery.
     #[must_use]
     pub fn transient_queues(&self) -> Vec<QueueName> {
-        self.queues_where(|_, queue| queue.ends_with_restart())
+        self.queues_where(|name, queue| queue.ends_with_restart() && !self.inherited.contains(name))
+    }
+
+    /// Keeps the transient queues that are not exclusive, because the clients of a cluster reconnect to the next
+    /// owner. Each expires if it is not used for [`AUTO_DELETE_GRACE_MS`].
+    pub fn inherit_transient_queues(&mut self) {
+        let kept = self.queues_where(|_, queue| queue.ends_with_restart() && !queue.settings.exclusive);
+        self.inherited = kept.into_iter().collect();
     }
 
     fn queues_where(&self, matches: impl Fn(&QueueName, &DeclaredQueue) -> bool) -> Vec<QueueName> {

@@ -243,6 +243,8 @@ pub struct Topology {
     /// The sum of [`Binding::memory_bytes`].
     pub(super) binding_bytes: usize,
     consumers: BTreeMap<QueueName, Consumers>,
+    /// The transient auto-delete queues of the previous owner, which expire if no client returns to them.
+    pub(super) inherited: BTreeSet<QueueName>,
 }
 
 impl Default for Topology {
@@ -256,6 +258,7 @@ impl Default for Topology {
             policies: None,
             bindings: BTreeSet::new(),
             binding_bytes: 0,
+            inherited: BTreeSet::new(),
             consumers: BTreeMap::new(),
         };
         for (name, kind) in BUILT_IN {
@@ -397,6 +400,7 @@ impl Topology {
             Edit::RemoveQueue(name) => {
                 self.queues.remove(&name);
                 self.consumers.remove(&name);
+                self.inherited.remove(&name);
             }
             Edit::PutExchange(name, record) => match self.exchanges.get_mut(&name) {
                 Some(known) => known.record = record,
@@ -414,6 +418,7 @@ impl Topology {
             Edit::RemoveStream(name) => {
                 self.streams.records.remove(&name);
                 self.consumers.remove(&name);
+                self.inherited.remove(&name);
             }
             Edit::PutFeed(queue, feed) => {
                 self.streams.last_no = self.streams.last_no.max(feed.no);

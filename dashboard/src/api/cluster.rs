@@ -25,3 +25,15 @@ pub(crate) async fn drain(dashboard: Dashboard, req: HttpRequest) -> HttpResult 
     let hold_ms = hold_ms.unwrap_or(limits::DRAIN_HOLD_MS_DEFAULT);
     forward(&dashboard, Request::DrainNode { node, hold_ms }).await
 }
+
+pub(crate) async fn maintenance(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::ListMaintenance).await
+}
+
+pub(crate) async fn begin_maintenance(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::SetMaintenance { node: path(&req, "name")?, is_on: true }).await
+}
+
+pub(crate) async fn end_maintenance(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    forward(&dashboard, Request::SetMaintenance { node: path(&req, "name")?, is_on: false }).await
+}

@@ -159,6 +159,10 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
             let request = Request::DrainNode { node: Some(name()), hold_ms: limits::DRAIN_HOLD_MS_DEFAULT };
             one(request, "node_draining", Some("node_drain"))
         }
+        "node:maintain" => {
+            one(Request::SetMaintenance { node: name(), is_on: true }, "node_draining", Some("node_maintain"))
+        }
+        "node:resume" => one(Request::SetMaintenance { node: name(), is_on: false }, "node_resumed", None),
         "namespace:delete" => {
             let request = Request::DeleteNamespace { name: name().parse()?, force: false };
             one(request, "namespace_deleted", Some("namespace_delete"))

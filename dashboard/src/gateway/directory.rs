@@ -30,6 +30,11 @@ pub trait Directory: Send + Sync + 'static {
         false
     }
 
+    /// Whether the node must fail its readiness probes, so that clients use other nodes. Defaults to `false`.
+    fn is_in_maintenance(&self) -> bool {
+        false
+    }
+
     /// State of the node itself. Served as `/metrics/node` while `default` is not mounted. By default it is
     /// empty.
     fn figures(&self) -> NodeFigures {

@@ -127,6 +127,10 @@ const MOVING: &str = "the namespace is moving to another node; try again";
 
 /// Decides about the requests that every node answers itself, whichever namespaces it owns.
 fn for_node(gateway: &Gateway, req: &HttpRequest) -> Option<Decision> {
+    let is_probe = base_path::split(req.path()).map_or(req.path(), |(_, path)| path) == "/readyz";
+    if is_probe && !proxy::is_forwarded(req) && gateway.is_in_maintenance() {
+        return Some(Decision::Unavailable("this node is in maintenance".to_owned()));
+    }
     Some(match req.path() {
         "/healthz" | "/readyz" | "/metrics/node" => Decision::Serve(gateway.for_node()),
         path if path.starts_with("/assets/") => Decision::Serve(gateway.for_node()),

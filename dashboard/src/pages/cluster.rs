@@ -19,11 +19,16 @@ struct NodeRow {
     node: ClusterNode,
     /// Whether this is the node that serves the page.
     here: bool,
+    is_in_maintenance: bool,
     drain: Html,
+    maintain: Html,
 }
 
 impl NodeRow {
     fn state(&self, shell: &PageLayout) -> Html {
+        if self.is_in_maintenance && self.node.state != NodeState::Gone {
+            return ui::label("draining", shell.lang.t("seat.maintenance"));
+        }
         let name = self.node.state.name();
         ui::label(name, shell.lang.t(&format!("seat.{name}")))
     }
@@ -89,10 +94,19 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let names = shard_names(dashboard, &shell, &view).await?;
     let (lead, notes) = (lead(&shell, &view), notes(&shell, &view, &names, alive));
     let drawn = cluster_diagram::draw(shell.lang, &view, &names, is_shared(&view));
-    let row = |node: &ClusterNode| NodeRow {
-        here: node.name == view.node,
-        drain: drain(&shell, node, alive),
-        node: node.clone(),
+    let maintenance: Vec<String> = match is_shared(&view) {
+        true => dashboard.ask(Request::ListMaintenance).await?,
+        false => Vec::new(),
+    };
+    let row = |node: &ClusterNode| {
+        let is_in_maintenance = maintenance.contains(&node.name);
+        NodeRow {
+            here: node.name == view.node,
+            is_in_maintenance,
+            drain: drain(&shell, node, alive),
+            maintain: maintain(&shell, node, alive, is_in_maintenance),
+            node: node.clone(),
+        }
     };
     let rows = view.nodes.iter().map(row).collect();
     Ok(Page {
@@ -196,6 +210,21 @@ fn drain(shell: &PageLayout, node: &ClusterNode, alive: usize) -> Html {
     let (action, text) = ("node:drain", shell.lang.t("action.drain"));
     let (icon, class) = ("draining", "small");
     Button { action, fields: &fields, text, icon, class, confirm, ..Button::default() }.html(shell)
+}
+
+/// The button that begins or ends the maintenance of a node.
+fn maintain(shell: &PageLayout, node: &ClusterNode, alive: usize, is_on: bool) -> Html {
+    let may_manage = shell.may_switch || shell.namespace.is_default();
+    if !may_manage || !is_on && (alive < 2 || node.state == NodeState::Gone) {
+        return Html(String::new());
+    }
+    let fields = [("name", node.name.as_str())];
+    let confirm = (!is_on).then(|| Ask::new(shell.lang, "node_maintain", &fields));
+    let (action, text) = match is_on {
+        true => ("node:resume", shell.lang.t("action.end_maintenance")),
+        false => ("node:maintain", shell.lang.t("action.maintenance")),
+    };
+    Button { action, fields: &fields, text, class: "small", confirm, ..Button::default() }.html(shell)
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -1,14 +1,22 @@
 //! Renders the error of an attempt with its stack trace and its log lines.
 
+use std::sync::LazyLock;
+
+use regex_lite::Regex;
 use windlass_core::attempt_log;
 use windlass_core::failure::headline;
 
 use crate::i18n::Lang;
 use crate::ui::{Html, esc};
 
+/// The sequences with which programs colour their output on a terminal.
+static COLOUR_CODE: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\x1b\[[0-9;:]*m").expect("the pattern is valid"));
+
 /// Renders an error with its most important line highlighted, followed by the attempt's log lines.
 pub(crate) fn render(lang: Lang, text: &str) -> Html {
-    let (error, log) = attempt_log::split(text);
+    let text = COLOUR_CODE.replace_all(text, "");
+    let (error, log) = attempt_log::split(&text);
     let translated = lang.server_message(error);
     let error = translated.as_deref().unwrap_or(error).trim_end();
     let line = if error.is_empty() { lang.t("failures.no_message") } else { headline(error) };
@@ -37,7 +45,7 @@ mod tests {
 
     #[test]
     fn error_line_is_marked_and_log_lines_follow_as_text() {
-        let text = "Traceback (most recent call last):\n  File \"<a>\"\nKeyError: 1\n--- log ---\n<b>\n";
+        let text = "Traceback (most recent call last):\n  File \"<a>\"\n\x1b[1;31mKeyError\x1b[0m: 1\n--- log ---\n<b>\n";
         let html = render(Lang::En, text).0;
         assert!(
             html.contains("\n<mark>KeyError: 1</mark></bdi>") && html.contains("class=\"code log"),

@@ -25,6 +25,7 @@ impl NamespaceRow {
     fn state(&self, shell: &PageLayout) -> Html {
         let (class, key) = match self.view.state {
             NamespaceState::Creating => ("scheduled", "namespaces.creating"),
+            _ if self.view.is_unknown() => ("retrying", "namespaces.unknown"),
             NamespaceState::Active if self.view.error.is_some() && self.view.owner.is_some() => {
                 ("retrying", "namespaces.refusing")
             }

@@ -452,6 +452,8 @@ impl World {
                 let view = self.cluster.clone().unwrap_or_else(alone);
                 Ok(Response::Cluster(Box::new(view)))
             }
+            Request::ListMaintenance => Ok(Response::NodeNames(Vec::new())),
+            Request::SetMaintenance { .. } => Ok(Response::Done { count: 1 }),
             Request::DrainNode { .. } if self.cluster.is_none() => {
                 let text = "there is no other node to take over; stop the server instead";
                 Err(ApiError::new(ErrorCode::Conflict, text))

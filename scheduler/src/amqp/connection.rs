@@ -77,10 +77,13 @@ impl Serve for AmqpParts {
         let mut wire = Wire { reader, writer, buffer };
         let end = tokio::select! {
             biased;
-            () = self.phases.closing.cancelled() => forced("the server is stopping"),
+            () = self.phases.closing.cancelled() => forced("the server is stopping, or the virtual host is moving to another node; reconnect"),
             end = wire.run(&mut session, events) => end,
         };
         tracing::debug!(peer = %origin.peer(), error = end.as_ref().map(ToString::to_string), "AMQP connection ended");
+        if self.phases.closing.is_cancelled() {
+            self.state.consumers().table().keep_leases();
+        }
         session.end().await;
         if let Some(error) = end {
             close(&mut session.out, &error, session.method);

@@ -46,8 +46,8 @@ impl DeliveryRules {
         self.limit.is_some_and(|limit| job.returns() >= limit.into())
     }
 
-    /// Returns whether the message has already exceeded the delivery limit. This happens only if the server
-    /// requeued it, for example after a restart.
+    /// Returns whether the message has already exceeded the delivery limit. This happens if the limit was
+    /// lowered, or the message was requeued before it had been sent.
     pub(super) fn is_over_limit(self, job: &Job) -> bool {
         self.limit.is_some_and(|limit| job.returns() > limit.into())
     }

@@ -206,7 +206,8 @@ impl AmqpSession {
     /// Requeues the messages of closed channels without counting an attempt, and stops deliveries to these
     /// channels.
     pub(super) fn return_messages(&mut self, channels: &mut [Channel]) {
-        for channel in &mut *channels {
+        let is_stopping = self.state.consumers().table().keeps_leases();
+        for channel in channels.iter_mut().filter(|_| !is_stopping) {
             let unacked = std::mem::take(&mut channel.unacked).into_values();
             for message in unacked.filter(|message| message.is_last || message.retry.is_some()) {
                 self.ended.push(message, Settlement::Requeued);

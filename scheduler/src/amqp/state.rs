@@ -96,7 +96,8 @@ impl AmqpState {
             // AMQP connections cannot resume after a restart, so requeue their messages.
             let held = queue.running_by(|holder| connection_of(holder).is_some()).await?;
             for some in held.chunks(REQUEUE_BATCH_JOBS) {
-                let release = |job: &JobView| Some((job.id, job.attempts.last()?.token?, Verdict::Released));
+                let release =
+                    |job: &JobView| Some((job.id, job.attempts.last()?.token?, Verdict::Snooze { ms: 0 }));
                 report_without_waiting(&queue, some.iter().filter_map(release).collect());
             }
         }

@@ -109,7 +109,7 @@ fn describe_part(all: &[Imported], name: Option<NamespaceName>) -> Option<String
     if first.namespace_id.is_some() {
         let name = name.as_ref().map_or("NAME", NamespaceName::as_str);
         return Some(format!(
-            "the backup is of one namespace; restore it with `windlass store restore {name}`"
+            "the backup is of one namespace; restore it with `windlass namespace restore {name}`"
         ));
     }
     let count = first.catalog.active().count();

@@ -4,16 +4,20 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
+use futures_util::future::join_all;
 use windlass_core::requests::{
     CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, Request, ShardView,
 };
+use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
+use super::connect::{ClientArgs, ClientCommand, Server, block_on};
+use super::error::{CliError, Exit};
 use super::output::{Output, TableCell, cell, count, relative, span};
 use super::value;
 
+/// How long the command waits for an owner at most. That covers a fail-over.
+const OWNER_WAIT: Duration = Duration::from_secs(5);
 /// Refresh interval of `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of ownership changes in the table. `--json` prints all of them.
@@ -47,26 +51,80 @@ pub(crate) enum Verb {
 /// Runs `windlass cluster`.
 pub(crate) fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
-        let server = Server::connect(&args.client).await?;
         let Verb::Status { watch } = args.verb;
-        if !watch {
-            let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
-            print(&view, &names(&server, &view).await, out)?;
-            return healthy(&view);
-        }
+        let mut client = args.client;
+        client.retry_for = client.retry_for.min(OWNER_WAIT);
+        let mut server = None;
         loop {
-            let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
-            if !out.json && std::io::stdout().is_terminal() {
+            let status = read_status(&client, &mut server).await;
+            if watch && !out.json && std::io::stdout().is_terminal() {
                 // Clears the screen and moves the cursor to the top.
                 out.bytes(b"\x1b[2J\x1b[H")?;
             }
-            print(&view, &names(&server, &view).await, out)?;
+            let health = match status {
+                Ok(status) => print(&status, out).map(|()| healthy(&status.view))?,
+                Err(error) if error.exit == Exit::Unreachable => without_owner(&client, error, out).await?,
+                Err(error) => return Err(error),
+            };
+            if !watch {
+                return health;
+            }
             if !out.json {
                 out.line("")?;
             }
             tokio::time::sleep(INTERVAL).await;
         }
     })
+}
+
+/// The answers of an owner.
+struct Status {
+    view: Box<ClusterView>,
+    names: Vec<NamespaceView>,
+    maintenance: Vec<String>,
+}
+
+/// Connects unless `kept` has a connection. It keeps only one that has worked.
+async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<Status, CliError> {
+    let server = match kept.take() {
+        Some(server) => server,
+        None => Server::connect(client).await?,
+    };
+    let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
+    // Older servers have no maintenance.
+    let maintenance = server.get(Request::ListMaintenance).await.unwrap_or_default();
+    let names = names(&server, &view).await;
+    *kept = Some(server);
+    Ok(Status { view, names, maintenance })
+}
+
+/// Prints the response of each address, and returns the error for the exit code. Only an owner can check a token,
+/// so the other nodes reveal nothing else.
+async fn without_owner(
+    client: &ClientArgs,
+    error: CliError,
+    out: Output,
+) -> Result<Result<(), CliError>, CliError> {
+    let ask = async |address: &str| {
+        let mut one = client.clone();
+        (one.server, one.retry_for, one.no_follow) = (address.trim().to_owned(), Duration::ZERO, true);
+        let response =
+            Server::connect(&one).await.map_or_else(|error| error.text, |_| "has an owner now".to_owned());
+        (one.server, response)
+    };
+    let responses = join_all(client.server.split(',').map(ask)).await;
+    if !out.json {
+        out.line(out.paint(
+            31,
+            "no owner responds, so the namespaces, their queues and the other nodes are unknown",
+        ))?;
+        let rows = responses
+            .iter()
+            .map(|(address, response)| vec![cell(address).into(), shown(response).to_string().into()]);
+        out.table(&["ADDRESS", "RESPONSE"], rows.collect())?;
+        out.hint("to read the last owners from the database, run: windlass store check");
+    }
+    Ok(Err(error))
 }
 
 /// Returns the namespaces if the view has several shards and the token may list them.
@@ -94,9 +152,11 @@ fn table_by_shard(
     out.table(&[&["NAMESPACE"], headings].concat(), rows.collect())
 }
 
-fn print(view: &ClusterView, names: &[NamespaceView], out: Output) -> Result<(), CliError> {
+fn print(Status { view, names, maintenance }: &Status, out: Output) -> Result<(), CliError> {
     if out.json {
-        return out.json_value(view);
+        let mut value = serde_json::json!(view);
+        value["maintenance"] = serde_json::json!(maintenance);
+        return out.json_value(&value);
     }
     let now = value::now();
     out.line(format!(
@@ -112,10 +172,13 @@ fn print(view: &ClusterView, names: &[NamespaceView], out: Output) -> Result<(),
     table_by_shard(&SHARDS, view.shards.iter().map(|it| (it.shard, shard_row(view, it, now))), names, out)?;
     out.line("")?;
     out.table(&NODES, view.nodes.iter().map(|node| node_row(view, node)).collect())?;
+    if !maintenance.is_empty() {
+        out.line(out.paint(33, &format!("in maintenance: {}", cell(&maintenance.join(", ")))))?;
+    }
     if !view.moves.is_empty() {
         out.line("")?;
-        let shown = view.moves.iter().take(MOVES_SHOWN);
-        table_by_shard(&MOVES, shown.map(|step| (step.shard, move_row(step, now))), names, out)?;
+        let recent = view.moves.iter().take(MOVES_SHOWN);
+        table_by_shard(&MOVES, recent.map(|step| (step.shard, move_row(step, now))), names, out)?;
     }
     Ok(())
 }

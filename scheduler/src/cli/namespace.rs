@@ -1,5 +1,7 @@
 //! `windlass namespace` manages namespaces.
 
+mod restore;
+
 use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
@@ -25,6 +27,9 @@ Examples:
   # Show the owner and the load of each namespace
   windlass namespace list
   windlass namespace delete shop
+  # Bring it back, or look at an earlier state beside it
+  windlass namespace restore shop /backup/monday
+  windlass namespace restore shop-monday /backup/monday --from shop
 
 After the first namespace is created, older versions of Windlass refuse the store.")]
 pub(crate) enum Verb {
@@ -77,6 +82,8 @@ pub(crate) enum Verb {
         #[arg(long)]
         force: bool,
     },
+    /// Create a namespace from a backup, with its quotas and in its database, while the servers run
+    Restore(restore::RestoreArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -148,6 +155,7 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             },
             Verb::Set { name, quotas } => set(&server, name, quotas.change(), out).await,
             Verb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
+            Verb::Restore(args) => restore::run(&server, &args, out).await,
             Verb::Unpin { name } => set(&server, name, pin(None), out).await,
             Verb::Delete { name, force } => {
                 let done = format!("namespace {name} deleted");
@@ -220,6 +228,7 @@ fn announce(view: &NamespaceView, out: Output) -> Result<(), CliError> {
 /// Returns the state in one word. An active namespace may still have no owner, or refuse new jobs.
 fn state(view: &NamespaceView) -> TableCell {
     match (view.state, &view.owner, &view.error) {
+        _ if view.is_unknown() => TableCell::coloured(33, "unknown"),
         (NamespaceState::Active, Some(_), Some(_)) => TableCell::coloured(33, "refusing"),
         (NamespaceState::Active, None, Some(_)) => TableCell::coloured(31, "failed"),
         (NamespaceState::Active, None, None) => TableCell::coloured(33, "no owner"),
@@ -231,14 +240,15 @@ fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
     let row = |view: &NamespaceView| -> Vec<TableCell> {
         let owner = view.owner.as_deref().unwrap_or("-");
         let owner = view.pin.as_ref().map_or_else(|| owner.to_owned(), |pin| format!("{owner} (pin: {pin})"));
+        let known = |figure: String| if view.is_unknown() { "?".into() } else { figure.into() };
         vec![
             view.name.as_str().into(),
             state(view),
             owner.into(),
             view.database.as_deref().unwrap_or(MAIN_DATABASE).into(),
-            count(view.figures.ready).into(),
-            count(view.figures.running).into(),
-            format!("{:.1}", view.figures.rate).into(),
+            known(count(view.figures.ready)),
+            known(count(view.figures.running)),
+            known(format!("{:.1}", view.figures.rate)),
         ]
     };
     out.table(

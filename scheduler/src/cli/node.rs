@@ -1,15 +1,19 @@
 //! `windlass node` operates on one node of a cluster.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use windlass_core::requests::{ClusterView, Request};
+use windlass_core::namespace::NamespaceState;
+use windlass_core::requests::{ClusterView, NamespaceView, Request};
 use windlass_core::time::millis;
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{Output, span};
 use super::value;
+
+/// The interval at which the owners are read while the namespaces leave.
+const POLL: Duration = Duration::from_millis(200);
 
 /// Arguments of `windlass node`.
 pub(crate) type NodeArgs = ClientCommand<Verb>;
@@ -19,8 +23,9 @@ pub(crate) type NodeArgs = ClientCommand<Verb>;
 Examples:
   # Make the current owner hand over to another node
   windlass node drain
-  # Keep a node from being the owner during five minutes of maintenance
-  windlass node drain node-7f3a9c --for 5m")]
+  # Take a node out of service for as long as it takes, and put it back
+  windlass node maintenance node-7f3a9c
+  windlass node maintenance node-7f3a9c --end")]
 pub(crate) enum Verb {
     /// Make a node hand over the queues gracefully and not take them back for a while; running jobs continue
     Drain {
@@ -31,29 +36,93 @@ pub(crate) enum Verb {
         #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = value::duration)]
         hold: Duration,
     },
+    /// Take a node out of service, also across restarts, and wait until its namespaces have left; its readiness
+    /// probes fail
+    Maintenance {
+        /// Name of the node, as shown by `windlass cluster status`
+        name: String,
+        /// Put the node back into service
+        #[arg(long)]
+        end: bool,
+        /// How long to wait until other nodes serve its namespaces
+        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = value::duration, conflicts_with = "end")]
+        timeout: Duration,
+    },
 }
 
 /// Runs `windlass node`.
 pub(crate) fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
-        let server = Server::connect(&args.client).await?;
-        let Verb::Drain { name, hold } = args.verb;
-        let hold_ms = millis(hold);
-        // Always name the node in the request. Otherwise a request that is retried after a lost response
-        // would drain the node that has just taken over.
-        let node = match name {
-            Some(name) => name,
-            None => owner(&server).await?,
-        };
-        let what = format!("node {node}");
-        let request = Request::DrainNode { node: Some(node), hold_ms };
-        let print = |_: u64| {
-            out.line(format!("{what} is draining and will not become the owner for {}", span(hold_ms)))?;
-            out.hint("to see the new owner, run: windlass cluster status");
-            Ok(())
-        };
-        server.about(&what).show(request, out, print).await
+        match args.verb {
+            Verb::Drain { name, hold } => drain(&Server::connect(&args.client).await?, name, hold, out).await,
+            Verb::Maintenance { name, end, timeout } => {
+                let server = Server::connect(&args.client.in_namespace(None)).await?;
+                let name = windlass_core::text::value(&name);
+                server.call(Request::SetMaintenance { node: name.to_owned(), is_on: !end }).await?;
+                if !end {
+                    wait_until_left(&server, name, timeout).await?;
+                }
+                match (out.json, end) {
+                    (true, _) => out.json_value(&serde_json::json!({"node": name, "maintenance": !end})),
+                    (false, true) => out.line(format!("node {name} is back in service")),
+                    (false, false) => out.line(format!(
+                        "node {name} is in maintenance and owns nothing; end it with `windlass node maintenance {name} --end`"
+                    )),
+                }
+            }
+        }
     })
+}
+
+async fn drain(server: &Server, name: Option<String>, hold: Duration, out: Output) -> Result<(), CliError> {
+    let hold_ms = millis(hold);
+    // Always name the node in the request. Otherwise a request that is retried after a lost response
+    // would drain the node that has just taken over.
+    let node = match name {
+        Some(name) => name,
+        None => owner(server).await?,
+    };
+    let what = format!("node {node}");
+    let request = Request::DrainNode { node: Some(node), hold_ms };
+    let print = |_: u64| {
+        out.line(format!("{what} is draining and will not become the owner for {}", span(hold_ms)))?;
+        out.hint("to see the new owner, run: windlass cluster status");
+        Ok(())
+    };
+    server.about(&what).show(request, out, print).await
+}
+
+/// Waits until another node serves every namespace that does not have a failure of its own.
+async fn wait_until_left(server: &Server, node: &str, timeout: Duration) -> Result<(), CliError> {
+    let begun = Instant::now();
+    loop {
+        let waiting = namespaces_waiting_for(server, node).await?;
+        if waiting.is_empty() {
+            return Ok(());
+        }
+        if begun.elapsed() >= timeout {
+            return Err(CliError::failure(format!(
+                "node {node} is in maintenance, but no other node serves {} yet; do not stop it, and see `windlass \
+                 namespace list`",
+                waiting.join(", ")
+            )));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<String>, CliError> {
+    // An operator of `default` may manage nodes without the right to list the namespaces.
+    let Ok(all) = server.get::<Vec<NamespaceView>>(Request::ListNamespaces).await else {
+        let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
+        let is_waiting = view.shards.iter().any(|it| it.owner.as_deref().is_none_or(|owner| owner == node));
+        return Ok(Vec::from_iter(is_waiting.then(|| "default".to_owned())));
+    };
+    let is_waiting = |view: &&NamespaceView| match &view.owner {
+        Some(owner) => owner == node,
+        None => view.state == NamespaceState::Active && view.error.is_none(),
+    };
+    Ok(all.iter().filter(is_waiting).map(|view| view.name.to_string()).collect())
 }
 
 /// Returns the name of the node that owns the queues, or of the responding node if there is no owner.

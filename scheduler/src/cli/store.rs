@@ -3,20 +3,22 @@
 
 mod move_namespace;
 mod namespace_checks;
+mod orphans;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use serde_json::json;
-use windlass_core::namespace::NamespaceName;
+use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::text;
 
 use super::error::{CliError, Exit};
 use super::findings::Finding;
 use super::output::{self, Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve};
-use crate::store::copy::{Copied, CopyError, copy};
+use crate::store::copy::{Copied, CopyError, copy_into};
 use crate::store::postgres::database::{Database, DbConnection, DbError, accepted_off, is_database_url};
 use crate::store::postgres::migrations::{self, Schema};
 use crate::store::postgres::{SHARD, leader_row};
@@ -65,6 +67,8 @@ Examples:
 Examples:
   # Move from the embedded store to PostgreSQL
   windlass store copy /var/lib/windlass postgres://windlass@db/jobs
+  # Restore a cluster, and keep the namespaces of the database eu there
+  windlass store copy /backup/monday postgres://windlass@db/jobs --database eu=postgres://windlass@eu/jobs
   # Move back to the embedded store
   windlass store copy postgres://windlass@db/jobs ./windlass-data")]
     Copy {
@@ -74,7 +78,7 @@ Examples:
         /// The destination store, in the same forms; it must be empty or not exist yet
         to: String,
         #[command(flatten)]
-        trust: DatabaseFlags,
+        more: move_namespace::MoreDatabases,
     },
     /// Move a namespace to another PostgreSQL database; stop all nodes first
     #[command(before_help = "\
@@ -83,13 +87,20 @@ Examples:
   windlass store move shop --to eu
   windlass store move shop --to main --database-file /etc/windlass/databases")]
     Move(move_namespace::MoveArgs),
-    /// Add the backup of one namespace to a store, as a new namespace; no server may be running on it
+    /// List the shards in the PostgreSQL databases that no namespace uses, as after a restore, or adopt or delete one
+    #[command(before_help = "\
+Examples:
+  windlass store orphans
+  windlass store orphans --adopt eu/3 --as shop
+  windlass store orphans --delete eu/3")]
+    Orphans(orphans::OrphanArgs),
+    /// Add the backup of one namespace to a store on which no server runs; see also `namespace restore`
     #[command(before_help = "\
 Examples:
   windlass store restore shop /backup/shop /var/lib/windlass
   windlass store restore shop /backup/shop postgres://windlass@db/jobs")]
     Restore {
-        /// Name of the new namespace; it has no tokens if the store knows the original under another name
+        /// Name of the new namespace; it has no tokens if the original had another name
         name: NamespaceName,
         /// Directory that `windlass backup --namespace` made, or a folder in `namespaces` of a full backup
         backup: PathBuf,
@@ -166,9 +177,15 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
     match args.command {
         StoreCommand::Migrate { place } => migrate(place.find()?, out),
         StoreCommand::Check { place } => check(place.find()?, out),
-        StoreCommand::Copy { from, to, trust } => {
-            copy_store(&store(&from, &trust)?, &store(&to, &trust)?, out)
+        StoreCommand::Copy { from, to, more } => {
+            let named = match to.strip_prefix('@') {
+                _ if more.is_empty() => BTreeMap::new(),
+                Some(file) => more.with_main(None, Some(file))?.named,
+                None => more.with_main(Some(&to), None)?.named,
+            };
+            copy_store(&store(&from, &more.trust)?, (&store(&to, &more.trust)?, &named), out)
         }
+        StoreCommand::Orphans(args) => orphans::run(&args, out),
         StoreCommand::Move(args) => move_namespace::run(&args, out),
         StoreCommand::Restore { name, backup, to, trust } => {
             move_namespace::run_restore(&name, &StoreConfig::sled(backup), &store(&to, &trust)?, out)
@@ -354,7 +371,7 @@ fn with_progress<T>(out: Output, work: impl FnOnce(&mut dyn FnMut(Copied)) -> T)
     result
 }
 
-fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
+pub(super) fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
     if from.database.is_none() && from.data_dir.is_file() {
         let text =
             "is a file, not a data directory; unpack an archive with `windlass backup DIR --from FILE`";
@@ -369,10 +386,22 @@ fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
     Ok(())
 }
 
-fn copy_store(from: &StoreConfig, to: &StoreConfig, out: Output) -> Result<(), CliError> {
+fn copy_store(
+    from: &StoreConfig,
+    (to, named): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    out: Output,
+) -> Result<(), CliError> {
     check_exists(from)?;
     let begun = Instant::now();
-    let copied = with_progress(out, |progress| copy(from, to, progress)).map_err(|error| refusal(&error))?;
+    let copied = with_progress(out, |progress| copy_into(from, (to, named), progress));
+    let (copied, merged) = copied.map_err(|error| refusal(&error))?;
+    for NamespaceRecord { name, database, .. } in merged.into_iter().filter(|_| to.database.is_some()) {
+        let database = database.unwrap_or_default();
+        output::note(format!(
+            "windlass: namespace {name} was in the database {database}, and is now in the main store because \
+             --database does not name that; `windlass store move {name} --to {database}` moves it back"
+        ));
+    }
     let seconds = begun.elapsed().as_secs_f64();
     if out.json {
         return out.json_value(&json!({

@@ -85,7 +85,7 @@ pub struct ClusterView {
     pub rows: BTreeMap<ShardNo, ShardRow>,
     /// The shards for which this node has seen another node's heartbeat since it last owned them.
     pub live: BTreeSet<ShardNo>,
-    /// The nodes that sent a heartbeat within the last minute, by name. Empty while there is no catalog.
+    /// The nodes that sent a heartbeat within the last minute or are in maintenance, by name. Empty while there is no catalog.
     pub nodes: Arc<[NodeRow]>,
     /// The catalog as it is stored.
     pub catalog: Arc<StoredCatalog>,
@@ -193,6 +193,16 @@ impl ShardWatch {
         let _ = tokio::time::timeout(DATABASE_WAIT, self.store_drain(node, hold)).await;
         lock(&self.shared.planner).drain_until(self.shared.now().plus_ms(millis(hold)));
         Ok(true)
+    }
+
+    /// See [`Planner::spare`].
+    pub(crate) fn spare(&self, shards: BTreeSet<ShardNo>) {
+        lock(&self.shared.planner).spare(shards);
+    }
+
+    /// Returns the databases of this node.
+    pub(crate) fn databases(&self) -> &Databases {
+        &self.shared.settings.databases
     }
 
     /// Drains this node for the rest of its life. Call it before a graceful stop.

@@ -128,6 +128,13 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::DrainNode { node, hold_ms } => {
             format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))
         }
+        Request::SetMaintenance { node, is_on } => {
+            format!("node {node}: {}", if *is_on { "begin" } else { "end" })
+        }
+        Request::StartRestore(spec) => format!("namespace {}: {}", spec.name, spec.settings),
+        Request::EndRestore { records, .. } => {
+            records.map_or_else(|| "cancelled".to_owned(), |count| format!("{count} records"))
+        }
         Request::CreateToken(spec) => format!("token {} ({})", spec.name, spec.role),
         Request::CreateClusterToken(spec) => format!("token {} ({}, all namespaces)", spec.name, spec.role),
         Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use windlass_core::namespace::mirror_writes;
+use windlass_core::namespace::{mirror_writes, own_record_write, read_own_record};
 use windlass_core::requests::{ApiError, ErrorCode, Response};
 use windlass_core::store::{ReadError, Write};
 
@@ -10,6 +10,8 @@ use super::DispatcherParts;
 
 /// How long the start of a backup waits for the database. It is shorter than the default of the command.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a backup of the embedded store waits until the settings of its namespace are stored.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl DispatcherParts {
     pub(super) async fn start_backup(&self) -> Result<Response, ApiError> {
@@ -29,20 +31,32 @@ impl DispatcherParts {
                 let text = format!("this node cannot confirm that it is still the owner: {error}");
                 ApiError::new(ErrorCode::Unavailable, text)
             })?;
+        } else if let Some(write) = self.changed_own_record().await {
+            // A store that cannot be written must still be backed up.
+            let _ = tokio::time::timeout(RECORD_TIMEOUT, self.writer.write(vec![write], true)).await;
         }
         self.writer.backups().start(now).await.map(Response::Backup)
     }
 
-    /// Returns the writes that add the catalog to a backup of `default`. PostgreSQL keeps it outside that
-    /// store.
+    /// Returns the writes that add the catalog to a backup of `default`, or its own record to that of another
+    /// namespace. PostgreSQL keeps the catalog outside these stores.
     async fn catalog_for_backup(&self) -> Result<Vec<Write>, ApiError> {
         let scope = self.access.scope();
         if !scope.name().is_default() {
-            return Ok(Vec::new());
+            return Ok(Vec::from_iter(self.changed_own_record().await));
         }
         let catalog = scope.catalog.get();
         let writes = self.writer.read(move |store| mirror_writes(store, &catalog).map_err(ReadError::Failed));
         writes.await.map_err(|error| ApiError::new(ErrorCode::StoreFailed, error.to_string()))
+    }
+
+    /// Returns the write that adds the name and the settings to the backup of a namespace other than `default`.
+    async fn changed_own_record(&self) -> Option<Write> {
+        let scope = self.access.scope();
+        let record =
+            scope.catalog.get().of_shard(scope.record.shard).filter(|it| !it.name.is_default())?.clone();
+        let stored = self.writer.read(|store| Ok(read_own_record(store))).await.ok()?;
+        (stored.as_ref() != Some(&record)).then(|| own_record_write(&record))
     }
 
     pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Response, ApiError> {

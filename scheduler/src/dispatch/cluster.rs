@@ -3,6 +3,7 @@
 use windlass_core::access::{Caller, Grant};
 use windlass_core::job::JobState;
 use windlass_core::limits;
+use windlass_core::namespace::{Catalog, CatalogWrite};
 use windlass_core::requests::{
     ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView,
 };
@@ -78,6 +79,25 @@ impl DispatcherParts {
             return Err(cluster::no_other_node());
         }
         self.seats.drain(node, hold_ms).await.map(|()| Response::Done { count: 1 })
+    }
+
+    pub(super) fn nodes_in_maintenance(&self) -> Vec<String> {
+        self.access.scope().places.as_ref().map(|places| places.maintenance()).unwrap_or_default()
+    }
+
+    pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<Response, ApiError> {
+        if self.seats.is_alone() {
+            return Err(cluster::no_other_node());
+        }
+        let scope = self.access.scope();
+        if *scope.catalog.get() == Catalog::default() {
+            // Nodes have no rows in the database until there is a catalog.
+            let rewrite = |catalog: &Catalog| {
+                Ok(Vec::from_iter(catalog.active().next().cloned().map(CatalogWrite::Namespace)))
+            };
+            scope.editor()?.edit(rewrite).await?;
+        }
+        scope.places()?.set_maintenance(node, is_on).await.map(|()| Response::Done { count: 1 })
     }
 
     async fn nodes(&self, view: &cluster::LeadershipView) -> Result<Vec<ClusterNode>, ApiError> {

@@ -59,6 +59,13 @@ impl Dispatcher {
         figures.bytes = parts.total_usage().bytes;
         Ok(figures)
     }
+
+    /// Returns whether a move would interrupt a backup, or make AMQP consumers get messages again.
+    pub(crate) fn is_costly_to_move(&self) -> bool {
+        self.parts.upgrade().is_some_and(|parts| {
+            parts.writer.backups().is_running() || parts.registry.consumers().table().has_unacknowledged()
+        })
+    }
 }
 
 impl DispatcherParts {
@@ -74,13 +81,16 @@ impl DispatcherParts {
     pub(super) fn check_reach(&self, caller: &Caller, operation: Operation) -> Result<(), ApiError> {
         let name = self.access.scope().name();
         let is_allowed = match operation {
-            Operation::DrainNode => {
+            Operation::DrainNode | Operation::SetMaintenance => {
                 self.access.scope().manages_cluster() || self.access.is_cluster_wide(caller)
             }
             Operation::ListNamespaces
             | Operation::CreateNamespace
             | Operation::ChangeNamespace
             | Operation::DeleteNamespace
+            | Operation::StartRestore
+            | Operation::WriteRestore
+            | Operation::EndRestore
             | Operation::CreateClusterToken
             | Operation::ListClusterTokens => self.access.sees_namespaces(caller),
             _ => true,
@@ -165,7 +175,8 @@ impl DispatcherParts {
     pub(super) async fn delete_namespace(&self, name: NamespaceName, force: bool) -> Reply {
         let scope = self.access.scope();
         let (editor, catalog) = (scope.editor()?, scope.catalog.get());
-        let shard = catalog.delete(&name)?.shard;
+        let NamespaceRecord { shard, id, .. } = catalog.delete(&name)?;
+        scope.places()?.restores().end(id);
         let checked = catalog.active().find(|record| record.shard == shard && !force);
         if let Some(record) = checked {
             // This first check spares a namespace that is in use from being closed.

@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::{NamespaceName, NamespaceRecord};
+use windlass_core::limits::NODE_SILENCE_MS;
+use windlass_core::namespace::{NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{
     ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, NodeState,
 };
@@ -18,7 +19,8 @@ use windlass_dashboard::{
 
 use super::table::{Place, Table};
 use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
-use crate::namespaces::Places;
+use crate::namespaces::{Places, Restores};
+use crate::store::StoreConfig;
 
 /// A report that arrives this many rounds after the last known one was measured after that one became known.
 /// A report waits for the next heartbeat of its node, and then for the next read by this node.
@@ -45,6 +47,10 @@ impl Directory for Table {
 
     fn has_remote_owner(&self) -> bool {
         !self.places.borrow().remote.is_empty()
+    }
+
+    fn is_in_maintenance(&self) -> bool {
+        self.yields_to_other_nodes()
     }
 
     fn figures(&self) -> NodeFigures {
@@ -99,6 +105,7 @@ impl Places for Table {
                     view.error = local.trouble();
                     view.figures = local.figures().await.unwrap_or_default();
                 }
+                None if self.restores.is_running(record.id) => view.state = NamespaceState::Creating,
                 None => self.describe_elsewhere(&mut view),
             }
             view
@@ -119,6 +126,24 @@ impl Places for Table {
             let reports = timeout(FRESH_TIMEOUT, fresh).await.ok()?.ok()?;
             reports.get(&owner)?.namespaces.get(&shard)?.figures
         })
+    }
+
+    fn restores(&self) -> &Restores {
+        &self.restores
+    }
+
+    fn store_in(&self, database: Option<&str>) -> StoreConfig {
+        let url =
+            self.watch.get().and_then(|watch| watch.databases().get(database)).map(|it| it.url().clone());
+        StoreConfig { database: url, ..self.store.clone() }
+    }
+
+    fn maintenance(&self) -> Vec<String> {
+        self.list_maintenance()
+    }
+
+    fn set_maintenance<'a>(&'a self, node: &'a str, is_on: bool) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(self.store_maintenance(node, is_on))
     }
 
     fn check(&self, change: &NamespaceChange) -> Result<(), ApiError> {
@@ -150,6 +175,14 @@ impl Places for Table {
 }
 
 impl Table {
+    /// Reports travel through the main database, so they stop when it cannot be read or written.
+    fn has_recent_report_of(&self, node: &str) -> bool {
+        let Some(view) = self.watch.get().map(|watch| watch.view().borrow().clone()) else { return true };
+        let mut rows = view.nodes.iter().map(|row| &row.status);
+        !self.catalog.is_outdated()
+            && rows.any(|row| row.name.as_str() == node && row.silent_ms < NODE_SILENCE_MS)
+    }
+
     /// Completes the view of a namespace that this node does not serve, from the reports of the other nodes.
     fn describe_elsewhere(&self, view: &mut NamespaceView) {
         let (owner, own_error) = {
@@ -162,6 +195,9 @@ impl Table {
         let reports = self.reports.borrow();
         let of_owner = owner.as_ref().and_then(|owner| reports.get(owner)?.namespaces.get(&view.shard));
         match of_owner {
+            _ if owner.as_ref().is_some_and(|owner| !self.has_recent_report_of(owner)) => {
+                view.set_unknown(owner);
+            }
             Some(report) if report.is_served => {
                 (view.owner, view.error) = (owner, report.error.clone());
                 view.figures = report.figures.unwrap_or_default();

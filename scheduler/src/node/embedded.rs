@@ -71,7 +71,7 @@ pub(super) async fn run(
 async fn load_table(config: &NodeConfig, ports: &Ports, writer: &StoreWriter) -> Result<Table, StartError> {
     namespaces::check_id(&**writer.store(), &NamespaceRecord::default())?;
     let name = name_of(config, writer).await?;
-    let table = Table::new(name, Vec::new(), ports.tls.clone(), config.clock.clone());
+    let table = Table::new(name, Vec::new(), config, ports.tls.clone());
     table.catalog.publish(Arc::new(read_catalog(&**writer.store()).map_err(StartError::Failed)?));
     // Refuse an exposed port before the gossip opens one.
     guards(config, Scope { catalog: table.catalog.clone(), ..Scope::default() }, writer)?;

@@ -116,7 +116,15 @@ impl<S: CatalogStorage> Keeper<S> {
             join_all(closing.map(|record| self.delete_if_empty(record.shard, editor))).await;
             for record in catalog.namespaces().filter(|record| record.state != NamespaceState::Active) {
                 let step = (record.shard, record.state);
-                if due.get(&step).is_some_and(|due| Instant::now() < *due) {
+                // A restore ends after it has changed the catalog, so the catalog must be read again afterwards.
+                let is_current = !self.table.restores.is_running(record.id)
+                    && self
+                        .table
+                        .catalog
+                        .get()
+                        .of_shard(record.shard)
+                        .is_some_and(|now| now.state == record.state);
+                if !is_current || due.get(&step).is_some_and(|due| Instant::now() < *due) {
                     continue;
                 }
                 let Err(error) = self.complete(record, editor).await else {

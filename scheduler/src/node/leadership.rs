@@ -138,7 +138,7 @@ impl SharedNode {
         let databases = Database::new(url).and_then(|main| Databases::new(main, databases));
         let databases = databases.map_err(StartError::Failed)?;
         let names = databases.names().map(str::to_owned).collect();
-        let table = Table::new(name.to_string(), names, ports.tls.clone(), clock.clone());
+        let table = Table::new(name.to_string(), names, &config, ports.tls.clone());
         let (node, traffic) = (name.as_str().into(), table.traffic.clone());
         let relay_shared = RelayShared { node, traffic: traffic.clone(), clock: clock.clone() };
         // The proxies answer `/healthz` while the node waits for the database.
@@ -244,7 +244,8 @@ impl SharedNode {
             self.peers.read(row.nonce);
             self.roles.follow(row, &self.name);
         }
-        if view.namespaces.has_several()
+        // A proxy cannot fail the readiness probes on a port with TLS, because it does not decrypt them.
+        if (view.namespaces.has_several() || table.yields_to_other_nodes())
             && !self.roles.is_routing()
             && let Err(error) = self.roles.start_routing()
         {

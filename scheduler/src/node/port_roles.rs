@@ -8,7 +8,7 @@
 //! | other namespaces too | owns `default` | [`Front`] | the namespace |
 //!
 //! The proxy passes bytes on without reading them, so it also works with owners of older versions. Once a
-//! node has seen another namespace, it keeps its front open until it stops.
+//! node has seen another namespace or has been in maintenance, it keeps its front open until it stops.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -56,6 +56,8 @@ impl Table {
             let has_several = self.catalog.get().has_several();
             let namespaces = if has_several { self.report_namespaces().await } else { BTreeMap::new() };
             let report = NodeReport { round, certificate: leaf.as_ref().map(certificate_hash), namespaces };
+            let costly = self.all_local().into_iter().filter(|(_, local)| local.api.is_costly_to_move());
+            watch.spare(costly.map(|(shard, _)| shard).collect());
             // Serialising plain data cannot fail.
             watch.set_facts(serde_json::to_vec(&report).unwrap_or_default().into());
         }

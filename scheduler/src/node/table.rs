@@ -12,14 +12,15 @@ use windlass_core::namespace::{DEFAULT_SHARD, NamespaceName, NamespaceState};
 use windlass_core::requests::NamespaceFigures;
 use windlass_dashboard::Dashboard;
 
-use super::NodeMemory;
 use super::reports::Reports;
+use super::{NodeConfig, NodeMemory};
 use crate::clock::Clock;
 use crate::cluster::proxy::{Peer, Protocol, Traffic};
 use crate::cluster::shard_watch::ShardWatch;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, RoutedConnection, ShutdownPhases, Tls};
-use crate::namespaces::SharedCatalog;
+use crate::namespaces::{Restores, SharedCatalog};
+use crate::store::StoreConfig;
 
 /// Timeout for responding to pending operator requests before connections are closed.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -103,6 +104,9 @@ pub(super) struct TableParts {
     pub(super) traffic: Traffic,
     pub(super) tls: Option<Tls>,
     pub(super) clock: Clock,
+    pub(super) restores: Restores,
+    /// The settings of the main store.
+    pub(super) store: StoreConfig,
 }
 
 impl std::ops::Deref for Table {
@@ -114,7 +118,7 @@ impl std::ops::Deref for Table {
 }
 
 impl Table {
-    pub(super) fn new(node: String, databases: Vec<String>, tls: Option<Tls>, clock: Clock) -> Table {
+    pub(super) fn new(node: String, databases: Vec<String>, config: &NodeConfig, tls: Option<Tls>) -> Table {
         Table(Arc::new(TableParts {
             node,
             catalog: SharedCatalog::default(),
@@ -124,7 +128,9 @@ impl Table {
             databases,
             traffic: Traffic::default(),
             tls,
-            clock,
+            clock: config.clock.clone(),
+            restores: Restores::default(),
+            store: config.store.clone(),
         }))
     }
 

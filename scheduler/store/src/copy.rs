@@ -5,18 +5,24 @@
 //! and no token is issued twice.
 
 mod editor;
+#[doc(hidden)]
+pub mod incoming;
 mod opened;
+#[doc(hidden)]
+pub mod orphans;
 #[doc(hidden)]
 pub mod relocate;
 #[doc(hidden)]
 pub mod restore;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
-use windlass_core::namespace::{Catalog, NamespaceRecord};
+use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
 use self::opened::Opened;
-use super::{OpenError, StoreConfig};
+use super::{DatabaseUrl, OpenError, StoreConfig};
 
 /// An upper bound for scans that sorts after every key.
 pub(super) const END: [u8; 1] = [0xff];
@@ -72,17 +78,54 @@ pub fn copy(
     to: &StoreConfig,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
-    let default = NamespaceRecord::default();
+    copy_into(from, (to, &BTreeMap::new()), progress).map(|(copied, _)| copied)
+}
+
+/// Like [`copy`], but a namespace stays in its own database if `databases` has that name. Also returns the namespaces
+/// whose database it lacks, which are now in `to`.
+///
+/// # Errors
+/// See [`copy`].
+pub fn copy_into(
+    from: &StoreConfig,
+    (to, databases): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    progress: &mut dyn FnMut(Copied),
+) -> Result<(Copied, Vec<NamespaceRecord>), CopyError> {
+    let (default, mut merged) = (NamespaceRecord::default(), Vec::new());
     let source = Opened::new(from, &default)?;
-    let copied = source.catalog().and_then(|catalog| {
+    let copied = source.catalog().and_then(|original| {
+        let lacks_database = |record: &&NamespaceRecord| {
+            record.database.as_ref().is_some_and(|name| !databases.contains_key(name))
+        };
+        merged.extend(original.active().filter(lacks_database).cloned());
+        let catalog = placed(&original, databases)?;
         let done = Copied { epoch: source.store().epoch(), ..Copied::default() };
         copy_namespace(source.store(), to, &default, done, progress, |target, done, progress| {
             // The catalog comes last, so that no server finds a namespace that is only partly there.
-            let done = copy_others(&catalog, (from, to), done, progress)?;
+            let done = copy_others(&catalog, (from, to, databases), done, progress)?;
             target.write_catalog(&catalog).map(|()| done)
         })
     });
-    close(source.store(), copied)
+    close(source.store(), copied).map(|copied| (copied, merged))
+}
+
+/// Returns the catalog of the copy. A namespace in another database gets a new shard there, because that database
+/// may still have the original.
+fn placed(original: &Catalog, databases: &BTreeMap<String, DatabaseUrl>) -> Result<Catalog, CopyError> {
+    let mut catalog = original.clone();
+    for old in original.namespaces().filter(|record| record.database.is_some()) {
+        let (mut new, is_active) = (old.clone(), old.state == NamespaceState::Active);
+        match old.database.as_ref().and_then(|name| databases.get(name)).filter(|_| is_active) {
+            Some(url) => {
+                let taken = incoming::last_shard(&StoreConfig::postgres(url.clone()))?;
+                new.shard = catalog.shard_after(taken).map_err(editor::failed)?;
+                catalog.apply(CatalogWrite::Namespace(old.in_state(NamespaceState::Deleted)));
+            }
+            None => new.database = None,
+        }
+        catalog.apply(CatalogWrite::Namespace(new));
+    }
+    Ok(catalog)
 }
 
 /// Closes a store even after an error, so that a server can claim it without waiting for a timeout.
@@ -113,12 +156,15 @@ fn copy_namespace(
 
 fn copy_others(
     catalog: &Catalog,
-    (from, to): (&StoreConfig, &StoreConfig),
+    (from, to, databases): (&StoreConfig, &StoreConfig, &BTreeMap<String, DatabaseUrl>),
     mut done: Copied,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
     for record in catalog.active().filter(|record| !record.name.is_default()) {
         let source = Opened::new(from, record)?;
+        let own =
+            record.database.as_ref().and_then(|name| databases.get(name)).cloned().map(StoreConfig::postgres);
+        let to = own.as_ref().unwrap_or(to);
         let copied = copy_namespace(source.store(), to, record, done, progress, |_, done, _| Ok(done));
         done = close(source.store(), copied)?;
     }

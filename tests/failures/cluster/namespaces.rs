@@ -22,42 +22,42 @@ use crate::cluster::fleet::{Fleet, load};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts nodes with AMQP ports, and waits until the first owns `default`.
-fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
+pub(super) fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
     Fleet::start_with(names, false, &[flags, &["--amqp".to_owned(), "127.0.0.1:0".to_owned()]].concat())
 }
 
-async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
+pub(super) async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
     let (name, change) = (name.parse()?, serde_json::from_value(settings)?);
     admin.call(Request::CreateNamespace { name, change }).await?;
     Ok(())
 }
 
-async fn views(admin: &Client) -> Result<Vec<NamespaceView>> {
+pub(super) async fn views(admin: &Client) -> Result<Vec<NamespaceView>> {
     Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")
 }
 
-async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
+pub(super) async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
     Ok(views(admin).await?.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
 }
 
-async fn wait_for_owner(admin: &Client, name: &str, node: &str) -> Result<()> {
+pub(super) async fn wait_for_owner(admin: &Client, name: &str, node: &str) -> Result<()> {
     let is_there = async || owners(admin).await.is_ok_and(|owners| owners[name].as_deref() == Some(node));
     until(&format!("{name} is on {node}"), TIMEOUT, is_there).await.map(drop)
 }
 
-async fn queues(client: &Client) -> Result<Vec<String>> {
+pub(super) async fn queues(client: &Client) -> Result<Vec<String>> {
     let queues =
         Vec::<QueueView>::try_from(client.call(Request::ListQueues).await?).ok().context("queues")?;
     Ok(queues.into_iter().map(|view| view.name.to_string()).collect())
 }
 
-async fn enqueue(client: &Client, queue: &str) -> Result<()> {
+pub(super) async fn enqueue(client: &Client, queue: &str) -> Result<()> {
     client.enqueue(Job::new("k", &1)?.queue(queue)).await?;
     Ok(())
 }
 
 /// Connects to one node only, so that the node has to forward the connection if it is not the owner.
-async fn through(node: SocketAddr, namespace: &str) -> Result<Client, Error> {
+pub(super) async fn through(node: SocketAddr, namespace: &str) -> Result<Client, Error> {
     Client::builder(format!("{node}/{namespace}")).follow(false).give_up_after(TIMEOUT).connect().await
 }
 

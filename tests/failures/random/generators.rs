@@ -154,12 +154,16 @@ pub(crate) const FEATURES: &[Feature] = &[
     },
     Feature { name: "Faktory", chance: 0.25, generators: &[(2, faktory::work), (1, faktory::administer)] },
     Feature { name: "backups", chance: 0.15, generators: &[(1, backup::backup)] },
-    Feature { name: "drains", chance: 0.1, generators: &[(1, operations::drain)] },
+    Feature {
+        name: "drains",
+        chance: 0.1,
+        generators: &[(2, operations::drain), (1, operations::maintenance)],
+    },
     Feature { name: "restarts", chance: 0.4, generators: &[(1, producers::restart)] },
     Feature {
         name: "namespaces",
         chance: 0.3,
-        generators: &[(3, namespaces::manage), (1, namespaces::cluster_token)],
+        generators: &[(3, namespaces::manage), (1, namespaces::cluster_token), (1, namespaces::restore)],
     },
     Feature {
         name: "workflows",

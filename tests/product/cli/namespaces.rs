@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::cli::support::{Server, run, run_in};
 
-fn queues(server: &Server, args: &[&str]) -> Vec<String> {
+pub(super) fn queues(server: &Server, args: &[&str]) -> Vec<String> {
     let listed = server.run(&[&["--json", "queue", "list"], args].concat()).ok().json();
     listed
         .as_array()
@@ -14,7 +14,7 @@ fn queues(server: &Server, args: &[&str]) -> Vec<String> {
         .collect()
 }
 
-fn server_with_shop() -> Server {
+pub(super) fn server_with_shop() -> Server {
     let server = Server::start();
     assert_eq!(server.run(&["namespace", "create", " shop\n"]).ok().out, "namespace shop created\n");
     server.run(&["--namespace", "shop", "job", "enqueue", "k", "--queue", "orders"]).ok();
@@ -60,7 +60,7 @@ fn backup_and_copy_contain_all_namespaces() {
     let path = |name: &str| root.join(name).to_str().unwrap().to_owned();
     assert!(server.run(&["backup", &path("all")]).ok().out.contains("contains all 2 namespaces"));
     let one = server.run(&["backup", &path("one"), "--namespace", "shop"]).ok().out;
-    assert!(one.contains("windlass store restore shop"), "{one}");
+    assert!(one.contains("windlass namespace restore shop"), "{one}");
     let target = tempfile::tempdir().unwrap();
     run_in(target.path(), &["store", "copy", &path("all"), "data"]).ok();
     server.process = Server::in_dir(target.path());

@@ -176,7 +176,7 @@ fn queue_that_changes_from_topics_to_a_stream_under_load_gets_each_message_once(
     std::thread::scope(|threads| {
         let site = &site;
         (0..4).for_each(|thread| {
-            drop(threads.spawn(move || (0..25).for_each(|n| drop(publish(site, "a", [25 * thread + n])))))
+            drop(threads.spawn(move || (0..25).for_each(|n| drop(publish(site, "a", [25 * thread + n])))));
         });
         site.until("/streams/log", |view| view["end"].as_u64() > Some(10));
         site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["a"]}));

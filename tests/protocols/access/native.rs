@@ -56,6 +56,17 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::ChangeQueueDefaults { change: "{}".to_owned() }, "oa"),
         (Request::GetUsage, "voa"),
         (windlass_core::requests::Deletion::Queue.count_in(queue), "voa"),
+        (Request::SetMaintenance { node: "n".to_owned(), is_on: true }, "oa"),
+        (Request::ListMaintenance, "voa"),
+        (Request::StartRestore(Box::default()), "a"),
+        (
+            Request::WriteRestore {
+                id: windlass_core::namespace::NamespaceId([1; 16]),
+                records: windlass_core::requests::RestoreRecords::default(),
+            },
+            "a",
+        ),
+        (Request::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None }, "a"),
     ]
 }
 

@@ -308,6 +308,9 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /api/v1/bulk", NOTHING, NOTHING, &[r#"{"act":"delete","filter":"state:ready"}"#]),
     ("POST /api/v1/bulk/{bulk}/cancel", &["1"], NOTHING, NOTHING),
     ("POST /api/v1/nodes/{name}/drain", &["node"], NOTHING, NOTHING),
+    ("GET /api/v1/maintenance", NOTHING, NOTHING, NOTHING),
+    ("PUT /api/v1/maintenance/{name}", &["node"], NOTHING, NOTHING),
+    ("DELETE /api/v1/maintenance/{name}", &["node"], NOTHING, NOTHING),
     (
         "POST /api/v1/schedules",
         NOTHING,

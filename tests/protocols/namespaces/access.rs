@@ -92,6 +92,13 @@ async fn admin_of_a_namespace_cannot_reach_the_cluster() {
         Request::ListClusterTokens,
         Request::CreateClusterToken(spec("more", Role::Admin)),
         Request::DrainNode { node: None, hold_ms: 1 },
+        Request::SetMaintenance { node: "a".to_owned(), is_on: true },
+        Request::StartRestore(Box::default()),
+        Request::WriteRestore {
+            id: windlass_core::namespace::NamespaceId([1; 16]),
+            records: windlass_core::requests::RestoreRecords::default(),
+        },
+        Request::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None },
         delete.clone(),
     ] {
         assert!(is_denied(&own.call(request.clone()).await), "{request:?}");

@@ -149,6 +149,17 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (106, Request::ChangeQueueDefaults { change: String::new() }),
         (107, Request::GetUsage),
         (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
+        (126, Request::SetMaintenance { node: String::new(), is_on: true }),
+        (127, Request::ListMaintenance),
+        (128, Request::StartRestore(Box::default())),
+        (
+            129,
+            Request::WriteRestore {
+                id: windlass_core::namespace::NamespaceId::default(),
+                records: windlass_core::requests::RestoreRecords::default(),
+            },
+        ),
+        (130, Request::EndRestore { id: windlass_core::namespace::NamespaceId::default(), records: None }),
         (108, Request::DeleteWorkflow { workflow: String::new() }),
         (109, Request::MeasureWorkflow { workflow: String::new() }),
     ];
@@ -288,6 +299,7 @@ fn response_variants_keep_their_wire_numbers() {
         (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
         (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
+        (56, Response::NodeNames(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

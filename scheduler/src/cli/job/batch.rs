@@ -103,8 +103,11 @@ async fn stream(
         };
         progress.inc(bytes.len() as u64);
         match read {
-            Ok(None) => {}
-            Ok(Some((queue, spec, named))) => sender.add(number, queue, spec, named).await,
+            Ok(jobs) => {
+                for (queue, spec, named) in jobs {
+                    sender.add(number, queue, spec, named).await;
+                }
+            }
             Err(why) => {
                 if sender.has_begun {
                     sender.finish().await;
@@ -122,8 +125,8 @@ async fn stream(
     Ok(None)
 }
 
-/// Parses the job on a line. Returns `None` for an empty line.
-fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Option<(QueueName, JobSpec, bool)>, String> {
+/// Parses the jobs on a line. Only a page of `job list --json` has more than one.
+fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Vec<batch_line::ParsedJob>, String> {
     let line = text::utf8(bytes).map_err(|error| match error {
         TextError::Broken { column, .. } => format!("not UTF-8 in column {column}; save the file as UTF-8"),
         TextError::Utf16 => format!("the file {error}"),
@@ -134,7 +137,12 @@ fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Option<(QueueNa
             "this is a JSON array; write one job per line, for example with `jq -c '.[]' FILE`".to_owned()
         );
     }
-    if line.is_empty() { Ok(None) } else { batch_line::parse(line, defaults).map(Some) }
+    if line.is_empty() {
+        return Ok(Vec::new());
+    }
+    batch_line::parse(line, defaults)
+        .map(|job| vec![job])
+        .or_else(|why| batch_line::parse_listed(line).unwrap_or(Err(why)))
 }
 
 /// Reads a line of at most `LINE_BYTES_MAX` bytes. Returns `false` at the end of the input.

@@ -1,19 +1,25 @@
 //! This module parses a line of a batch file, which holds one job in the format of the HTTP API.
 
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, JobState, RunAt};
 use windlass_core::requests::body::{self, BodyError};
+use windlass_core::requests::{JobCopyRequest, JobView};
 
 use super::batch::Defaults;
 use crate::cli::connect::new_id;
 use crate::cli::value;
 
-/// Parses a line of a batch file. Returns the queue, the job, and whether the line specified the job's id. If
-/// it did not, an id is generated here, so that resending the job does not create a duplicate.
+/// The queue, the job, and whether the line determines the job's id.
+pub(super) type ParsedJob = (QueueName, JobSpec, bool);
+
+/// Parses a line of a batch file. If it has no id, one is generated here, so that resending the job does not create a
+/// duplicate.
 ///
 /// # Errors
 /// Returns the reason why the line is invalid. The caller adds the line number.
-pub(super) fn parse(text: &str, defaults: &Defaults) -> Result<(QueueName, JobSpec, bool), String> {
+pub(super) fn parse(text: &str, defaults: &Defaults) -> Result<ParsedJob, String> {
     let mut base = defaults.spec.clone();
     base.kind = defaults.kind.clone().unwrap_or_default();
     let made = Some(new_id());
@@ -22,6 +28,38 @@ pub(super) fn parse(text: &str, defaults: &Defaults) -> Result<(QueueName, JobSp
     let (queue, spec) = line.into_spec(base, value::now()).map_err(|e| e.to_string())?;
     let named = spec.id != made;
     Ok((queue.unwrap_or_else(|| defaults.queue.clone()), spec, named))
+}
+
+/// The keys that distinguish the output of `job list --json` and `job get --json` from a new job.
+#[derive(Deserialize)]
+struct Listed<'a> {
+    #[serde(borrow)]
+    jobs: Option<Vec<&'a RawValue>>,
+    #[serde(borrow)]
+    enqueued_at: Option<&'a RawValue>,
+}
+
+/// Returns copies of the jobs in a line that another command has printed, or `None` for any other line. Their
+/// ids follow from those of the originals, so that sending the file again repeats no job.
+///
+/// # Errors
+/// Returns the reason why a job cannot be copied.
+pub(super) fn parse_listed(text: &str) -> Option<Result<Vec<ParsedJob>, String>> {
+    let Listed { jobs, enqueued_at } = serde_json::from_str(text).ok()?;
+    let texts = jobs.map(|jobs| jobs.into_iter().map(RawValue::get).collect());
+    let texts: Vec<&str> = texts.or_else(|| enqueued_at.map(|_| vec![text]))?;
+    let copy = |text: &str| {
+        let job: JobView = serde_json::from_str(text)
+            .map_err(|error| format!("this is no job of `job list --json`: {error}"))?;
+        let request = JobCopyRequest { id: job.id, queue: Some(&job.queue), changes: "{}", key: "--batch" };
+        let (queue, mut spec) =
+            request.apply(&job, false, value::now()).map_err(|error| format!("job {}: {error}", job.id))?;
+        if job.state == JobState::Scheduled && job.run_at > value::now() {
+            spec.run_at = RunAt::At(job.run_at);
+        }
+        Ok((queue, spec, true))
+    };
+    Some(texts.into_iter().map(copy).collect())
 }
 
 /// Rewords an error about an HTTP request body so that it describes a line of a file.

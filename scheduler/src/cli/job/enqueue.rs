@@ -60,7 +60,7 @@ pub(crate) struct EnqueueArgs {
     #[arg(long, value_name = "DURATION", num_args = 0..=1, require_equals = true, value_parser = value::duration)]
     wait: Option<Option<Duration>>,
     /// Read jobs from a file, or from stdin with -; each line is a JSON object with the keys of the HTTP API,
-    /// and other flags provide the defaults
+    /// and other flags provide the defaults; the output of `job list --json` enqueues copies of its jobs
     #[arg(long, value_name = "FILE.ndjson|-", conflicts_with_all = ["id", "count", "wait"])]
     batch: Option<PathBuf>,
     #[command(flatten)]

@@ -22,12 +22,26 @@ pub(super) struct MoveArgs {
     /// Name of the database in the server configuration, or 'main' for the main store
     #[arg(long, value_name = "DATABASE")]
     to: String,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+/// The flags that name all databases of a cluster.
+#[derive(Debug, clap::Args)]
+pub(super) struct ClusterFlags {
     /// URL of the main store [default: that of the server configuration]
     #[arg(long, value_name = "URL")]
     store: Option<String>,
     /// File that contains the URL of the main store
     #[arg(long, value_name = "FILE")]
     store_file: Option<String>,
+    #[command(flatten)]
+    more: MoreDatabases,
+}
+
+/// The flags that name the additional databases.
+#[derive(Debug, clap::Args)]
+pub(super) struct MoreDatabases {
     /// An additional database, as for `windlass server`
     #[arg(long, value_name = "NAME=URL")]
     database: Option<String>,
@@ -35,17 +49,31 @@ pub(super) struct MoveArgs {
     #[arg(long, value_name = "FILE")]
     database_file: Option<String>,
     #[command(flatten)]
-    trust: DatabaseFlags,
+    pub(super) trust: DatabaseFlags,
 }
 
-impl MoveArgs {
-    fn databases(&self) -> Result<DatabaseUrls, CliError> {
+impl ClusterFlags {
+    pub(super) fn databases(&self) -> Result<DatabaseUrls, CliError> {
+        self.more.with_main(self.store.as_deref(), self.store_file.as_deref())
+    }
+}
+
+impl MoreDatabases {
+    pub(super) fn is_empty(&self) -> bool {
+        self.database.is_none() && self.database_file.is_none()
+    }
+
+    pub(super) fn with_main(
+        &self,
+        store: Option<&str>,
+        file: Option<&str>,
+    ) -> Result<DatabaseUrls, CliError> {
         let mut flags = self.trust.server_flags();
         for (key, value) in [
-            ("store", &self.store),
-            ("store_file", &self.store_file),
-            ("database", &self.database),
-            ("database_file", &self.database_file),
+            ("store", store),
+            ("store_file", file),
+            ("database", self.database.as_deref()),
+            ("database_file", self.database_file.as_deref()),
         ] {
             if let Some(value) = value {
                 flags = flags.or(key, value);
@@ -59,7 +87,7 @@ impl MoveArgs {
 }
 
 pub(super) fn run(args: &MoveArgs, out: Output) -> Result<(), CliError> {
-    let (databases, name, to) = (args.databases()?, &args.name, text::value(&args.to));
+    let (databases, name, to) = (args.cluster.databases()?, &args.name, text::value(&args.to));
     let database = Some(to).filter(|to| *to != MAIN_DATABASE);
     let moved = with_progress(out, |progress| relocate(&databases, name, database, progress));
     report(moved, (name, to), &format!("moved namespace {name} to the database {to}"), out)
@@ -77,16 +105,20 @@ pub(super) fn run_restore(
     report(restored, (name, &to), &format!("restored namespace {name} in {to}"), out)
 }
 
-fn report(
+pub(super) fn error_of(error: MoveError) -> CliError {
+    match error {
+        MoveError::Refused(error) => CliError::api(&error),
+        MoveError::Failed(error) => refusal(&error),
+    }
+}
+
+pub(super) fn report(
     moved: Result<Copied, MoveError>,
     (name, to): (&NamespaceName, &str),
     done: &str,
     out: Output,
 ) -> Result<(), CliError> {
-    let moved = moved.map_err(|error| match error {
-        MoveError::Refused(error) => CliError::api(&error),
-        MoveError::Failed(error) => refusal(&error),
-    })?;
+    let moved = moved.map_err(error_of)?;
     if out.json {
         let (records, bytes) = (moved.pairs, moved.bytes);
         return out.json_value(&json!({ "namespace": name, "to": to, "records": records, "bytes": bytes }));

@@ -95,6 +95,8 @@ pub(crate) struct ConsumerTable {
     pub(super) by_queue: BTreeSet<(QueueNo, ConsumerId)>,
     pub(super) former_names: FormerNames,
     limit_warnings: LogLimiter,
+    /// Whether the namespace is stopping. Its next owner then returns the unacknowledged messages.
+    keeps_leases: bool,
 }
 
 pub(super) fn of_channels(connection: u32, channels: RangeInclusive<u64>) -> RangeInclusive<ConsumerId> {
@@ -170,6 +172,20 @@ impl ConsumerTable {
         }
     }
 
+    /// Returns whether any consumer has a message that it has not settled.
+    pub(crate) fn has_unacknowledged(&self) -> bool {
+        self.held_bytes > 0
+    }
+
+    /// Makes consumers end without an effect on their messages and queues, because their clients have not left.
+    pub(crate) fn keep_leases(&mut self) {
+        self.keeps_leases = true;
+    }
+
+    pub(crate) fn keeps_leases(&self) -> bool {
+        self.keeps_leases
+    }
+
     /// Sets the prefetch limit for all consumers of a channel together. 0 means no limit.
     pub(crate) fn set_channel_prefetch(&mut self, connection: u32, channel: u64, prefetch: u16) {
         if let Some(connection) = self.connections.get_mut(&connection) {
@@ -200,7 +216,9 @@ impl ConsumerTable {
     /// has received.
     pub(crate) fn cancel(&mut self, id: ConsumerId, keep: Vec<(JobId, Token)>, ops: &mut QueueOps) {
         let Some(consumer) = self.consumers.get(&id) else { return };
-        ops.push(&consumer.queue, Op::Consumer(id.worker(), ConsumerOp::Unsubscribe { keep }));
+        if !self.keeps_leases {
+            ops.push(&consumer.queue, Op::Consumer(id.worker(), ConsumerOp::Unsubscribe { keep }));
+        }
         self.unsubscribe(id);
     }
 

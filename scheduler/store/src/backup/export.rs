@@ -108,6 +108,11 @@ impl Backups {
         lock(&self.running).remove(&id).is_some()
     }
 
+    /// Returns whether a backup is in progress.
+    pub fn is_running(&self) -> bool {
+        !lock(&self.running).is_empty()
+    }
+
     /// Ends all backups, because their snapshots would keep the files of a closed store open.
     pub fn end_all(&self) {
         lock(&self.running).clear();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, mirror_writes, store_write};
+use windlass_core::namespace::{Catalog, NamespaceRecord, mirror_writes, store_write};
 use windlass_core::store::{Batch, CommitError, ReadError, Store};
 
 use super::CopyError;
@@ -59,8 +59,7 @@ impl Opened {
         }
     }
 
-    /// Returns the catalog that a copy of this store of `default` must have. In the copy, no namespace has a
-    /// database of its own.
+    /// Returns the catalog of this store of `default`, if all its namespaces can be read from here.
     pub(super) fn catalog(&self) -> Result<Catalog, CopyError> {
         let (_, catalog) = Editor::open(self)?;
         let is_shared = matches!(self, Opened::Shared(_));
@@ -71,13 +70,7 @@ impl Opened {
                 record.name
             ))));
         }
-        let in_main_store = |mut write: CatalogWrite| {
-            if let CatalogWrite::Namespace(record) = &mut write {
-                record.database = None;
-            }
-            write
-        };
-        Ok(catalog.writes().map(in_main_store).collect())
+        Ok(catalog)
     }
 
     /// Stores the catalog of a new copy of `default`.

@@ -11,6 +11,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::store::Store;
 
 use super::editor::{Editor, failed};
+use super::incoming::last_shard;
 use super::opened::Opened;
 use super::{Copied, CopyError, close, copy_namespace};
 use crate::postgres::{open_shard_alone, shards};
@@ -34,7 +35,7 @@ pub struct DatabaseUrls {
 }
 
 impl DatabaseUrls {
-    fn config_of(&self, record: &NamespaceRecord) -> Result<StoreConfig, MoveError> {
+    pub(super) fn config_of(&self, record: &NamespaceRecord) -> Result<StoreConfig, MoveError> {
         let Some(name) = &record.database else { return Ok(StoreConfig::postgres(self.main.clone())) };
         self.named.get(name).cloned().map(StoreConfig::postgres).ok_or_else(|| {
             let known: Vec<&str> =
@@ -74,8 +75,9 @@ fn relocate_as_owner(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let (mut editor, catalog) = Editor::open(default)?;
-    let (old, new) = catalog.relocate(name, to).map_err(MoveError::Refused)?;
+    let (old, mut new) = catalog.relocate(name, to).map_err(MoveError::Refused)?;
     let (from, to) = (databases.config_of(&old)?, databases.config_of(&new)?);
+    new.shard = catalog.shard_after(last_shard(&to)?).map_err(MoveError::Refused)?;
     let source = open_shard_alone(&from, &old).map_err(CopyError::from)?;
     let copied = editor.write(&[new.in_state(NamespaceState::Deleting)]).and_then(|()| {
         let done = Copied { epoch: source.epoch(), ..Copied::default() };

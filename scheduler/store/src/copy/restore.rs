@@ -1,6 +1,8 @@
 //! Adds the backup of one namespace to a store that no server runs on, as a new namespace.
 
-use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
+use windlass_core::namespace::{
+    NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, read_own_record,
+};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange};
 use windlass_core::store::keys::{region, region_range};
 use windlass_core::store::{Batch, Store, Write};
@@ -47,7 +49,9 @@ fn add(
         refused(ErrorCode::Invalid, text.to_owned())
     })?;
     let (mut editor, catalog) = Editor::open(default)?;
-    let record = catalog.create(name, id, &NamespaceChange::default()).map_err(MoveError::Refused)?;
+    let original = read_own_record(source).or_else(|| catalog.with_id(id).cloned());
+    let settings = original.as_ref().map(NamespaceChange::with_quotas_of).unwrap_or_default();
+    let record = catalog.create(name, id, &settings).map_err(MoveError::Refused)?;
     let directory = namespaces::directory(&to.data_dir, &record);
     if to.engine != Engine::Postgres && directory.exists() {
         return Err(refused(ErrorCode::Conflict, format!("{} is in the way; move it", directory.display())));
@@ -56,7 +60,6 @@ fn add(
     editor.write(&[record.in_state(NamespaceState::Deleting)])?;
     let done = Copied { epoch: source.epoch(), ..Copied::default() };
     // A token is valid under any name, so a copy beside the original must not keep its tokens.
-    let original = (0..).map_while(|shard| catalog.of_shard(shard)).find(|known| known.id == id);
     let is_renamed = original.is_some_and(|original| original.name != *name);
     let done = copy_namespace(source, to, &record, done, progress, |copy, done, _| {
         if is_renamed { delete_tokens(copy.store()).map(|()| done) } else { Ok(done) }
@@ -65,7 +68,7 @@ fn add(
     Ok(done)
 }
 
-fn delete_tokens(store: &dyn Store) -> Result<(), CopyError> {
+pub(super) fn delete_tokens(store: &dyn Store) -> Result<(), CopyError> {
     let ((from, to), mut writes) = (region_range(region::TOKEN), Vec::new());
     store.scan_keys(&from, &to, &mut |key| {
         writes.push(Write::Delete { key: key.to_vec().into() });

@@ -129,6 +129,12 @@ impl Database {
         self.inner.url.place()
     }
 
+    /// Returns the URL, with the password.
+    #[must_use]
+    pub fn url(&self) -> &DatabaseUrl {
+        &self.inner.url
+    }
+
     /// Runs a future on the connection thread and blocks until it completes. May be called from any thread.
     ///
     /// # Errors

@@ -22,6 +22,13 @@ macro_rules! without_waiting {
     };
 }
 
+/// Expands to the `drained_until` of a node in maintenance.
+macro_rules! for_ever {
+    () => {
+        "timestamptz '9999-01-01 00:00:00+00'"
+    };
+}
+
 /// Maximum size of [`Heartbeat::facts`].
 pub const FACTS_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of nodes that are read. The nodes with the most recent heartbeats are preferred.
@@ -32,7 +39,7 @@ const NODES_MAX: i64 = 256;
 pub struct Heartbeat {
     /// The node's name.
     pub name: NodeName,
-    /// See [`NodeRow::key`]. A new key means that the node has restarted, which ends its drain.
+    /// See [`NodeRow::key`]. A new key means that the node has restarted, which ends its drain but not its maintenance.
     pub key: Nonce,
     /// The node's addresses.
     pub presence: NodeAddresses,
@@ -67,12 +74,16 @@ pub struct NodeRow {
 /// Returns [`DbError`] if the statement fails.
 pub async fn beat(session: &mut DbConnection, heartbeat: &Heartbeat) -> Result<(), DbError> {
     const SQL: &str = concat!(
-        "WITH gone AS (DELETE FROM windlass.node WHERE name <> $1 AND seen_at < now() - interval '1 day') \
-        INSERT INTO windlass.node AS stored (name, key, rebalance, databases, serves, native, http, faktory, amqp, facts) \
+        "WITH gone AS (DELETE FROM windlass.node WHERE name <> $1 AND seen_at < now() - interval '1 day' \
+            AND drained_until IS DISTINCT FROM ",
+        for_ever!(),
+        ") INSERT INTO windlass.node AS stored (name, key, rebalance, databases, serves, native, http, faktory, amqp, facts) \
         VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (name) DO UPDATE SET \
             key = $2, rebalance = $3, databases = $4, serves = $5, native = $6, http = $7, faktory = $8, amqp = $9, \
             facts = $10, seen_at = now(), \
-            drained_until = CASE WHEN stored.key = $2 THEN stored.drained_until END, \
+            drained_until = CASE WHEN stored.key = $2 OR stored.drained_until = ",
+        for_ever!(),
+        " THEN stored.drained_until END, \
             steady_since = CASE WHEN stored.key = $2 AND abs(extract(epoch FROM now() - stored.seen_at)) * 1000 < $11 \
                 THEN stored.steady_since ELSE now() END \
         RETURNING ",
@@ -97,18 +108,22 @@ pub async fn beat(session: &mut DbConnection, heartbeat: &Heartbeat) -> Result<(
     session.query(SQL, params).await.map(drop)
 }
 
-/// Returns the nodes that have sent a heartbeat within the last minute, ordered by name.
+/// Returns the nodes that have sent a heartbeat within the last minute or are in maintenance, ordered by name.
 ///
 /// # Errors
 /// Returns [`DbError`] if the query fails.
 pub async fn read(session: &mut DbConnection) -> Result<Vec<NodeRow>, DbError> {
     // `greatest` ignores null values.
-    const SQL: &str = "SELECT name, \
+    const SQL: &str = concat!(
+        "SELECT name, \
             (abs(extract(epoch FROM now() - seen_at)) * 1000)::int8 AS silent_ms, \
             greatest(extract(epoch FROM now() - greatest(steady_since, drained_until)) * 1000, 0)::int8, \
             greatest(extract(epoch FROM drained_until - now()) * 1000, 0)::int8, \
             rebalance, databases, serves, native, http, faktory, amqp, key, facts \
-        FROM windlass.node WHERE seen_at > now() - interval '1 minute' ORDER BY silent_ms LIMIT $1";
+        FROM windlass.node WHERE seen_at > now() - interval '1 minute' OR drained_until = ",
+        for_ever!(),
+        " ORDER BY silent_ms LIMIT $1"
+    );
     let rows = session.query(SQL, &[(&NODES_MAX, Type::INT8)]).await?;
     let mut nodes: Vec<NodeRow> = rows.iter().filter_map(decode).collect();
     nodes.sort_by(|a, b| a.status.name.cmp(&b.status.name));
@@ -140,15 +155,17 @@ fn decode(row: &Row) -> Option<NodeRow> {
     })
 }
 
-/// Orders a node to release its shards and to claim none for `hold_ms`. Returns `false` if no live node has
-/// this name.
+/// Orders a node to release its shards and to claim none for `hold_ms`. A maintenance continues. Returns
+/// `false` if no live node has this name.
 ///
 /// # Errors
 /// Returns [`DbError`] if the statement fails.
 pub async fn drain(session: &mut DbConnection, node: &NodeName, hold_ms: u64) -> Result<bool, DbError> {
     // Waiting for a standby would keep the row locked and block the node's heartbeats.
     const SQL: &str = concat!(
-        "UPDATE windlass.node SET drained_until = now() + $2::float8 * interval '1 millisecond' \
+        "UPDATE windlass.node SET drained_until = CASE WHEN drained_until = ",
+        for_ever!(),
+        " THEN drained_until ELSE now() + $2::float8 * interval '1 millisecond' END \
         WHERE name = $1 AND extract(epoch FROM now() - seen_at) * 1000 < $3 RETURNING ",
         without_waiting!()
     );
@@ -156,4 +173,22 @@ pub async fn drain(session: &mut DbConnection, node: &NodeName, hold_ms: u64) ->
     let params: &[Param<'_>] =
         &[(&node.as_str(), Type::TEXT), (&hold_ms, Type::INT8), (&silence_ms, Type::INT8)];
     Ok(!session.query(SQL, params).await?.is_empty())
+}
+
+/// Begins or ends the maintenance of a node. The end also ends a drain.
+///
+/// # Errors
+/// Returns [`DbError`] if the statement fails.
+pub async fn set_maintenance(
+    session: &mut DbConnection,
+    node: &NodeName,
+    is_on: bool,
+) -> Result<(), DbError> {
+    const SQL: &str = concat!(
+        "UPDATE windlass.node SET drained_until = CASE WHEN $2 THEN ",
+        for_ever!(),
+        " WHEN drained_until > now() THEN now() ELSE drained_until END WHERE name = $1 RETURNING ",
+        durably!()
+    );
+    session.query(SQL, &[(&node.as_str(), Type::TEXT), (&is_on, Type::BOOL)]).await.map(drop)
 }

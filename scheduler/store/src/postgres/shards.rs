@@ -5,7 +5,8 @@
 //! shard, so that a delayed creation cannot bring a deleted shard back.
 
 use tokio_postgres::types::Type;
-use windlass_core::namespace::NamespaceRecord;
+use windlass_core::cluster::ShardNo;
+use windlass_core::namespace::{NamespaceId, NamespaceRecord};
 
 use super::database::{Database, DbConnection, DbError, Param};
 use super::leader_row::shard_column;
@@ -34,7 +35,8 @@ pub enum ShardError {
     /// The database has a shard with this number that belongs to another namespace or has been deleted.
     #[error(
         "{0} already has data under this namespace's number, probably of another cluster; check the URL, and \
-         give each cluster its own databases"
+         give each cluster its own databases. After a restore, see `windlass store orphans`, and delete this \
+         namespace and create it again"
     )]
     Taken(String),
 }
@@ -145,6 +147,33 @@ pub async fn contains(session: &mut DbConnection, namespace: &NamespaceRecord) -
         return Ok(true);
     }
     Ok(migrations::has_namespace_tables(session).await? && finds_row(session, SQL, namespace).await?)
+}
+
+/// A shard that a database has or has had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StoredShard {
+    /// The number.
+    pub shard: ShardNo,
+    /// The id of its namespace.
+    pub id: NamespaceId,
+    /// Whether it has been deleted.
+    pub is_deleted: bool,
+}
+
+/// Returns the shards other than shard 0, by number.
+///
+/// # Errors
+/// Returns [`DbError`] if a query fails.
+pub async fn list(session: &mut DbConnection) -> Result<Vec<StoredShard>, DbError> {
+    const SQL: &str = "SELECT shard, id, deleted FROM windlass.namespace ORDER BY shard";
+    if !migrations::has_namespace_tables(session).await? {
+        return Ok(Vec::new());
+    }
+    let decode = |row: &tokio_postgres::Row| {
+        let (shard, id) = (row.get::<_, i16>(0).try_into().ok()?, row.get::<_, &[u8]>(1).try_into().ok()?);
+        Some(StoredShard { shard, id: NamespaceId(id), is_deleted: row.get(2) })
+    };
+    Ok(session.query(SQL, &[]).await?.iter().filter_map(decode).collect())
 }
 
 /// Runs a statement whose parameters are the namespace's shard and id, and returns whether it gave a row.

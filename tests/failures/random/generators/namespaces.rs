@@ -3,8 +3,9 @@
 use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::namespace::{NamespaceName, NamespaceState};
-use windlass_core::requests::{Request, Response};
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceState};
+use windlass_core::requests::{Request, Response, RestoreRecords, RestoreSpec};
+use windlass_core::store::keys::meta_key;
 
 use crate::random::node::ROOT_TOKEN;
 use crate::random::ports::native::NativeClient;
@@ -53,6 +54,21 @@ fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
     let Response::Jobs(page) = world.admin(search)? else { bail!("expected jobs") };
     ensure!(page.jobs.is_empty(), "a job of another namespace has appeared: {:?}", page.jobs);
     Ok(())
+}
+
+/// Begins to restore the neighbour, and completes or cancels that.
+pub(super) fn restore(world: &mut World) -> Result<()> {
+    let mut spec = Box::<RestoreSpec>::default();
+    let id = NamespaceId(std::array::from_fn(|_| world.dice.pick(&[1, 2, 3, 5, 8, 13, 21, 34])));
+    (spec.name, spec.id) = (NEIGHBOUR.parse()?, id);
+    if !send(world, &Request::StartRestore(spec))?.is_accepted() {
+        return Ok(());
+    }
+    let records = RestoreRecords(vec![(meta_key("example").to_vec(), vec![1])]);
+    send(world, &Request::WriteRestore { id, records })?;
+    let records = world.dice.maybe(0.7, &[1, 1, 2]);
+    send(world, &Request::EndRestore { id, records })?;
+    world.admin(Request::EndRestore { id, records: None }).map(drop)
 }
 
 /// Creates a cluster token, and revokes it again.

@@ -228,6 +228,13 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
     Ok(())
 }
 
+/// Tries to begin the maintenance of a node that does not exist, or to end it.
+pub(super) fn maintenance(world: &mut World) -> Result<()> {
+    let is_on = world.dice.chance(0.5);
+    send(world, &Request::SetMaintenance { node: "nobody".to_owned(), is_on })?;
+    send(world, &Request::ListMaintenance).map(drop)
+}
+
 /// Drains the owner, or tries to drain a node that does not exist.
 pub(super) fn drain(world: &mut World) -> Result<()> {
     let owner = if world.dice.chance(0.3) { world.nodes.owner(0)? } else { None };

@@ -91,9 +91,11 @@ pub(crate) fn send(world: &mut World, call: &Call) -> Result<Outcome> {
     let start: String = call.body.chars().take(220).collect();
     let label = format!("{method} {} ({} bytes) {start}", call.target, call.body.len());
     world.note_outcome(&token, &label, &outcome);
-    // A request counts as covered if it was accepted. Drain requests always count, because a server without a
+    // A request counts as covered if it was accepted. Requests about nodes always count, because a server without a
     // standby refuses them all.
-    if outcome.as_ref().is_ok_and(Outcome::is_accepted) || call.name().ends_with("drain") {
+    if outcome.as_ref().is_ok_and(Outcome::is_accepted)
+        || ["node:", "/nodes/", "/maintenance/"].iter().any(|part| call.name().contains(part))
+    {
         world.covered.extend([call.route.clone(), call.name()]);
     }
     outcome

@@ -130,8 +130,10 @@ pub(crate) fn send(world: &mut World, request: Request, label: &str) -> Result<O
     world.note_outcome(&token.name, &format!("native {label}"), &outcome);
     world.covered.append(&mut client.covered);
     // A request counts as covered unless it was refused, so a wait request that times out also counts. Drain
-    // requests always count, because a server without a standby refuses them all.
-    if outcome.as_ref().is_ok_and(|outcome| !outcome.is_refused()) || name == "native DrainNode" {
+    // and maintenance requests always count, because a server without a standby refuses them all.
+    if outcome.as_ref().is_ok_and(|outcome| !outcome.is_refused())
+        || ["native DrainNode", "native SetMaintenance"].contains(&name.as_str())
+    {
         world.covered.insert(name);
     }
     outcome

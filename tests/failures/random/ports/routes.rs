@@ -162,6 +162,11 @@ fn other_api(request: &Request) -> Option<Call> {
                 .query(&json!({"force": force}))
         }
         Request::RevokeToken { token } => Call::new("DELETE /api/v1/tokens/{token}", &[token]),
+        Request::ListMaintenance => Call::new("GET /api/v1/maintenance", &[]),
+        Request::SetMaintenance { node, is_on: true } => Call::new("PUT /api/v1/maintenance/{name}", &[node]),
+        Request::SetMaintenance { node, is_on: false } => {
+            Call::new("DELETE /api/v1/maintenance/{name}", &[node])
+        }
         Request::DrainNode { node: Some(name), hold_ms } => {
             Call::new("POST /api/v1/nodes/{name}/drain", &[name]).query(&json!({"hold_ms": hold_ms}))
         }
@@ -248,6 +253,9 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::TriggerSchedule { name } => ("schedule:trigger", json!({"name": name})),
         Request::DeleteSchedule { name } => ("schedule:delete", json!({"name": name})),
         Request::DrainNode { node, hold_ms: DRAIN_HOLD_MS_DEFAULT } => ("node:drain", json!({"name": node})),
+        Request::SetMaintenance { node, is_on } => {
+            (if *is_on { "node:maintain" } else { "node:resume" }, json!({"name": node}))
+        }
         Request::DeleteNamespace { name, force: false } => ("namespace:delete", json!({"name": name})),
         Request::CancelBulk { id } => ("bulk:stop", json!({"bulk": id})),
         _ => return None,

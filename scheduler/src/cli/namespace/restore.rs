@@ -1,0 +1,228 @@
+//! `windlass namespace restore` sends the backup of one namespace to a running server.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use serde_json::json;
+use tokio::sync::mpsc;
+use windlass_core::limits::BACKUP_PART_BYTES_MAX;
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
+use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec};
+use windlass_core::store::keys::region;
+use windlass_core::store::{ReadError, Store};
+use windlass_core::text;
+
+use super::Quotas;
+use crate::cli::connect::Server;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::{self, Output, bytes, count};
+use crate::cli::process::Signals;
+use crate::cli::store::check_exists;
+use crate::cli::value;
+use crate::rng::Rng;
+use crate::store::copy::incoming::is_restored;
+use crate::store::{self, StoreConfig, namespaces};
+use crate::telemetry::StatusPrinter;
+
+/// How long the command waits until a node serves the namespace, and how often it looks.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+const OPEN_POLL: Duration = Duration::from_millis(100);
+
+/// Arguments of `windlass namespace restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// Name of the new namespace; it has the tokens of the original only if it has the same name
+    name: NamespaceName,
+    /// Directory that `windlass backup` has made
+    #[arg(value_parser = PathBufValueParser::new().map(value::bare_path))]
+    backup: PathBuf,
+    /// The namespace to take from a backup of several [default: the one with the same name]
+    #[arg(long, value_name = "NAME")]
+    from: Option<NamespaceName>,
+    /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
+    #[arg(long, value_name = "NAME")]
+    database: Option<String>,
+    #[command(flatten)]
+    quotas: Quotas,
+}
+
+/// The open store of a backup, with the record of its namespace if the backup has one.
+struct Source {
+    store: Arc<dyn Store>,
+    original: Option<NamespaceRecord>,
+}
+
+fn unreadable(error: impl std::fmt::Display) -> CliError {
+    CliError::new(Exit::CheckFailed, format!("the backup cannot be read: {error}"))
+}
+
+fn open(dir: &Path) -> Result<Arc<dyn Store>, CliError> {
+    let config = StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(dir) };
+    check_exists(&config)?;
+    store::open(&config).map_err(unreadable)
+}
+
+impl Source {
+    fn find(RestoreArgs { name, backup, from, .. }: &RestoreArgs) -> Result<Source, CliError> {
+        let store = open(backup)?;
+        if namespaces::stored_id(&*store).map_err(unreadable)?.is_some() {
+            let original = read_own_record(&*store);
+            if let Some((from, original)) =
+                from.as_ref().zip(original.as_ref()).filter(|(from, it)| **from != it.name)
+            {
+                return Err(CliError::new(
+                    Exit::NotFound,
+                    format!("the backup is of {}, not of {from}", original.name),
+                ));
+            }
+            return Ok(Source { store, original });
+        }
+        let catalog = read_catalog(&*store).map_err(unreadable)?;
+        let only = (!catalog.has_several()).then(NamespaceName::default);
+        let wanted = from.clone().or(only).unwrap_or_else(|| name.clone());
+        let Some(original) = catalog.active().find(|record| record.name == wanted).cloned() else {
+            let names: Vec<_> = catalog.active().map(|record| record.name.as_str()).collect();
+            let text = format!(
+                "the backup has no namespace {wanted}; pass one of these with --from: {}",
+                names.join(", ")
+            );
+            return Err(CliError::new(Exit::NotFound, text));
+        };
+        if wanted.is_default() {
+            return Ok(Source { store, original: Some(original) });
+        }
+        store.close().map_err(unreadable)?;
+        Ok(Source { store: open(&namespaces::directory(backup, &original))?, original: Some(original) })
+    }
+
+    fn spec(&self, args: &RestoreArgs) -> Box<RestoreSpec> {
+        let (mut spec, flags) = (Box::<RestoreSpec>::default(), args.quotas.change());
+        (spec.name, spec.epoch) = (args.name.clone(), self.store.epoch());
+        spec.id = NamespaceId(Rng::system().u128().to_be_bytes());
+        let settings = &mut spec.settings;
+        if let Some(original) = &self.original {
+            *settings = NamespaceChange::with_quotas_of(original);
+            (settings.database, settings.pin) = (original.database.clone(), original.pin.clone().map(Some));
+        }
+        settings.memory_bytes = flags.memory_bytes.or(settings.memory_bytes);
+        settings.max_bytes = flags.max_bytes.or(settings.max_bytes);
+        settings.max_connections = flags.max_connections.or(settings.max_connections);
+        settings.database =
+            args.database.as_deref().map(|name| text::value(name).to_owned()).or(settings.database.take());
+        spec
+    }
+}
+
+/// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
+fn read_parts(
+    store: &dyn Store,
+    keeps_tokens: bool,
+    parts: &mpsc::Sender<RestoreRecords>,
+) -> Result<(), ReadError> {
+    let (mut part, mut size) = (RestoreRecords::default(), 0);
+    store.scan(&[], &[0xff], &mut |key, value| {
+        if !is_restored(key) || !keeps_tokens && key.first() == Some(&region::TOKEN) {
+            return true;
+        }
+        size += key.len() + value.len();
+        part.0.push((key.to_vec(), value.to_vec()));
+        if size < BACKUP_PART_BYTES_MAX {
+            return true;
+        }
+        size = 0;
+        parts.blocking_send(std::mem::take(&mut part)).is_ok()
+    })?;
+    // The send fails only if the restore has failed already.
+    let _ = parts.blocking_send(part);
+    Ok(())
+}
+
+/// Returns the number of records and their size.
+async fn upload(
+    server: &Server,
+    id: NamespaceId,
+    (store, keeps_tokens): (Arc<dyn Store>, bool),
+    out: Output,
+) -> Result<(u64, u64), CliError> {
+    let (sender, mut parts) = mpsc::channel(1);
+    let reading = tokio::task::spawn_blocking(move || read_parts(&*store, keeps_tokens, &sender));
+    let (bar, mut records, mut size) = (out.bar(None, "{spinner} {bytes} [{elapsed}]"), 0, 0);
+    while let Some(part) = parts.recv().await {
+        records += part.0.len() as u64;
+        size += part.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
+        server.call(Request::WriteRestore { id, records: part }).await?;
+        bar.set_position(size);
+    }
+    bar.finish_and_clear();
+    reading.await.map_err(unreadable)?.map_err(unreadable)?;
+    server.call(Request::EndRestore { id, records: Some(records) }).await.map(|_| (records, size))
+}
+
+async fn wait_until_served(server: &Server, name: &NamespaceName) -> Result<(), CliError> {
+    let begun = Instant::now();
+    loop {
+        let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+        let view = all.into_iter().find(|view| view.name == *name).unwrap_or_default();
+        if view.owner.is_some() {
+            return Ok(());
+        }
+        if view.error.is_some() || begun.elapsed() >= OPEN_TIMEOUT {
+            let why = view.error.unwrap_or_else(|| "no node serves it yet".to_owned());
+            return Err(CliError::failure(format!(
+                "namespace {name} was restored but is not available: {why}"
+            )));
+        }
+        tokio::time::sleep(OPEN_POLL).await;
+    }
+}
+
+pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Result<(), CliError> {
+    let (source, name) = (Source::find(args)?, &args.name);
+    let mut signals = Signals::listen(StatusPrinter::default())?;
+    let spec = source.spec(args);
+    // A token is valid under any name, so those of the original must not open a copy.
+    let (id, keeps_tokens) = (spec.id, source.original.as_ref().is_some_and(|it| it.name == *name));
+    server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
+    let uploaded = tokio::select! {
+        uploaded = upload(server, id, (Arc::clone(&source.store), keeps_tokens), out) => uploaded,
+        _ = signals.next() => Err(CliError::failure("interrupted; the server removes the incomplete copy")),
+    };
+    if uploaded.is_err() {
+        // The server ends an abandoned restore by itself.
+        let cancel = server.client().call(Request::EndRestore { id, records: None });
+        let _ = tokio::time::timeout(Duration::from_secs(2), cancel).await;
+    }
+    // Nothing was written, so an error while closing loses nothing.
+    let _ = source.store.close();
+    let (records, size) = uploaded?;
+    wait_until_served(server, name).await?;
+    if out.json {
+        return out.json_value(
+            &json!({"namespace": name, "records": records, "bytes": size, "has_tokens": keeps_tokens}),
+        );
+    }
+    out.line(format!("restored namespace {name}: {} records, {}", count(records), bytes(size)))?;
+    match source.original {
+        None => output::note(
+            "windlass: the backup is from an older version and does not name its namespace, so its tokens and quotas were left out",
+        ),
+        Some(original) if !keeps_tokens => output::note(format!(
+            "windlass: the tokens of {} were left out; its schedules fire in {name} too",
+            original.name
+        )),
+        Some(_) => {}
+    }
+    Ok(())
+}
+
+fn explain(mut error: CliError, args: &RestoreArgs) -> CliError {
+    if error.text.contains("already exists") {
+        error.text =
+            format!("{}; delete it first, or choose another name and pass --from {}", error.text, args.name);
+    } else if args.database.is_none() && error.text.contains("database") && error.exit == Exit::Usage {
+        error.text = format!("{}; to restore it into the main store, pass --database main", error.text);
+    }
+    error
+}

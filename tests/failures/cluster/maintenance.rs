@@ -1,0 +1,108 @@
+//! Tests the maintenance of nodes, the effect of a move on AMQP clients, and the status during an outage.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::json;
+use windlass_tests::amqp::{Session, long, method, short, table};
+use windlass_tests::api::Api;
+use windlass_tests::clients::run;
+use windlass_tests::process::binary;
+use windlass_tests::wait::until;
+
+use super::fleet::Fleet;
+use super::namespaces::{TIMEOUT, enqueue, fleet, put, through, views, wait_for_owner};
+
+pub(super) fn windlass(fleet: &Fleet, line: &str) -> Result<String> {
+    run(Command::new(binary()).args(line.split(' ')).env("WINDLASS_SERVER", fleet.addresses().join(",")))
+}
+
+async fn wait_for_probe(fleet: &Fleet, node: &str, status: u16) -> Result<()> {
+    let has_status = async || {
+        ["/readyz", "/n/default/readyz"]
+            .iter()
+            .all(|path| fleet.get(node, path).is_ok_and(|it| it.0 == status))
+    };
+    until(&format!("the probes of {node} return {status}"), TIMEOUT, has_status).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn maintenance_lasts_across_a_restart_and_yields_when_no_other_node_is_left() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    assert!(windlass(&fleet, "node maintenance c").unwrap_err().to_string().contains("the nodes are a, b"));
+    windlass(&fleet, "node maintenance a")?;
+    assert_eq!(fleet.owner()?.0, "b");
+    wait_for_probe(&fleet, "a", 503).await?;
+    assert!(windlass(&fleet, "node maintenance b").unwrap_err().to_string().contains("no other node"));
+    fleet.node("a").stop()?;
+    fleet.node("a").restart()?;
+    enqueue(&through(fleet.nodes["a"].native, "default").await?, "forwarded").await?;
+    assert_eq!((fleet.get("a", "/readyz")?.0, fleet.get("a", "/healthz")?.0), (503, 200));
+    assert!(windlass(&fleet, "cluster status")?.contains("in maintenance: a"));
+
+    fleet.node("b").kill()?;
+    assert_eq!(fleet.wait_for_new_owner("b", TIMEOUT).await?.0, "a");
+    wait_for_probe(&fleet, "a", 200).await?;
+    fleet.node("b").restart()?;
+    assert_eq!(fleet.wait_for_new_owner("a", TIMEOUT).await?.0, "b");
+    wait_for_probe(&fleet, "a", 503).await?;
+
+    windlass(&fleet, "node maintenance a --end")?;
+    wait_for_probe(&fleet, "a", 200).await?;
+    assert_eq!(Api::new(fleet.nodes["a"].http).get("/maintenance"), json!([]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    put(&admin, "shop", json!({"pin": "a"})).await?;
+    wait_for_owner(&admin, "shop", "a").await?;
+    let (port, api) = (
+        fleet.nodes["a"].amqp.context("no AMQP port")?,
+        Api::new(fleet.nodes["a"].http).in_namespace("shop"),
+    );
+    let once = long(&[&short("x-delivery-limit")[..], b"I\0\0\0\0"].concat());
+    // The flags are durable, auto-delete, and both.
+    let queues = [("limited", 2, once), ("transient", 8, table(&[])), ("durable", 10, table(&[]))];
+    let mut session = Session::open(port, "shop", "guest")?;
+    for (queue, flags, arguments) in &queues {
+        session.call(&method(1, (50, 10), &[b"\0\0", &short(queue), &[*flags], arguments]), [50, 11])?;
+        api.ok("POST /jobs", &json!({"queue": queue, "kind": "k"}));
+    }
+    for node in ["b", "a"] {
+        for (queue, ..) in &queues {
+            session.call(
+                &method(1, (60, 20), &[b"\0\0", &short(queue), &short(queue), b"\0", &table(&[])]),
+                [60, 21],
+            )?;
+            let delivery = session.call(&[], [60, 60])?;
+            let is_redelivered = delivery[1 + queue.len() + 8] == 1;
+            assert_eq!(is_redelivered, node == "a", "{queue}");
+        }
+        windlass(&fleet, &format!("namespace pin shop --node {node}"))?;
+        assert!(session.call(&[], [0, 0]).unwrap_err().to_string().contains("moving to another node"));
+        wait_for_owner(&admin, "shop", node).await?;
+        session = Session::open(port, "shop", "guest")?;
+    }
+    for (queue, ..) in &queues {
+        api.until(&format!("/queues/{queue}"), |view| view["queue"]["counts"]["ready"] == 1);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_says_what_is_unknown_during_an_outage() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    put(&admin, "shop", json!({"pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    fleet.postgres.kill()?;
+    until("shop is unknown", TIMEOUT, async || views(&admin).await.is_ok_and(|all| all[1].is_unknown()))
+        .await?;
+    fleet.node("a").kill()?;
+    let status = windlass(&fleet, "cluster status").unwrap_err().to_string();
+    assert!(status.contains("are unknown") && status.contains("the owner a cannot be reached"), "{status}");
+    Ok(())
+}

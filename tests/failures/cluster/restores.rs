@@ -1,0 +1,74 @@
+//! Tests restores into a cluster with several databases.
+
+use std::process::Command;
+
+use anyhow::Result;
+use serde_json::json;
+use windlass_tests::clients::run;
+use windlass_tests::postgres::Postgres;
+use windlass_tests::process::binary;
+use windlass_tests::wait::until;
+
+use super::fleet::Fleet;
+use super::maintenance::windlass;
+use super::namespaces::{TIMEOUT, enqueue, put, queues, through, views};
+
+/// Starts a node whose namespace `shop` is in the database `eu`. Also returns the value of `--database`.
+async fn fleet_with_shop() -> Result<Option<(Fleet, String)>> {
+    let Some(postgres) = Postgres::start()? else { return Ok(None) };
+    let (url, eu) = (postgres.url(), format!("eu={}", postgres.database("eu")?));
+    let fleet = Fleet::over(postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
+    let settings = json!({"database": "eu", "max_connections": 9});
+    put(&through(fleet.nodes["a"].native, "default").await?, "shop", settings).await?;
+    enqueue(&through(fleet.nodes["a"].native, "shop").await?, "orders").await?;
+    Ok(Some((fleet, eu)))
+}
+
+async fn assert_is_like_shop(fleet: &Fleet, name: &str) -> Result<()> {
+    assert_eq!(queues(&through(fleet.nodes["a"].native, name).await?).await?, ["orders"]);
+    let all = views(&through(fleet.nodes["a"].native, "default").await?).await?;
+    let found = all.iter().find(|view| view.name.as_str() == name);
+    assert_eq!(
+        found.map(|it| (it.database.as_deref(), it.settings.max_connections)),
+        Some((Some("eu"), Some(9)))
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespace_is_restored_into_a_running_cluster_with_its_settings_and_database() -> Result<()> {
+    let Some((fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().display();
+    windlass(&fleet, &format!("backup {backup} --namespace shop"))?;
+    windlass(&fleet, "namespace delete shop --force")?;
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    until("shop is gone", TIMEOUT, async || views(&admin).await.is_ok_and(|all| all.len() == 1)).await?;
+    windlass(&fleet, &format!("namespace restore shop {backup}"))?;
+    assert_is_like_shop(&fleet, "shop").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shards() -> Result<()> {
+    let Some((mut old, eu)) = fleet_with_shop().await? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().display();
+    windlass(&old, &format!("backup {backup}"))?;
+    windlass(&old, "namespace create later --database eu")?;
+    enqueue(&through(old.nodes["a"].native, "later").await?, "newer").await?;
+    let url = old.postgres.database("new")?;
+    let store =
+        |line: &str| run(Command::new(binary()).arg("store").args(line.split(' ')).args(["--database", &eu]));
+    store(&format!("copy {backup} {url}"))?;
+    assert_eq!(store(&format!("orphans --store {url}"))?, "eu/1\neu/2\n");
+    let delete = |shard: &str| store(&format!("orphans --store {url} --delete {shard} --yes"));
+    assert!(delete("eu/1").is_err(), "the old cluster still owns it");
+    old.node("a").stop()?;
+    assert!(delete("eu/3").is_err(), "the new cluster uses it");
+    delete("eu/1")?;
+    store(&format!("orphans --store {url} --adopt eu/2 --as later"))?;
+    assert!(store(&format!("orphans --store {url}"))?.contains("every shard belongs"));
+    let new = Fleet::over(old.postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
+    assert_eq!(queues(&through(new.nodes["a"].native, "later").await?).await?, ["newer"]);
+    assert_is_like_shop(&new, "shop").await
+}

@@ -1,0 +1,88 @@
+//! Tests `windlass namespace restore`, and how single jobs are taken from a backup.
+
+use serde_json::json;
+use windlass_core::namespace::NamespaceId;
+use windlass_core::requests::{Request, RestoreSpec};
+use windlass_tests::wait::until;
+use windlass_worker::Client;
+
+use super::namespaces::{queues, server_with_shop};
+use crate::cli::support::{CommandOutput, Server, run, run_with_input};
+
+fn with(server: &Server, token: &str, line: &str) -> CommandOutput {
+    let mut command = server.command(&line.split(' ').collect::<Vec<_>>());
+    command.env("WINDLASS_ACCESS_TOKEN", token.trim());
+    run(command)
+}
+
+#[test]
+fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keeps_its_tokens() {
+    let mut server = server_with_shop();
+    let backup = server.dir.path().join("all").display().to_string();
+    let ops = with(&server, "", "token create ops --role admin --all-namespaces").ok().out;
+    let web = with(&server, &ops, "token create web --role admin --namespace shop").ok().out;
+    with(&server, &ops, "namespace set shop --max-bytes 1GiB").ok();
+    with(&server, &ops, &format!("backup {backup}")).ok();
+    let restore = |rest: &str| with(&server, &ops, &format!("namespace restore {rest} {backup}"));
+    assert!(restore("shop").fails(4).err.contains("--from shop"));
+    assert!(restore("copy").fails(3).err.contains("default, shop"));
+    restore("copy --from shop").ok();
+    restore("main --from default").ok();
+    with(&server, &ops, "namespace delete shop --force").ok();
+    restore("shop").ok();
+    server.kill_and_restart();
+    assert!(with(&server, &web, "queue list").ok().out.contains("orders"));
+    assert!(with(&server, &web.replace(".shop", ".copy"), "queue list").fails(4).err.contains("token"));
+    assert!(with(&server, &ops, "queue list --namespace copy").ok().out.contains("orders"));
+    let all = with(&server, &ops, "--json namespace list").ok().json();
+    let quotas: Vec<_> =
+        all.as_array().unwrap().iter().map(|it| json!([it["name"], it["max_bytes"], it["error"]])).collect();
+    let expected = json!([
+        ["default", null, null],
+        ["copy", 1 << 30, null],
+        ["main", null, null],
+        ["shop", 1 << 30, null]
+    ]);
+    assert_eq!(json!(quotas), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn incomplete_restore_is_removed_after_a_wrong_count_or_a_crash() {
+    let mut server = Server::start();
+    let folder = server.dir.path().join("data/namespaces");
+    for (id, crashes) in [(NamespaceId([1; 16]), false), (NamespaceId([2; 16]), true)] {
+        let (client, mut spec) =
+            (Client::connect(&server.native()).await.unwrap(), Box::<RestoreSpec>::default());
+        (spec.name, spec.id) = ("shop".parse().unwrap(), id);
+        client.call(Request::StartRestore(spec)).await.unwrap();
+        assert!(server.run(&["namespace", "list"]).ok().out.contains("creating"));
+        assert_eq!(folder.read_dir().unwrap().count(), 1);
+        if crashes {
+            server.kill_and_restart();
+        } else {
+            let error = client.call(Request::EndRestore { id, records: Some(1) }).await.unwrap_err();
+            assert!(error.to_string().contains("0 of 1 records"), "{error}");
+        }
+        let is_gone = async || !server.run(&["namespace", "list"]).ok().out.contains("shop");
+        until("the copy is removed", windlass_tests::api::TIMEOUT, is_gone).await.unwrap();
+        assert_eq!(folder.read_dir().unwrap().count(), 0);
+    }
+}
+
+#[test]
+fn listed_jobs_are_enqueued_once_with_their_options() {
+    let server = server_with_shop();
+    with(&server, "", r#"job enqueue late --namespace shop --queue later --delay 1h --priority 3 --payload {"n":12345678901234567890}"#).ok();
+    let listed = with(&server, "", "job list --namespace shop --json").ok().out;
+    for expected in [json!({"enqueued": 2, "duplicates": 0}), json!({"enqueued": 0, "duplicates": 2})] {
+        let enqueue = server.command(&["--json", "job", "enqueue", "--batch", "-"]);
+        assert_eq!(run_with_input(enqueue, listed.as_bytes()).ok().json(), expected);
+    }
+    assert_eq!(queues(&server, &[]), ["later", "orders"]);
+    let copy = with(&server, "", "job list --queue later --json").ok();
+    assert!(copy.out.contains("12345678901234567890"));
+    assert_eq!(
+        json!([copy.json()["jobs"][0]["state"], copy.json()["jobs"][0]["priority"]]),
+        json!(["scheduled", 3])
+    );
+}
