@@ -40,6 +40,7 @@ mod views;
 
 pub use change::{Change, Context, DeleteConditions, Ending, Plan, QueueFacts, TopologyLimits};
 pub use error::RoutingError;
+pub use feeds::BindingConflict;
 pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
 pub use options::{DeclaredOptions, DelayedRetry, QueueDeclaration, RetriedReturns};

@@ -12,7 +12,7 @@ use super::{Binding, Destination, Feed, MessageFilter, RoutingError, Topology, n
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::limits::STREAM_CONSUMERS_MAX;
-use crate::requests::{StreamSubscription, Subscribe, TOPIC_EXCHANGE};
+use crate::requests::{ExchangeKind, StreamSubscription, Subscribe, TOPIC_EXCHANGE};
 use crate::store::Write;
 use crate::stream::{Selection, StreamNo, keys};
 
@@ -33,20 +33,40 @@ impl Topology {
         topics.find(|topic| !received().any(|pattern| overlap(pattern, topic)))
     }
 
-    /// Returns whether the queue of a binding already selects its topic through a filter or a stream. The
-    /// binding would bypass either.
+    /// Returns what a new binding would mean for a queue whose messages an operator has selected otherwise, or `None`
+    /// if the binding exists or there is no such selection.
     #[must_use]
-    pub fn is_superseded(&self, binding: &Binding) -> bool {
-        let Destination::Queue(queue) = &binding.to else { return false };
-        let is_filtered = |other: &Arc<Binding>| {
+    pub fn conflict_of(&self, binding: &Binding) -> Option<BindingConflict> {
+        let Destination::Queue(queue) = &binding.to else { return None };
+        if self.bindings.contains(binding) {
+            return None;
+        }
+        let covers = |other: &Arc<Binding>| {
+            let is_topic = self.exchange(&other.exchange).is_ok_and(|it| it.kind == ExchangeKind::Topic);
             other.exchange == binding.exchange
-                && other.routing_key == binding.routing_key
-                && !other.filter.text().is_empty()
+                && (other.routing_key == binding.routing_key || is_topic && other.routing_key == "#")
         };
-        let is_fed =
-            |feed: &Feed| binding.exchange == TOPIC_EXCHANGE && feed.topics.contains(&binding.routing_key);
-        self.feed(queue).is_some_and(is_fed) || self.bindings_to(binding.to.clone()).any(is_filtered)
+        let filtered =
+            || self.bindings_to(binding.to.clone()).filter(|other| !other.filter.text().is_empty());
+        let feed = self.feed(queue).filter(|feed| !feed.filter.text().is_empty() || !feed.topics.is_empty());
+        let stream = feed.and_then(|feed| self.streams().find(|(_, record)| record.no == feed.stream));
+        let is_received =
+            stream.is_some_and(|(name, _)| self.bindings_to(Destination::Queue(name.clone())).any(covers));
+        if is_received || filtered().any(covers) {
+            Some(BindingConflict::Superseded)
+        } else {
+            (feed.is_some() || filtered().next().is_some()).then_some(BindingConflict::Bypasses)
+        }
     }
+}
+
+/// The relation of a binding to the filter or the topics that its queue already has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BindingConflict {
+    /// All its messages already pass through that selection, so the binding would only undo it.
+    Superseded,
+    /// Some of its messages would otherwise not be offered to the queue.
+    Bypasses,
 }
 
 impl Planner<'_> {

@@ -205,10 +205,11 @@ impl Planner<'_> {
             }
         }
         let (mut options, known) = (self.table.options(name), self.table.stream(name));
-        if let Some(StreamRecord { limits: old, declared: Some(_), .. }) = known {
-            let new = change.apply_to(*old)?;
-            options.chosen_limits[0] |= new.max_age_ms != old.max_age_ms;
-            options.chosen_limits[1] |= new.max_bytes != old.max_bytes;
+        if known.is_some_and(|known| known.declared.is_some()) {
+            // An operator also chooses a limit by confirming its present value. An application may only repeat it.
+            let is_operator = self.context.requester.check(Operation::LimitStream, Some(name)).is_ok();
+            options.chosen_limits[0] |= is_operator && change.max_age_ms.is_some();
+            options.chosen_limits[1] |= is_operator && change.max_bytes.is_some();
         }
         if let Some(consumer_expiry_ms) =
             change.consumer_expiry_ms().filter(|ms| *ms != options.consumer_expiry_ms)

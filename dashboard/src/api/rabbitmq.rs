@@ -34,9 +34,16 @@ pub(crate) fn serves(path: &str) -> bool {
 
 /// Returns the namespace that the virtual host in a path names, if there is one.
 pub(crate) fn namespace_in(path: &str) -> Option<NamespaceName> {
-    let rest = ["/api/queues/", "/api/exchanges/", "/api/consumers/", "/api/aliveness-test/"]
-        .iter()
-        .find_map(|prefix| path.strip_prefix(prefix))?;
+    let rest = [
+        "/api/queues/",
+        "/api/exchanges/",
+        "/api/consumers/",
+        "/api/bindings/",
+        "/api/vhosts/",
+        "/api/aliveness-test/",
+    ]
+    .iter()
+    .find_map(|prefix| path.strip_prefix(prefix))?;
     NamespaceName::of_virtual_host(&percent_decode(rest.split('/').next()?)?).ok()?
 }
 

@@ -19,10 +19,22 @@ fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
 }
 
+async fn own_virtual_host(
+    dashboard: &Dashboard,
+    req: &HttpRequest,
+) -> Result<Value, crate::problem::Problem> {
+    let mut own = lengths(&dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.counts, 0);
+    own["name"] = virtual_host(dashboard, req)?.into();
+    Ok(own)
+}
+
+pub(crate) async fn one_virtual_host(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    Ok(json(StatusCode::OK, &own_virtual_host(&dashboard, &req).await?))
+}
+
 /// Lists all namespaces if the token may, and otherwise its own.
 pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let mut own = lengths(&dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.counts, 0);
-    own["name"] = virtual_host(&dashboard, &req)?.into();
+    let own = own_virtual_host(&dashboard, &req).await?;
     let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await.unwrap_or_default();
     let others = all.iter().filter(|view| view.name != dashboard.inner.namespace);
     let name =

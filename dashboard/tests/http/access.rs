@@ -25,6 +25,9 @@ GET    /api/healthchecks/node                pwvoa
 GET    /api/aliveness-test/{vhost}           pwvoa
 GET    /api/overview                         voa
 GET    /api/vhosts                           voa
+GET    /api/bindings/{vhost}                 voa
+GET    /api/vhosts/{vhost}                   voa
+GET    /api/vhosts/{vhost}/connections       voa
 GET    /api/nodes                            voa
 GET    /api/exchanges                        voa
 GET    /api/exchanges/{vhost}                voa
@@ -184,6 +187,9 @@ DELETE /api/v1/queues/{queue}                oa
 POST   /api/v1/queues/{queue}/dead/retry     oa
 POST   /api/v1/queues/{queue}/dead/delete    oa
 POST   /api/v1/nodes/{name}/drain            oa
+GET    /api/v1/maintenance                   voa
+PUT    /api/v1/maintenance/{name}            oa
+DELETE /api/v1/maintenance/{name}            oa
 POST   /api/v1/schedules                     oa
 PUT    /api/v1/schedules/{name}              oa
 DELETE /api/v1/schedules/{name}              oa

@@ -5,8 +5,8 @@ use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{
-    Change, Context, Destination, ExchangeRecord, QueueDeclaration, QueueFacts, Requester, Topology,
-    TopologyLimits,
+    BindingConflict, Change, Context, Destination, ExchangeRecord, QueueDeclaration, QueueFacts, Requester,
+    Topology, TopologyLimits,
 };
 use windlass_core::time::Mono;
 
@@ -51,7 +51,22 @@ pub(super) fn queue_change(
 
 /// Returns the change that a declaration makes to `topology`, or why the declaration is invalid.
 pub(crate) fn change_of(topology: &Topology, declaration: &Declaration) -> Result<Change, String> {
-    parse(topology, declaration).map_err(|error| error.text)
+    noted_change_of(topology, declaration).map(|(change, _)| change)
+}
+
+/// Also returns a note for the report, if a binding meets a filter or a subscription to a stream.
+fn noted_change_of(topology: &Topology, declaration: &Declaration) -> Result<(Change, &'static str), String> {
+    let change = parse(topology, declaration).map_err(|error| error.text)?;
+    let conflict = if let Change::Bind(binding) = &change { topology.conflict_of(binding) } else { None };
+    Ok(match conflict {
+        Some(BindingConflict::Superseded) => {
+            (no_change(topology), "skipped, because the queue's subscription selects from these messages")
+        }
+        Some(BindingConflict::Bypasses) => {
+            (change, "its messages bypass the topics and the filter of the queue's subscription")
+        }
+        None => (change, ""),
+    })
 }
 
 /// Returns the policy of an imported object, with the entries of the stored policies if it asks for them.
@@ -97,8 +112,7 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
                 true => Destination::Exchange(destination.clone()),
                 false => Destination::Queue(queue_name(destination)?),
             };
-            let binding = binding(topology, to, (source, routing_key), &table(&[arguments]))?;
-            if topology.is_superseded(&binding) { no_change(topology) } else { Change::Bind(binding) }
+            Change::Bind(binding(topology, to, (source, routing_key), &table(&[arguments]))?)
         }
     })
 }
@@ -115,17 +129,16 @@ pub(crate) fn rehearse(
     let declare = |topology: &mut Topology,
                    declaration: &Declaration|
      -> Result<(Declared, String), String> {
-        let change = change_of(topology, declaration)?;
+        let (change, note) = noted_change_of(topology, declaration)?;
         let queue = QueueFacts { is_stored: change.queue().is_some_and(&is_stored), ..QueueFacts::default() };
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;
         let effect = topology.effect_of(&plan);
         let before = (describes && effect != Declared::Created).then(|| values(topology, &change));
         topology.apply(plan);
-        Ok((
-            effect,
-            before.map(|before| describe(&before, &values(topology, &change), &change)).unwrap_or_default(),
-        ))
+        let text =
+            before.map(|before| describe(&before, &values(topology, &change), &change)).unwrap_or_default();
+        Ok((effect, if describes && !note.is_empty() { note.to_owned() } else { text }))
     };
     let mut rehearse = |declaration: &Declaration| {
         let affected = affected_by(&topology, declaration);
@@ -134,14 +147,22 @@ pub(crate) fn rehearse(
             let (Declaration::Queue { name, .. } | Declaration::Exchange { name, .. }) = other else {
                 continue;
             };
-            let change = declare(&mut topology, other)
-                .map_or_else(|why| format!("cannot follow: {why}"), |(_, text)| text);
+            let is_listed =
+                |it: &Declaration| matches!(it, Declaration::Queue { name: listed, .. } if listed == name);
+            let change = match declare(&mut topology, other) {
+                Err(why) => format!("cannot follow: {why}"),
+                // The file's own entry has already said why the object stays as it is.
+                Ok((_, text)) if !text.contains(" changes from ") && declarations.iter().any(is_listed) => {
+                    String::new()
+                }
+                Ok((_, text)) => text,
+            };
             text.extend((!change.is_empty()).then(|| format!("\n{name:?}, by its policy: {change}")));
         }
         Ok(if text.is_empty() {
             effect
         } else {
-            Declared::Described { is_changed: effect == Declared::Changed, text }
+            Declared::Described { is_changed: effect != Declared::Unchanged, text }
         })
     };
     declarations.iter().map(|declaration| rehearse(declaration).unwrap_or_else(Declared::Refused)).collect()

@@ -1,21 +1,21 @@
 //! `windlass message` publishes and watches messages, subscribes queues to topics, and shows routes.
 
-use std::io::IsTerminal;
+mod subscription;
+
 use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
-    BindingView, Publish, Published, Request, StreamConsumer, StreamStart, StreamSubscription, StreamView,
-    Subscribe, TOPIC_EXCHANGE,
+    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
 };
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
 use super::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
 use super::error::CliError;
-use super::output::{self, Output, cell, payload_text};
+use super::output::{Output, cell, payload_text};
 use super::value;
 
 /// Arguments of `windlass message`.
@@ -117,26 +117,11 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             Verb::Subscribe { queue, topics, filter, stream: Some(stream), from } => {
                 let (from, restart) = (from.unwrap_or_default(), false);
                 let wanted = StreamSubscription { queue, stream, topics, filter, from, restart };
-                subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
+                subscription::subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
             }
             Verb::Subscribe { queue, topics, filter, stream: None, .. } => {
-                let server = Server::connect(&args.client).await?;
-                if topics.is_empty() && !may_unsubscribe(&server, &queue).await? {
-                    return Ok(());
-                }
-                let line = match &topics[..] {
-                    [] => format!("queue {queue} is not subscribed to any topic"),
-                    topics if filter.trim().is_empty() => {
-                        format!("queue {queue} is subscribed to {}", cell(&topics.join(", ")))
-                    }
-                    topics => format!(
-                        "queue {queue} is subscribed to {} where {}",
-                        cell(&topics.join(", ")),
-                        cell(filter.trim())
-                    ),
-                };
                 let wanted = Subscribe { queue, topics, filter, expires_ms: None };
-                server.show(Request::Subscribe(wanted), out, |_: u64| out.line(line)).await
+                subscription::subscribe(&Server::connect(&args.client).await?, wanted, out).await
             }
             Verb::Tail(tail) => tail_messages(&args.client, tail, out).await,
             Verb::Route { topic: routing_key, exchange } => {
@@ -156,44 +141,6 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             }
         }
     })
-}
-
-/// Says what a queue has not read of its stream, and asks on a terminal whether to give that up.
-async fn may_unsubscribe(server: &Server, queue: &QueueName) -> Result<bool, CliError> {
-    let streams: Vec<StreamView> = match server.get(Request::ListStreams).await {
-        Ok(streams) => streams,
-        // A token that may not read streams may not end their subscriptions either.
-        Err(_) => return Ok(true),
-    };
-    for StreamView { name, .. } in streams.into_iter().filter(|it| it.consumers.iter().any(|it| it.lag > 0)) {
-        let view: Box<StreamView> = server.get(Request::GetStream { stream: name.clone() }).await?;
-        let is_behind = |it: &&StreamConsumer| it.is_queue && it.name == queue.as_str() && it.lag > 0;
-        let Some(StreamConsumer { lag, offset, .. }) = view.consumers.iter().find(is_behind) else {
-            continue;
-        };
-        output::note(format!(
-            "queue {queue} has a lag of {} in stream {name}; to get these messages later, subscribe it with \
-             --stream {name} --from {offset}, which repeats those that a binding has delivered",
-            output::count(*lag)
-        ));
-        return Ok(!std::io::stdin().is_terminal() || output::confirmed("unsubscribe it?")?);
-    }
-    Ok(true)
-}
-
-async fn subscribe_to_stream(
-    server: &Server,
-    wanted: StreamSubscription,
-    out: Output,
-) -> Result<(), CliError> {
-    let topics =
-        if wanted.topics.is_empty() { "all topics".to_owned() } else { cell(&wanted.topics.join(", ")) };
-    let line = format!("queue {} is subscribed to {topics} of stream {}", wanted.queue, wanted.stream);
-    let print = |changes: u64| match changes {
-        0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),
-        _ => out.line(line),
-    };
-    server.show(Request::SubscribeToStream(Box::new(wanted)), out, print).await
 }
 
 impl PublishArgs {

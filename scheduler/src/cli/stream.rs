@@ -3,11 +3,14 @@
 mod read;
 mod show;
 
+use std::io::IsTerminal;
+
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::grouped;
 use windlass_core::requests::{
-    Request, Retention, StreamChange, StreamConsumer, StreamStart, StreamSubscription, StreamView,
+    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart,
+    StreamSubscription, StreamView,
 };
 
 use super::connect::{ClientCommand, Server, block_on};
@@ -132,6 +135,10 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
                 (change.max_age_ms, change.max_bytes) =
                     (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
                 change.topics = topics;
+                if !may_shorten(&server, &stream, &change, out).await? {
+                    note("nothing was changed");
+                    return Ok(());
+                }
                 let print = |view: Box<StreamView>| show::settings(&view, out);
                 server.show(Request::put_stream(stream, change), out, print).await
             }
@@ -184,6 +191,41 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
     let line = format!("queue {queue} gets the messages of stream {stream} from the new position");
     let wanted = StreamSubscription { queue, stream, topics, filter, from: position, restart: true };
     server.show(Request::SubscribeToStream(Box::new(wanted)), out, |_: u64| out.line(line)).await
+}
+
+/// Says what lower limits would delete, and asks on a terminal whether to go on.
+async fn may_shorten(
+    server: &Server,
+    stream: &QueueName,
+    change: &StreamChange,
+    out: Output,
+) -> Result<bool, CliError> {
+    let Ok(view) = server.get::<Box<StreamView>>(Request::GetStream { stream: stream.clone() }).await else {
+        return Ok(true);
+    };
+    let mut count = 0;
+    if let Some(ms) = change.max_age_ms.flatten().filter(|ms| view.max_age_ms.is_none_or(|old| *ms < old)) {
+        let read = StreamRead {
+            stream: stream.clone(),
+            from: StreamStart::AgeMs(ms),
+            limit: Some(1),
+            ..StreamRead::default()
+        };
+        let page: StreamPage = server.get(Request::ReadStream(Box::new(read))).await?;
+        count = page.messages.first().map_or(page.end, |kept| kept.offset).saturating_sub(view.first);
+    }
+    if let Some(max) = change.max_bytes.flatten().filter(|max| *max < view.bytes) {
+        let share = u128::from(view.messages()) * u128::from(view.bytes - max) / u128::from(view.bytes);
+        count = count.max(u64::try_from(share).unwrap_or(u64::MAX).max(1));
+    }
+    let found = format!("this deletes about {} of stream {stream}", show::messages(count));
+    if count > 0 && std::io::stdin().is_terminal() {
+        return super::output::confirmed(format!("{found}; go on?"));
+    }
+    if count > 0 && !out.json {
+        note(found);
+    }
+    Ok(true)
 }
 
 async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<(), CliError> {

@@ -104,7 +104,9 @@ impl QueueRegistry {
             return Ok(self.all().into_iter().filter(|queue| filter.may_take_queue(queue.name())).collect());
         };
         let found = self.find(&name).filter(|queue| filter.reaches(queue.name()));
-        Ok(vec![found.ok_or_else(|| no_queue(&name))?])
+        let found = found.ok_or_else(|| no_queue(&name))?;
+        // Another term may exclude the queue.
+        Ok(Vec::from_iter(filter.may_take_queue(&name).then_some(found)))
     }
 
     /// One page of jobs that satisfy the filter.

@@ -71,6 +71,7 @@ impl Router {
         }
         let context = Context { requester, queue, now: self.now(), limits: self.inner.limits };
         let mut plan = self.state().table.plan(&change, context)?;
+        self.check_no_lag(&change)?;
         let opened = match &plan.open {
             Some(name) => Some(self.registry().open_declared(name).await?),
             None => None,

@@ -186,3 +186,18 @@ fn queue_that_changes_from_topics_to_a_stream_under_load_gets_each_message_once(
     numbers.sort_unstable();
     assert_eq!(numbers, Vec::from_iter(0..100));
 }
+
+#[test]
+fn blocked_subscription_is_not_empty_and_keeps_its_missed_count_after_a_move() {
+    let site = site();
+    subscribe(&site);
+    site.ok("PUT /queues/default/length", &json!({"max_length": 0}));
+    site.ok("PUT /streams/log", &json!({"max_age_ms": HOUR_MS}));
+    publish(&site, "a", 0..4);
+    until_held(&site);
+    assert_eq!(site.answer("DELETE /queues/default?if_empty=true", &Value::Null).status, 409);
+    site.advance(2 * HOUR_MS);
+    site.until("/streams/log", |view| view["first"] == 4);
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "from": "first", "restart": true}));
+    assert_eq!(site.get("/streams/log")["consumers"][0]["missed"], 4);
+}

@@ -304,12 +304,37 @@ fn repeated_import_does_not_bypass_the_filter_of_a_subscription() -> Result<()> 
     });
     import_json(&server, &definitions)?;
     api.ok("PUT /subscriptions/bound", &json!({"topics": ["o.#"], "filter": "args.n>1"}));
-    api.ok("PUT /subscriptions/fed", &json!({"topics": ["o.#"], "filter": "args.n>1", "stream": "log"}));
+    api.ok("PUT /subscriptions/fed", &json!({"filter": "args.n>1", "stream": "log"}));
     let (status, report) = import_json(&server, &definitions)?;
     assert_eq!((status, totals(&report)), (Some(0), [0, 0, 6, 0]));
     api.ok("POST /publish/o.a", &json!({"n": 1}));
     for queue in ["bound", "fed"] {
         assert_eq!(api.get(&format!("/queues/{queue}"))["queue"]["counts"]["ready"], 0, "{queue}");
     }
+    assert!(report["notes"].to_string().contains("skipped"), "{report}");
+    // The stream no longer receives all messages of the binding, so they need it.
+    api.ok("PUT /streams/log", &json!({"topics": ["o.a"]}));
+    let report = import_json(&server, &json!({"bindings": [binding("fed")]}))?.1;
+    assert!(report["notes"].to_string().contains("bypass"), "{report}");
+    api.ok("POST /publish/o.b", &json!({"n": 1}));
+    assert_eq!(api.get("/queues/fed")["queue"]["counts"]["ready"], 1);
+    Ok(())
+}
+
+#[test]
+fn import_keeps_a_stream_limit_that_an_operator_has_confirmed() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let file = |age| {
+        json!({
+            "queues": [{"name": "log", "durable": true, "arguments": {"x-queue-type": "stream"}}],
+            "policies": [{"name": "keep", "pattern": "log", "definition": {"max-age": age}}],
+        })
+    };
+    import_json(&server, &file("1h"))?;
+    Api::new(server.http).ok("PUT /streams/log", &json!({"max_age_ms": 3_600_000}));
+    let report = import_json(&server, &file("1s"))?.1;
+    assert_eq!(Api::new(server.http).get("/streams/log")["max_age_ms"], 3_600_000);
+    assert_eq!(report["notes"].to_string().matches("stays 1h").count(), 1, "{report}");
     Ok(())
 }

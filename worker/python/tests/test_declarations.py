@@ -120,6 +120,22 @@ def test_worker_token_warns_once_and_apply_stores_with_an_operator_token(start_s
     assert server.request("GET", "/schedules/nightly")["zone"] == "Europe/Berlin"
 
 
+def test_replacing_the_schedule_of_another_application_logs_a_warning(server, caplog):
+    for name in ("a", "a", "b"):
+        app = Windlass(server.url, name=name)
+        app.schedule("cleanup", app.job(kind="clean")(lambda: None).job(), every="1d")
+        app.apply()
+    assert caplog.text.count("is replaced") == caplog.text.count("application a is replaced by that of b") == 1
+
+
+def test_list_yields_each_job_once_although_the_loop_postpones_them(server):
+    app = Windlass(server.url)
+    send = app.job(kind="send")(lambda: None)
+    app.enqueue_many([send.using(delay="1h").job() for _ in range(120)])
+    listed = [send.handle(job.id).update(delay="2h") for job, _ in zip(app.list_jobs(), range(200), strict=False)]
+    assert len(listed) == 120
+
+
 def test_prune_deletes_only_the_schedules_that_the_application_no_longer_declares(server, start_worker, tmp_path):
     def apply(name, schedules, **options):
         app = Windlass(server.url, name=name)

@@ -15,11 +15,14 @@ import psycopg2.pool
 import psycopg_pool
 import pytest
 import sqlalchemy
+from hypothesis import given, settings
+from hypothesis import strategies as st
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
 from windlass_queue import Windlass, WindlassError, current_job
+from windlass_queue._statements import is_write
 from windlass_queue.testing import windlass_server
 
 TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
@@ -494,6 +497,11 @@ def test_step_inside_a_block_of_a_driver_is_refused(windlass_fake, database, dri
             await current_job().astep("around", query)
             await query()
             await current_job().asave("after", 1)
+            if driver == "asyncpg":
+                async with connection.transaction(readonly=True):
+                    await current_job().asave("reading", 1)
+                await connection.transaction().start()
+                await current_job().asave("inside", 1)
             async with connection.transaction():
                 await current_job().asave("inside", 1)
         finally:
@@ -525,3 +533,44 @@ def test_step_must_commit_what_it_has_written_with_psycopg(windlass_fake, databa
             windlass_fake.run_all(jobs, raise_errors=False)
     expected = ("dead", True) if ending == "nothing" else ("succeeded", False)
     assert (handle.status().state, "has not committed its writes" in handle.status().reason) == expected
+
+
+@pytest.mark.parametrize("commits", [True, False])
+@pytest.mark.parametrize("method", ["save", "loop"])
+def test_progress_is_not_saved_over_uncommitted_writes(windlass_fake, database, method, commits):
+    jobs = Windlass()
+
+    def write(_state=None) -> None:
+        connection.execute("WITH gone AS (DELETE FROM windlass_outbox RETURNING 1) SELECT count(*) FROM gone")
+        if commits:
+            connection.commit()
+
+    @jobs.job(max_attempts=1)
+    def order() -> None:
+        current_job().loop("rows", write, None) if method == "loop" else current_job().save("rows", write())
+
+    handle = order.enqueue()
+    with psycopg.connect(database) as connection:
+        windlass_fake.run_all(jobs, raise_errors=False)
+    assert (handle.status().state, "not committed" in handle.status().reason) == (
+        ("succeeded", False) if commits else ("dead", True)
+    )
+
+
+def test_writes_are_recognised_among_other_words():
+    writes = [
+        "/* app */ -- x\n INSERT INTO t VALUES (1)",
+        b"SET LOCAL ROLE r; update t set a = 1",
+        "WITH c AS (SELECT 1) UPDATE t SET a = 1 FROM c",
+        'COPY "t" (a, b) FROM STDIN',
+        psycopg.sql.SQL("DELETE FROM {}").format(psycopg.sql.Identifier("t")),
+    ]
+    reads = ["SELECT '; delete from t'", "SELECT (replace(a, 'b', 'c')) FROM t FOR UPDATE", "COPY t TO STDOUT", "'", 7]
+    assert ([*map(is_write, writes)], [*map(is_write, reads)]) == ([True] * 5, [False] * 5)
+
+
+@given(st.lists(st.sampled_from(["'", '"', "/*", "*/", "--", "\n", "(", ";", " ", "update ", "a"])).map("".join))
+@settings(derandomize=True, database=None)
+def test_text_in_a_string_is_never_a_write(text):
+    assert isinstance(is_write(text), bool)
+    assert not is_write("SELECT '" + text.replace("'", "''") + "'")

@@ -16,7 +16,7 @@ export interface JsonOptions {
 /** Converting digits to a `bigint` takes more than linear time. */
 const INTEGER_DIGITS_MAX = 4_300;
 /** The members of the HTTP API's responses that hold a user's value. */
-const VALUE_KEYS = ["payload", "result", "value"];
+const VALUE_KEYS = ["payload", "result", "results", "value"];
 
 /** Encodes `value` as JSON; `undefined` becomes `null`. A `TypeError` names the field, beginning with `name`. */
 export function toJson(name: string, value: unknown, options: JsonOptions = {}): string {

@@ -132,8 +132,11 @@ export function encodeOptions(options: JobOptions): Record<string, unknown> {
   };
   const { runAt, expiresAt } = options;
   if (runAt && runAt.getTime() - Date.now() > DELAY_MS_MAX) throw new TypeError("runAt must be at most ten years ahead");
-  if ((fields.delay_ms ?? -1) >= (fields.expires_in_ms ?? Infinity) || (runAt && expiresAt && runAt >= expiresAt)) {
-    throw new TypeError(`the job could never run; ${runAt ? "runAt must be before expiresAt" : "delay must be shorter than expiresIn"}`);
+  const now = Date.now();
+  const [startMs, expiryMs] = [runAt ? runAt.getTime() - now : fields.delay_ms, expiresAt ? expiresAt.getTime() - now : fields.expires_in_ms];
+  if ((startMs ?? -Infinity) >= (expiryMs ?? Infinity)) {
+    const order = runAt || expiresAt ? "must be before" : "must be shorter than";
+    throw new TypeError(`the job could never run; ${runAt ? "runAt" : "delay"} ${order} ${expiresAt ? "expiresAt" : "expiresIn"}`);
   }
   const uniqueText = fields.unique && JSON.stringify({ key: fields.unique.key, by: fields.unique.by });
   checkHeaders(fields.headers ?? {}, { group: fields.group, needs: fields.needs?.join(","), unique: uniqueText });

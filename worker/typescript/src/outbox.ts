@@ -31,10 +31,16 @@ export function queryOf(tx: Transaction): Query {
   if (typeof tx !== "object" || tx === null || !("query" in tx) || typeof tx.query !== "function") {
     throw new TypeError("tx must have a method query(sql, values) or be such a function; for other drivers, see row()");
   }
-  if ("idleCount" in tx) {
+  if (isPool(tx)) {
     throw new TypeError("tx is a pool, which would insert the job outside your transaction; pass the client that ran BEGIN");
   }
   return (sql, values) => tx.query(sql, values);
+}
+
+/** Recognises the pools of `pg`, pg-promise and Sequelize, and TypeORM's data source and its shared manager. */
+function isPool(tx: object): boolean {
+  if ("@instanceof" in tx && tx["@instanceof"] === Symbol.for("EntityManager")) return !("queryRunner" in tx && tx.queryRunner);
+  return ["idleCount", "$pool", "createQueryRunner", "connectionManager"].some((name) => name in tx);
 }
 
 /** Returns the keys that make a row or a schedule a message. */

@@ -16,6 +16,6 @@ export function markedBy<Options extends { headers: Record<string, string> }>(ow
 }
 
 /** A schedule of a workflow has no headers, so its jobs have the mark. */
-export function isMarkedBy(owner: string, schedule: ScheduleJson): boolean {
-  return [schedule, ...Object.values(schedule.workflow?.nodes ?? {})].some(({ headers }) => headers?.[OWNER_HEADER] === owner);
+export function ownersOf(schedule: ScheduleJson): string[] {
+  return [schedule, ...Object.values(schedule.workflow?.nodes ?? {})].flatMap(({ headers }) => headers?.[OWNER_HEADER] ?? []);
 }

@@ -7,6 +7,9 @@ import { type JsonOptions, received } from "./json.js";
 
 const STATES: readonly JobState[] = ["scheduled", "ready", "running", "retrying", "succeeded", "dead", "cancelled", "expired", "held"];
 
+/** How many jobs a list remembers in order to yield each once. They take about 100 MB. */
+const REMEMBERED_JOBS_MAX = 1_000_000;
+
 /** A job must match all conditions that are given. */
 export interface JobQuery {
   queue?: string | undefined;
@@ -64,10 +67,17 @@ export function filterOf({ queue, kind, states, filter }: Search): string {
 
 export async function* listJobs(members: readonly Backend[], search: Search, rules: JsonOptions): AsyncGenerator<ListedJob, void, undefined> {
   for (const member of members) {
+    // A job that the caller retries or postpones moves to a later page, and the list would never end.
+    const seen = new Set<string>();
     let cursor: string | null = null;
     do {
       const page = await member.list(search, cursor);
-      for (const job of page.jobs) yield listedOf(job, rules);
+      for (const job of page.jobs) {
+        const key = job.id + job.queue;
+        if (seen.has(key)) continue;
+        if (seen.size < REMEMBERED_JOBS_MAX) seen.add(key);
+        yield listedOf(job, rules);
+      }
       cursor = page.next;
     } while (cursor !== null);
   }

@@ -61,6 +61,7 @@ function kindOfWork(value: object, depth: number): string | undefined {
   const members = value as Record<string | symbol, unknown>;
   const has = (method: string | symbol): boolean => typeof members[method] === "function";
   if (has("then")) return "a promise";
+  if (has("execute") && has("compile") && has("toOperationNode")) return "a query that has not been executed";
   if (has("subscribe") && has("pipe")) return "an observable";
   if (has("pipe") && has("on")) return isOpenStream(members) ? "a stream that has not ended" : undefined;
   if (LAZY_TAGS.includes(tagOf(value)) || has(Symbol.asyncIterator)) return "a generator or stream";

@@ -17,7 +17,7 @@ import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
-import { isMarkedBy } from "./pruning.js";
+import { ownersOf } from "./pruning.js";
 import { checkSchema, type Schema } from "./schema.js";
 import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 import type { Sentry } from "./sentry.js";
@@ -263,12 +263,17 @@ export class Windlass {
     const { name, log, members } = this.producer;
     const prune = flag("prune", options.prune ?? false);
     if (prune && name === undefined) throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
+    // The token may not be allowed to read schedules, and the next request reports any other error.
+    for (const schedule of name === undefined ? [] : await members[0].schedules().catch(() => [])) {
+      const other = ownersOf(schedule).find((owner) => owner !== name);
+      if (other && this.declarations.hasSchedule(schedule.name)) log("warn", `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`);
+    }
     for (const [index, member] of members.entries()) {
       for (const declaration of this.declarations.list(index === 0)) await this.store(declaration, member);
     }
     if (!prune || name === undefined) return;
     for (const schedule of await members[0].schedules()) {
-      if (!isMarkedBy(name, schedule) || this.declarations.hasSchedule(schedule.name)) continue;
+      if (!ownersOf(schedule).includes(name) || this.declarations.hasSchedule(schedule.name)) continue;
       if (await members[0].deleteSchedule(schedule.name)) log("info", `deleted the schedule ${schedule.name}, which ${name} no longer declares`);
     }
   }

@@ -10,7 +10,7 @@ test("steps and transactions of pg", async (t) => {
   const transaction = async (work) => {
     const client = await pool.connect();
     try {
-      await client.query("BEGIN");
+      await client.query("/* a comment */ BEGIN");
       const value = await work(client);
       await client.query({ text: "commit" });
       return value;
@@ -23,20 +23,35 @@ test("steps and transactions of pg", async (t) => {
   };
 
   for (const [helper, start] of Object.entries(HELPERS)) {
-    await t.test(`a step or wait inside a transaction is refused in the ${helper}`, async (t) => {
+    await t.test(`a step that uses an older transaction is refused in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
-      const calls = { step: (job) => job.step("a", () => 1), save: (job) => job.save("a", 1), sleep: (job) => job.sleep("a", "1h") };
-      const handles = await Promise.all(Object.keys(calls).map((name) => main.enqueue(name)));
-      const handler = main.handle((name, job) =>
+      const handle = await main.enqueue();
+      const handler = main.handle((_, job) =>
         transaction(async (client) => {
           await client.query("SAVEPOINT s");
           await client.query("ROLLBACK TO s");
-          return calls[name](job);
+          await job.step("a", async () => void (await client.query("SELECT 1")));
         }),
       );
       await runAll([handler]);
-      for (const handle of handles) await assert.rejects(handle.result(WAIT), /\("a"\) is inside a database transaction/);
+      await assert.rejects(handle.result(WAIT), /step\("a"\) is inside a database transaction/);
       assert.equal(pool.idleCount, pool.totalCount);
+    });
+
+    await t.test(`a job is not blamed for a transaction that a limiter runs in its context in the ${helper}`, async (t) => {
+      const { runAll } = await start(t);
+      const waiting = [];
+      const next = () => waiting[0]?.().finally(() => (waiting.shift(), void next()));
+      const limited = (work) => new Promise((resolve) => waiting.push(() => work().then(resolve)) === 1 && next());
+      const write = () => limited(() => transaction(async (client) => void (await client.query("SELECT pg_sleep(0.02)"))));
+      const handles = await Promise.all([1, 2, 3, 4].map((number) => main.enqueue(number)));
+      const handler = main.handle(async (_, job) => {
+        await Promise.all([write(), write().then(() => job.step("beside", () => 1))]);
+        await job.step("inside", write);
+        return job.step("after", () => 1);
+      });
+      await runAll([handler]);
+      for (const handle of handles) assert.equal(await handle.result(WAIT), 1);
     });
 
     await t.test(`steps may run beside the transactions of other steps in the ${helper}`, async (t) => {

@@ -120,7 +120,7 @@ impl Import {
                 // Only the dry run describes the old values.
                 if !matches!(
                     (&known, &outcome),
-                    (Declared::Described { .. }, Declared::Changed | Declared::Unchanged)
+                    (Declared::Described { .. }, Declared::Created | Declared::Changed | Declared::Unchanged)
                 ) {
                     *known = outcome;
                 }

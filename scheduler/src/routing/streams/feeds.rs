@@ -17,7 +17,7 @@ use super::{Lane, StreamCursor};
 use crate::background::Next;
 use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, unwritten};
-use crate::routing::{Outgoing, Recipient, Router};
+use crate::routing::{Outgoing, Recipient, Router, RoutingError};
 
 /// How long a feed waits for a message before it checks that its subscription still exists. It is also the
 /// interval at which a feed that finds no match stores its position.
@@ -148,6 +148,16 @@ impl Router {
             let logs = &mut self.inner.streams.state().logs;
             match state.table.feed(&wanted.queue) {
                 Some(feed) if start >= logs.feed_position(feed).offset => {
+                    // The feed notices a gap only when it reads, and would start after this one.
+                    let (position, first) =
+                        (logs.feed_position(feed), logs.bounds(feed.stream).unwrap_or_default().first.offset);
+                    if position.offset < first {
+                        let (reader, position) =
+                            (Reader::Feed(feed.no), position.moved(first, first, self.clock().now().wall));
+                        // The count is stored again with the next page, so a failure may be ignored.
+                        drop(self.submit_in_order(reader.write(feed.stream, Some(position))));
+                        logs.set_position(feed.stream, reader, Some(position));
+                    }
                     return Ok(Change::AdvanceFeed(wanted, (stream, start)));
                 }
                 Some(_) => return Ok(Change::FeedQueue(wanted, (stream, start))),
@@ -160,6 +170,17 @@ impl Router {
             start = self.inner.streams.bounds(stream)?.end.offset.min(first_marked);
         }
         Ok(Change::FeedQueue(wanted, (stream, start)))
+    }
+
+    /// Refuses to delete a queue as empty while messages wait for it in its stream.
+    pub(in crate::routing) fn check_no_lag(&self, change: &Change) -> Result<(), RoutingError> {
+        let Change::DeleteQueue(name, conditions) = change else { return Ok(()) };
+        let lag = self.state().table.lag_of(name, &self.inner.streams.state().logs).unwrap_or(0);
+        if lag > 0 && (conditions.if_empty || conditions.if_none_ready) {
+            Err(RoutingError::NotEmpty(name.clone()))
+        } else {
+            Ok(())
+        }
     }
 
     fn subscribed(&self, name: &QueueName, no: u64) -> Option<Subscribed> {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, TypedDict
@@ -122,6 +123,8 @@ class Declarations:
         A schedule must fire only once, so it is stored only in the first of an application's namespaces.
         """
         stored, denied = [], []
+        if is_first:
+            self._warn_about_foreign_schedules(server)
         for description, (path, body) in self._declared.items():
             if path.startswith("/schedules/") and not is_first:
                 continue
@@ -139,6 +142,22 @@ class Declarations:
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
         return stored
 
+    def _warn_about_foreign_schedules(self, server: Connection) -> None:
+        paths = {path for path, _ in self._declared.values() if path.startswith("/schedules/")}
+        if self.name is None or not paths:
+            return
+        # The token may not be allowed to read schedules, and the next request reports any other error.
+        with contextlib.suppress(WindlassError):
+            for schedule in server.send("GET", "/schedules"):
+                others = _owners_of(schedule) - {None, self.name}
+                if others and f"/schedules/{segment(schedule['name'])}" in paths:
+                    text = "the schedule %s of the application %s is replaced by that of %s; rename one of them"
+                    log.warning(text, schedule["name"], others.pop(), self.name)
+
+
+def _owners_of(schedule: dict[str, Any]) -> set[str | None]:
+    return {(job.get("headers") or {}).get(_DECLARED_BY) for job in _jobs_of(schedule)}
+
 
 def prune_schedules(server: Connection, declarations: Sequence[Declarations]) -> list[str]:
     """Deletes the schedules that have the name of one of these applications and that none of them declares."""
@@ -147,8 +166,7 @@ def prune_schedules(server: Connection, declarations: Sequence[Declarations]) ->
     deleted = []
     for schedule in server.request("GET", "/schedules"):
         path = f"/schedules/{segment(schedule['name'])}"
-        marks = {(job.get("headers") or {}).get(_DECLARED_BY) for job in _jobs_of(schedule)}
-        if path in declared or not marks & owners:
+        if path in declared or not _owners_of(schedule) & owners:
             continue
         try:
             server.request("DELETE", path)

@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from ._running import running
-from ._sqlalchemy_blocks import WRITE
+from ._statements import is_write
 
 #: The `transaction()` blocks that this thread or task has entered and not left.
 _blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", default=())
@@ -29,12 +29,15 @@ _IDLE = 0
 #: These packages send their statements through psycopg, and are asked about their transactions directly.
 _FRAMEWORKS = ("django.", "sqlalchemy.")
 #: How many callers of a statement are searched for a framework. Tracing libraries add a few.
-_CALLERS_MAX = 8
+_CALLERS_MAX = 10
 _lock = threading.Lock()
 
 
 def _enter(block: Any, *_: Any, **__: Any) -> None:
-    _blocks.set((*_blocks.get(), block))
+    # asyncpg needs a transaction for a cursor, and SQLAlchemy starts one for every query.
+    is_harmless = getattr(block, "_readonly", False) or getattr(getattr(block, "connection", None), "read_only", False)
+    if not is_harmless and not _is_called_by_framework():
+        _blocks.set((*_blocks.get(), block))
     if getattr(block, "_outer_transaction", False):
         _begin(block.connection)
 
@@ -52,10 +55,9 @@ def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
     connection = cursor.connection
     if connection.pgconn.transaction_status == _IDLE:
         _begin(connection)
-    if (written := _written.get()) is not None and connection in _begun and not _is_called_by_framework():
-        text = query.decode(errors="replace") if isinstance(query, bytes) else query
-        if isinstance(text, str) and WRITE.match(text):
-            written.add(connection)
+    written = _written.get()
+    if written is not None and connection in _begun and not _is_called_by_framework() and is_write(query):
+        written.add(connection)
 
 
 def _is_called_by_framework() -> bool:
@@ -74,12 +76,12 @@ _unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
     ("psycopg", "Transaction", "__exit__", _leave),
     ("psycopg", "AsyncTransaction", "__aenter__", _enter),
     ("psycopg", "AsyncTransaction", "__aexit__", _leave),
-    ("asyncpg.transaction", "Transaction", "__aenter__", _enter),
-    ("asyncpg.transaction", "Transaction", "__aexit__", _leave),
+    ("asyncpg.transaction", "Transaction", "start", _enter),
+    *(("asyncpg.transaction", "Transaction", method, _leave) for method in ("__aexit__", "commit", "rollback")),
     *(
         ("psycopg", name, method, _execute)
         for name in ("Cursor", "AsyncCursor")
-        for method in ("execute", "executemany")
+        for method in ("execute", "executemany", "copy")
     ),
 ]
 
@@ -131,6 +133,15 @@ def watching_writes() -> Iterator[Callable[[], bool]]:
     written: set[Any] = set()
     token = _written.set(written)
     try:
-        yield lambda: any(not it.closed and it.pgconn.transaction_status != _IDLE for it in written)
+        yield lambda: any(map(_is_open, written))
     finally:
         _written.reset(token)
+
+
+def has_uncommitted() -> bool:
+    """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
+    return any(map(_is_open, _written.get() or ()))
+
+
+def _is_open(connection: Any) -> bool:
+    return not connection.closed and connection.pgconn.transaction_status != _IDLE

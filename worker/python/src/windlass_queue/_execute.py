@@ -55,7 +55,7 @@ def execute(
                     raise TypeError(f"{handler.name} is not async, so `around` must return a plain context manager")
                 stack.enter_context(manager)
                 stack.push(call.keep_error)
-            with call.until_suspended():
+            with call.until_suspended(), _transaction.watching_writes():
                 try:
                     with ending_forks():
                         result = call.invoke()
@@ -80,7 +80,7 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                     else:
                         stack.enter_context(manager)
                     stack.push(call.keep_error)
-                with call.until_suspended():
+                with call.until_suspended(), _transaction.watching_writes():
                     try:
                         with ending_forks():
                             call.result = await call.invoke()

@@ -124,6 +124,7 @@ class Handle(CeleryHints, Generic[R_co]):
         """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`."""
         self._request(self._backend.cancel)
 
+    @must_be_awaited
     async def acancel(self) -> None:
         """Like `cancel`."""
         await in_thread(self.cancel)
@@ -132,6 +133,7 @@ class Handle(CeleryHints, Generic[R_co]):
         """Like `cancel`, but skips or stops the compensation of a job that has called `on_cancel`."""
         self._request(self._backend.terminate)
 
+    @must_be_awaited
     async def aterminate(self) -> None:
         """Like `terminate`."""
         await in_thread(self.terminate)
@@ -148,6 +150,7 @@ class Handle(CeleryHints, Generic[R_co]):
             raise TypeError(f"update needs at least one of {', '.join(sorted(Changes.__optional_keys__))}")
         self._request(self._backend.update, body)
 
+    @must_be_awaited
     async def aupdate(self, **changes: Unpack[Changes]) -> None:
         """Like `update`."""
         await in_thread(partial(self.update, **changes))
@@ -156,6 +159,7 @@ class Handle(CeleryHints, Generic[R_co]):
         """Makes a dead, cancelled, expired or delayed job ready now. `reset_attempts` restores all of its attempts."""
         self._request(self._backend.retry, reset_attempts)
 
+    @must_be_awaited
     async def aretry(self, *, reset_attempts: bool = False) -> None:
         """Like `retry`."""
         await in_thread(partial(self.retry, reset_attempts=reset_attempts))
@@ -198,6 +202,7 @@ class Handle(CeleryHints, Generic[R_co]):
         check_name(name)
         self._request(self._backend.reset, "steps", name)
 
+    @must_be_awaited
     async def areset_step(self, name: str) -> None:
         """Like `reset_step`."""
         await in_thread(self.reset_step, name)
@@ -210,6 +215,7 @@ class Handle(CeleryHints, Generic[R_co]):
         check_name(name)
         self._request(self._backend.reset, "waits", name)
 
+    @must_be_awaited
     async def areset_wait(self, name: str) -> None:
         """Like `reset_wait`."""
         await in_thread(self.reset_wait, name)

@@ -20,6 +20,8 @@ State = Literal["scheduled", "ready", "running", "retrying", "succeeded", "dead"
 
 #: The jobs of one page. They have their payloads, so a page can be large.
 _PAGE_MAX = 100
+#: How many jobs a list remembers in order to yield each once. They take about 150 MB.
+_REMEMBERED_MAX = 1_000_000
 #: How long one request waits for the server's scan, in seconds.
 _SCAN_WAIT = 2
 #: The states whose jobs each queue counts, so that no scan is needed.
@@ -82,9 +84,14 @@ class Search:
         return cls(None if queue is None else queue_name(queue), state, kind, filter or None)
 
     def pages(self, server: Connection) -> Iterator[list[dict[str, Any]]]:
+        # A job that the caller retries or postpones moves to a later page, and the list would never end.
+        seen: set[str] = set()
         cursor = None
         while page := _get(server, "/jobs" + query(filter=self._terms(), limit=_PAGE_MAX, cursor=cursor)):
-            yield page["jobs"]
+            jobs = {key: job for job in page["jobs"] if (key := job["id"] + job["queue"]) not in seen}
+            if len(seen) < _REMEMBERED_MAX:
+                seen.update(jobs)
+            yield list(jobs.values())
             if (cursor := page["next"]) is None:
                 return
 

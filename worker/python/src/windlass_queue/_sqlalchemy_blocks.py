@@ -6,7 +6,6 @@ It never imports SQLAlchemy by itself.
 from __future__ import annotations
 
 import contextlib
-import re
 import sys
 import threading
 import weakref
@@ -15,12 +14,12 @@ from contextvars import ContextVar
 from typing import Any
 
 from ._running import running
+from ._statements import is_write
 
 #: The sessions and connections that have begun a transaction in this thread or task.
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
 #: The transactions in which the function of the current step has written.
 _written: ContextVar[set[Any] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
-WRITE = re.compile(r"\s*(insert|update|delete|merge|replace)\b", re.IGNORECASE)
 #: The module, class and event by which SQLAlchemy reports its work. An entry is removed once it has a listener.
 _unwatched = [
     ("sqlalchemy", "Engine", "begin"),
@@ -39,7 +38,12 @@ def open_blocks() -> list[object]:
         _listen()
     # SQLAlchemy has no public way to tell a block from an implicit transaction of a connection.
     blocks = (getattr(owner(), "_trans_context_manager", None) for owner in _begun.get())
-    return [block for block in blocks if block is not None and block.is_active]
+    return [block for block in blocks if block is not None and block.is_active and not _is_autocommit(block)]
+
+
+def _is_autocommit(block: Any) -> bool:
+    # The block of a session has a method of that name instead of a connection.
+    return bool(getattr(getattr(block, "connection", None), "_is_autocommit_isolation", bool)())
 
 
 @contextlib.contextmanager
@@ -51,9 +55,23 @@ def watching_writes() -> Iterator[Callable[[], bool]]:
     written: set[Any] = set()
     unflushed, token = _count_unflushed(), _written.set(written)
     try:
-        yield lambda: any(it.is_active for it in written) or _count_unflushed() > unflushed
+        yield lambda: any(map(_is_open, written)) or _count_unflushed() > unflushed
     finally:
         _written.reset(token)
+
+
+def has_uncommitted() -> bool:
+    """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
+    return any(map(_is_open, _written.get() or ())) or _count_unflushed() > 0
+
+
+def _is_open(transaction: Any) -> bool:
+    """The application may have committed through the driver, which SQLAlchemy does not notice."""
+    if not transaction.is_active:
+        return False
+    driver = getattr(transaction.connection.connection, "driver_connection", None)
+    is_idle = getattr(getattr(driver, "info", None), "transaction_status", None) == 0
+    return not is_idle and getattr(driver, "in_transaction", None) is not False
 
 
 def _count_unflushed() -> int:
@@ -62,7 +80,7 @@ def _count_unflushed() -> int:
 
 
 def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
-    if (written := _written.get()) is None or not WRITE.match(statement) or not hasattr(connection, "get_transaction"):
+    if (written := _written.get()) is None or not is_write(statement) or not hasattr(connection, "get_transaction"):
         return
     # SQLAlchemy keeps a transaction object in autocommit mode too.
     driver = getattr(connection.connection, "dbapi_connection", None)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
+from ._errors import Dead
 from ._http import in_thread
 from ._options import encode_json
 from ._step_calls import call_anywhere
@@ -14,6 +16,7 @@ from ._step_scopes import Scope
 from ._step_table import Key
 from ._step_values import check_function, check_not_async, check_not_coroutine, decode, encode, result_codec
 from ._steps import TURN_POLL, Steps
+from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
 
 
@@ -36,7 +39,7 @@ class Loop:
             while not self._record["done"]:
                 with steps.turn(self._name):
                     scope, state = self._next_turn()
-                with scope.entered():
+                with self._calling(scope):
                     following = check_not_coroutine(self._function(state), subject, "aloop")
                 while self._is_active(scope):
                     time.sleep(TURN_POLL)
@@ -51,7 +54,7 @@ class Loop:
             while not self._record["done"]:
                 async with steps.aturn(self._name):
                     scope, state = self._next_turn()
-                with scope.entered():
+                with self._calling(scope):
                     following = await call_anywhere(self._function, state)
                 while self._is_active(scope):
                     await asyncio.sleep(TURN_POLL)
@@ -74,6 +77,14 @@ class Loop:
     def _next_turn(self) -> tuple[Scope, Any]:
         self._steps.check_not_cancelled(self._name)
         return self._steps.scope().for_turn(self._name, self._record["turn"]), self._state()
+
+    @contextlib.contextmanager
+    def _calling(self, scope: Scope) -> Iterator[None]:
+        with scope.entered(), watching_writes() as is_uncommitted:
+            yield
+        if is_uncommitted():
+            cause = "a rollback would undo its work, but not the saved state"
+            raise Dead(f"a turn of {self._name!r} has not committed its writes, and {cause}; commit in its function")
 
     def _is_active(self, scope: Scope) -> bool:
         """A step that is saved after the end of its turn would pass for a step of the next turn."""

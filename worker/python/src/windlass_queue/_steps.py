@@ -148,6 +148,9 @@ class Steps:
 
     def save(self, name: str, value: object) -> None:
         with self.claim(Key("steps", name), by_save=True), self.turn():
+            if _transaction.has_uncommitted():
+                cause = "a rollback would undo them, but not the saved value"
+                raise RuntimeError(f"save({name!r}) follows writes that are not committed, and {cause}; commit first")
             self.load()
             self.check_count(Key("steps", name))
             self.store(name, *encode(codec_for(value, self.app.strict_values), value))

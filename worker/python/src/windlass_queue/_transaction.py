@@ -76,6 +76,11 @@ def watching_writes() -> Iterator[Callable[[], bool]]:
         yield lambda: in_sqlalchemy() or in_driver()
 
 
+def has_uncommitted() -> bool:
+    """Returns whether the running step, turn or handler has written something that is not committed."""
+    return _sqlalchemy_blocks.has_uncommitted() or _driver_blocks.has_uncommitted()
+
+
 def resolve(tx: object) -> object:
     """Returns the transaction that the option `tx` selects, or `None` if the job is to be sent at once."""
     if tx is None and find_current is not None:

@@ -141,6 +141,7 @@ class WorkflowHandle(Generic[R]):
         """Starts no further node, and cancels the jobs. The error for a workflow that has succeeded is `conflict`."""
         self._flows.cancel(self._address)
 
+    @must_be_awaited
     async def acancel(self) -> None:
         """Like `cancel`."""
         await in_thread(self.cancel)
@@ -149,6 +150,7 @@ class WorkflowHandle(Generic[R]):
         """Like `cancel`, but neither the node of `on_failure` nor the compensation of a job runs."""
         self._flows.terminate(self._address)
 
+    @must_be_awaited
     async def aterminate(self) -> None:
         """Like `terminate`."""
         await in_thread(self.terminate)
@@ -157,6 +159,7 @@ class WorkflowHandle(Generic[R]):
         """Deletes a workflow that has ended, so that its name is free. Otherwise the error is `conflict`."""
         self._flows.delete(self._address)
 
+    @must_be_awaited
     async def adelete(self) -> None:
         """Like `delete`."""
         await in_thread(self.delete)
@@ -176,6 +179,7 @@ class WorkflowHandle(Generic[R]):
         """Retries all dead jobs, and returns their number. The error for a cancelled workflow is `conflict`."""
         return self._flows.retry(self._address)
 
+    @must_be_awaited
     async def aretry(self) -> int:
         """Like `retry`."""
         return await in_thread(self.retry)
@@ -236,6 +240,7 @@ class WorkflowHandle(Generic[R]):
         """Lets a batch end once its jobs have ended, and returns their number so far."""
         return self._flows.close(self._address, self._name_of(batch))
 
+    @must_be_awaited
     async def aclose(self, batch: Batch[Any] | str) -> int:
         """Like `close`."""
         return await in_thread(self.close, batch)

@@ -98,6 +98,8 @@ def test_worker_starts_as_manage_py_does_and_replaces_a_broken_connection(worker
     if multiprocessing.get_all_start_methods()[0] == "fork":
         assert finished(tasks.use_a_pool.enqueue(None)).return_value["parent"] == shared["pid"]
     assert finished(tasks.use_a_pool.enqueue("forkserver")).return_value["pid"] != shared["pid"]
+    before, forked, after = finished(tasks.query_around_a_fork.enqueue()).return_value
+    assert before == after != forked
 
     backend = database_process.using(max_attempts=1)
     first = backend.enqueue().result(DEADLINE)

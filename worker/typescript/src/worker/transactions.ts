@@ -1,25 +1,43 @@
-// Finds the transactions that a handler has opened with `pg`, which Drizzle, Knex, Kysely, Prisma and TypeORM can use too.
+// Finds the steps that use a transaction which began before them. It knows `pg`, and so the libraries on top of it.
 //
 // The driver has no events for statements, so its method `query` is wrapped once a handler runs. It is never imported.
+// An open transaction alone proves nothing: limiters and pools run the callbacks of one job in the context of another.
 
 import { createRequire } from "node:module";
 import { type CallContext, currentCall } from "./call-context.js";
-import { currentPlace } from "./steps/place.js";
+import { currentPlace, type Operation } from "./steps/place.js";
 
 interface Client {
   query(...args: unknown[]): unknown;
-  once(event: "end", listener: () => void): unknown;
+  /** The native client has none. */
+  connection?: { prependListener?(event: string, listener: (message?: { status?: string }) => void): unknown };
+}
+
+/** The sender of a statement. */
+interface Origin {
+  call: CallContext | undefined;
+  /** The number of steps that had begun by then. */
+  begunSteps: number;
+}
+
+interface Session {
+  last: Origin;
+  /** The origin of the statement that has opened the present transaction. */
+  transaction?: Origin | undefined;
 }
 
 const CLIENT_FILE = /[\\/]node_modules[\\/]pg[\\/]lib[\\/]client\.js$/;
-const BEGINS = /^\s*(begin|start\s+transaction)\b/i;
-const ENDS = /(^|;)\s*(commit|end|abort|rollback(?!(\s+(work|transaction))?\s+to\b)|prepare\s+transaction)\b/i;
+/** The status with which PostgreSQL says that no transaction is open. */
+const IDLE = "I";
 /** How often the loaded modules are searched while they do not include the driver. */
 const SEARCH_EVERY_MS = 1_000;
 
-/** The connections in a transaction, with the place where it began. Steps run side by side, each with its own. */
-const open = new Map<Client, { call: CallContext; step: object | undefined }>();
-const watched = new WeakSet<Client>();
+const sessions = new WeakMap<Client, Session>();
+/** The sessions whose transaction a handler has opened. */
+const open = new Set<Session>();
+/** Each running step with its number, and the older transactions that it has used. */
+const steps = new WeakMap<Operation, { number: number; used: Map<Session, Origin> }>();
+let begunSteps = 0;
 let searchedAt = -Infinity;
 let isWrapped = false;
 
@@ -34,25 +52,46 @@ export function watchTransactions(): void {
     if (typeof prototype?.query !== "function") continue;
     const { query } = prototype;
     prototype.query = function (this: Client, ...args: unknown[]): unknown {
-      record(this, args[0]);
+      record(this);
       return query.apply(this, args);
     };
     isWrapped = true;
   }
 }
 
-function record(client: Client, statement: unknown): void {
-  const text = typeof statement === "string" ? statement : (statement as { text?: unknown } | null | undefined)?.text;
-  if (typeof text !== "string" || !(open.has(client) || BEGINS.test(text))) return;
-  const call = currentCall.getStore();
-  if (ENDS.test(text)) return void open.delete(client);
-  if (open.has(client) || !call) return;
-  open.set(client, { call, step: currentPlace.getStore()?.inside });
-  if (!watched.has(client)) client.once("end", () => open.delete(client));
-  watched.add(client);
+function record(client: Client): void {
+  const origin = { call: currentCall.getStore(), begunSteps };
+  const session = sessions.get(client) ?? watch(client, origin);
+  session.last = origin;
+  const { transaction } = session;
+  if (!transaction || transaction.call !== origin.call) return;
+  for (let operation = currentPlace.getStore()?.inside; operation; operation = operation.inside) {
+    const step = steps.get(operation);
+    if (step && step.number > transaction.begunSteps) step.used.set(session, transaction);
+  }
 }
 
-/** Returns whether the call has a transaction open that began in one of these steps. `undefined` stands for the handler itself. */
-export function isInTransaction(call: CallContext | undefined, steps: readonly (object | undefined)[]): boolean {
-  return [...open.values()].some((it) => it.call === call && steps.includes(it.step));
+function watch(client: Client, last: Origin): Session {
+  const session: Session = { last };
+  const update = (message?: { status?: string }): void => {
+    session.transaction = (message?.status ?? IDLE) === IDLE ? undefined : (session.transaction ?? session.last);
+    if (session.transaction?.call) open.add(session);
+    else open.delete(session);
+  };
+  // The driver's own listener may send the next statement.
+  for (const event of ["readyForQuery", "end"]) client.connection?.prependListener?.(event, update);
+  sessions.set(client, session);
+  return session;
+}
+
+/** Call this before the function of a step. The result says whether that has used an older transaction, which is still open. */
+export function watchStep(operation: Operation): () => boolean {
+  const used = new Map<Session, Origin>();
+  if (isWrapped) steps.set(operation, { number: ++begunSteps, used });
+  return () => [...used].some(([session, transaction]) => session.transaction === transaction);
+}
+
+/** Returns whether a transaction is open that has begun in the context of this call. It may belong to another job. */
+export function mayBeInTransaction(call: CallContext | undefined): boolean {
+  return [...open].some(({ transaction }) => transaction?.call === call);
 }

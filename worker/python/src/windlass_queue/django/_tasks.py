@@ -27,6 +27,7 @@ from .._http import in_thread
 from .._job import Job, current_job, timeout_error
 from .._outages import persist
 from .._quantities import Duration
+from .._unawaited import must_be_awaited
 from ._jobs import AnyTask, decode_arguments, with_distinct_keys
 from ._results import enqueue_time, time_of, update
 
@@ -43,6 +44,11 @@ class WindlassTask(AnyTask):
     expires_in: Duration | None = None
     retention: Duration | None = None
     isolate: bool = False
+
+    @must_be_awaited
+    async def aenqueue(self, *args: Any, **kwargs: Any) -> Any:
+        """Like Django's method. A handler that drops the call without awaiting it fails."""
+        return await AnyTask.aenqueue(self, *args, **kwargs)
 
 
 #: The tasks by their `module_path`. The kind of a job is only looked up here, and never imported.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import multiprocessing
+import os
 import runpy
 import sys
 
@@ -98,6 +99,8 @@ def load() -> list[Windlass]:
         multiprocessing.set_forkserver_preload(["__main__", f"{__package__}._preload"])
     if not apps.ready:
         django.setup()
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=_abandon_connections)
     # Each idle thread keeps a connection, and after a restart of the database each would fail one task.
     for database in connections.settings.values():
         database["CONN_HEALTH_CHECKS"] = True
@@ -108,6 +111,21 @@ def load() -> list[Windlass]:
     # A connection from the imports may have been opened without the health checks.
     connections.close_all()
     return found
+
+
+#: The parent's connections and pools in a forked process. Closing or collecting them would end them for the parent.
+_inherited: list[object] = []
+
+
+def _abandon_connections() -> None:
+    """Makes a forked process open its own connections. It would otherwise get the results of its parent's queries."""
+    for connection in connections.all(initialized_only=True):
+        # A database in memory exists only in its connection.
+        if not getattr(connection, "is_in_memory_db", bool)():
+            _inherited.append(connection)
+            del connections[connection.alias]
+            pools = getattr(connection, "_connection_pools", {})
+            _inherited.append(pools.pop(connection.alias, None))
 
 
 class _Connections:

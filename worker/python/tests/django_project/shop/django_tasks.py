@@ -4,6 +4,7 @@ import os
 
 from django.conf import settings
 from django.contrib.auth.models import Group
+from django.db import connection
 from django.tasks import task
 
 from windlass_queue import current_job
@@ -70,6 +71,19 @@ def isolated_process():
 def use_a_pool(start_method):
     with multiprocessing.get_context(start_method).Pool(1) as pool:
         return pool.apply_async(describe_process).get(60)
+
+
+def database_process():
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT pg_backend_pid()")
+        return cursor.fetchone()[0]
+
+
+@task
+def query_around_a_fork():
+    before = database_process()
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        return [before, pool.apply_async(database_process).get(60), database_process()]
 
 
 @task(timeout="1ms")

@@ -10,7 +10,7 @@ import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
 import { LeaseLost } from "../stop-reasons.js";
-import { isInTransaction } from "../transactions.js";
+import { mayBeInTransaction } from "../transactions.js";
 import { watch } from "../watched-promise.js";
 import { Names, type Turn } from "./names.js";
 import { currentPlace, type Operation, type Place } from "./place.js";
@@ -167,6 +167,7 @@ export class StepRun {
     do await Promise.all(earlier()).then(() => nextTurn());
     while (earlier().length > 0);
     this.checkMayWait(operation);
+    if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which would never end; wait between transactions`);
     return this.withGateClosed(this.track(operation, send()));
   }
 
@@ -203,7 +204,6 @@ export class StepRun {
   }
 
   claim(operation: Operation, table: Table, name: string): void {
-    this.#checkNotInTransaction(operation);
     this.checked(() => this.names.claim(table, name, operation.method, operation.turn));
     if (operation.method !== "save") for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
   }
@@ -244,15 +244,6 @@ export class StepRun {
     let { turn } = place;
     while (turn?.hasEnded) turn = turn.outer;
     return { inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined, turn, isCompensation: place.isCompensation };
-  }
-
-  /** Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever. */
-  #checkNotInTransaction({ label, inside }: Operation): void {
-    const places: (Operation | undefined)[] = [undefined];
-    for (let outer = inside; outer; outer = outer.inside) places.push(outer);
-    if (!isInTransaction(this.job.context, places)) return;
-    const cause = "a rollback would undo the work, but not the record that it is done";
-    throw new Dead(`${label} is inside a database transaction, and ${cause}; open the transaction inside the function of each step`);
   }
 
   /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */

@@ -3,9 +3,11 @@
 import { hasCode } from "../../errors.js";
 import { byteLength } from "../../json.js";
 import { stepName, stepValue } from "../../limits.js";
+import { Dead } from "../../outcomes.js";
 import { unfinishedIn } from "../../unfinished.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import type { Forget } from "../step-backend.js";
+import { watchStep } from "../transactions.js";
 import { failureIn } from "./failure.js";
 import type { Operation, StepRun } from "./run.js";
 
@@ -66,11 +68,17 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   let [value, json]: [unknown, string | undefined] = [undefined, undefined];
+  const isInTransaction = watchStep(operation);
   try {
     value = await run.within(operation, { inside: operation }, work);
   } catch (error) {
     if (!onError) throw error;
     json = onError(error);
+  }
+  // Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever.
+  if (json === undefined && isInTransaction()) {
+    const cause = "a rollback would undo its work, but not the record that it is done";
+    throw new Dead(`${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each step`);
   }
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();

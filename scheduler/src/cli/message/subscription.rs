@@ -1,0 +1,112 @@
+//! `windlass message subscribe` changes the topics of a queue, and says what the queue no longer gets.
+
+use std::io::IsTerminal;
+
+use windlass_core::id::QueueName;
+use windlass_core::requests::{
+    QueueRoutingView, Request, StreamConsumer, StreamSubscription, StreamView, Subscribe, TOPIC_EXCHANGE,
+};
+
+use crate::cli::connect::Server;
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, cell};
+
+pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -> Result<(), CliError> {
+    let Subscribe { queue, topics, filter, .. } = wanted.clone();
+    if topics.is_empty() && !may_unsubscribe(server, &queue).await? {
+        return Ok(());
+    }
+    let line = match (cell(&topics.join(", ")), cell(filter.trim())) {
+        _ if topics.is_empty() => format!("queue {queue} is not subscribed to any topic"),
+        (topics, filter) if filter.is_empty() => format!("queue {queue} is subscribed to {topics}"),
+        (topics, filter) => format!("queue {queue} is subscribed to {topics} where {filter}"),
+    };
+    let before = bound_topics(server, &queue).await;
+    server.show(Request::Subscribe(wanted), out, |_: u64| out.line(line)).await?;
+    note_removed(server, (&queue, &topics), before, out).await;
+    Ok(())
+}
+
+pub(super) async fn subscribe_to_stream(
+    server: &Server,
+    wanted: StreamSubscription,
+    out: Output,
+) -> Result<(), CliError> {
+    let StreamSubscription { queue, topics, stream, .. } = wanted.clone();
+    let named = if topics.is_empty() { "all topics".to_owned() } else { cell(&topics.join(", ")) };
+    let line = format!("queue {queue} is subscribed to {named} of stream {stream}");
+    let print = |changes: u64| match changes {
+        0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),
+        _ => out.line(line),
+    };
+    let before = bound_topics(server, &queue).await;
+    server.show(Request::SubscribeToStream(Box::new(wanted)), out, print).await?;
+    note_removed(server, (&queue, &topics), before, out).await;
+    Ok(())
+}
+
+/// Returns no topics if the queue does not exist, or the token may not read it.
+async fn bound_topics(server: &Server, queue: &QueueName) -> Vec<String> {
+    let view = server.get::<Box<QueueRoutingView>>(Request::GetQueueRouting { queue: queue.clone() }).await;
+    let bindings = view.map(|view| view.bindings).unwrap_or_default();
+    bindings.into_iter().filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| it.routing_key).collect()
+}
+
+/// An AMQP program may have bound some of the topics that a subscription replaces.
+async fn note_removed(
+    server: &Server,
+    (queue, wanted): (&QueueName, &[String]),
+    mut before: Vec<String>,
+    out: Output,
+) {
+    let after = bound_topics(server, queue).await;
+    before.retain(|topic| !after.contains(topic) && !wanted.contains(topic));
+    if !before.is_empty() && !out.json {
+        output::note(format!(
+            "queue {queue} is no longer bound to {TOPIC_EXCHANGE} with {}",
+            cell(&before.join(", "))
+        ));
+    }
+}
+
+/// Returns the subscription of a queue with its stream, if it has a lag.
+async fn find_lag(
+    server: &Server,
+    queue: &QueueName,
+) -> Result<Option<(QueueName, StreamConsumer)>, CliError> {
+    // A token that may not read streams may not end their subscriptions either.
+    let streams: Vec<StreamView> = server.get(Request::ListStreams).await.unwrap_or_default();
+    for StreamView { name, .. } in streams.into_iter().filter(|it| it.consumers.iter().any(|it| it.lag > 0)) {
+        let view: Box<StreamView> = server.get(Request::GetStream { stream: name.clone() }).await?;
+        let is_behind = |it: &StreamConsumer| it.is_queue && it.name == queue.as_str() && it.lag > 0;
+        if let Some(found) = view.consumers.into_iter().find(is_behind) {
+            return Ok(Some((name, found)));
+        }
+    }
+    Ok(None)
+}
+
+/// Asks on a terminal whether to give up the lag of a queue, and says how to get it later.
+async fn may_unsubscribe(server: &Server, queue: &QueueName) -> Result<bool, CliError> {
+    let mut found = find_lag(server, queue).await?;
+    if let Some((stream, StreamConsumer { lag, .. })) =
+        found.as_ref().filter(|_| std::io::stdin().is_terminal())
+    {
+        if !output::confirmed(format!(
+            "queue {queue} has a lag of {} in stream {stream}; unsubscribe it?",
+            output::count(*lag)
+        ))? {
+            return Ok(false);
+        }
+        // The queue has gone on reading during the question.
+        found = find_lag(server, queue).await?;
+    }
+    if let Some((stream, StreamConsumer { lag, offset, .. })) = found {
+        output::note(format!(
+            "queue {queue} has a lag of {} in stream {stream}; to get these messages later, subscribe it with --stream \
+             {stream} --from {offset}, which repeats those that it is reading now or that a binding has delivered",
+            output::count(lag)
+        ));
+    }
+    Ok(true)
+}
