@@ -157,7 +157,14 @@ groups:
           summary: "Jobs of queue {{ $labels.queue }} have failed permanently: about {{ $value | humanize }} in 15 minutes{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassQueueFull
-        expr: max by (windlass_namespace, queue) (increase(windlass_queue_full_total{job="windlass"}[10m])) > 0
+        # As with dead jobs, the counter of a new limit can begin above zero.
+        expr: |
+          max by (windlass_namespace, queue) (
+            increase(windlass_queue_full_total{job="windlass"}[10m]) > 0
+            or windlass_queue_full_total{job="windlass"} > 0
+              and count_over_time(windlass_queue_full_total{job="windlass"}[10m])
+                < on (instance, windlass_namespace) group_left () count_over_time(windlass_start_time_seconds{job="windlass"}[10m])
+          )
         for: 1m
         labels: { severity: warning }
         annotations:

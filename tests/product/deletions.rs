@@ -90,3 +90,25 @@ fn namespace_with_stored_jobs_is_not_empty() {
     shop.take("k").ack(Value::Null);
     assert_mentions(&site.refused("DELETE /namespaces/shop", &Value::Null, "conflict"), &["stored jobs: 1"]);
 }
+
+#[test]
+fn size_limit_counts_the_dead_jobs_that_get_a_retention_with_it() {
+    let site = Site::new();
+    (0..4).for_each(|_| site.running_job("k", json!({"payload": "x".repeat(10_000)})).die("refused"));
+    let fields = "do=retention:set&queue=default&old_dead=&dead=90d&old_max_bytes=&max_bytes=25kB";
+    assert_eq!(details(&site, fields), "This deletes 2 jobs.");
+}
+
+#[test]
+fn bulk_deletion_says_that_it_cancels_workflows() {
+    let site = Site::new();
+    site.start("w", json!({"a": {}}));
+    site.ok("POST /jobs", &json!({"kind": "plain"}));
+    site.until("/queues/default", |view| view["queue"]["counts"]["ready"] == 2);
+    site.ok("POST /bulk", &json!({"act": "delete", "filter": "state:ready", "dry_run": true}));
+    site.until("/bulk/1", |view| view["state"] == "done");
+    assert_mentions(
+        &http::get(site.server.http, "/bulk/1").expect("a page").1,
+        &["cancels the workflow of 1 job"],
+    );
+}

@@ -22,6 +22,15 @@ pub struct SummaryQuery {
     pub within_ms: Option<u64>,
 }
 
+impl SummaryQuery {
+    /// Returns the query for the jobs of `filter` that a workflow still needs.
+    #[must_use]
+    pub fn needed_by_workflows(filter: &str) -> Box<SummaryQuery> {
+        let filter = format!("{filter} header.windlass-workflow:* -state:succeeded,cancelled,expired");
+        Box::new(SummaryQuery { filter, ..SummaryQuery::default() })
+    }
+}
+
 /// The progress of a scan. It continues in the background for as long as the same request is repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -3,6 +3,9 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use askama::Template;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::quantity;
@@ -59,6 +62,46 @@ fn fields_of(view: &ScheduleView) -> Fields {
     ])
 }
 
+/// The fields that can be edited. Those in one list belong together.
+const EDITABLE: [&[&str]; 11] = [
+    &["cron", "every_s"],
+    &["zone"],
+    &["catch_up", "catch_up_max"],
+    &["overlap"],
+    &["spread"],
+    &["schedule_from"],
+    &["schedule_until"],
+    &["queue"],
+    &["kind"],
+    &["payload"],
+    &["max_attempts"],
+];
+
+/// A digest stands for the initial value, because a payload can be too large to send twice.
+fn digest(fields: &Fields, names: &[&str]) -> String {
+    let values = names.iter().map(|name| fields.get(name).trim().replace("\r\n", "\n"));
+    let hash = values.fold(Sha256::new(), |hash, value| hash.chain_update(Sha256::digest(value)));
+    URL_SAFE_NO_PAD.encode(hash.finalize())
+}
+
+fn with_digests(mut fields: Fields) -> Fields {
+    let digests = EDITABLE.map(|names| (format!("old_{}", names[0]), digest(&fields, names)));
+    fields.0.extend(digests);
+    fields
+}
+
+/// Gives the fields that were not edited their present values, so that saving does not undo other changes.
+fn with_present_values(sent: &Fields, present: &Fields) -> Fields {
+    let is_unedited = |names: &&[&str]| sent.get(&format!("old_{}", names[0])) == digest(sent, names);
+    let unedited = EDITABLE.into_iter().filter(is_unedited).flatten();
+    Fields(
+        unedited
+            .map(|name| ((*name).to_owned(), present.get(name).to_owned()))
+            .chain(sent.0.iter().cloned())
+            .collect(),
+    )
+}
+
 async fn find(dashboard: &Dashboard, name: &str) -> Result<Box<ScheduleView>, Problem> {
     Ok(dashboard.ask(Request::GetSchedule { name: name.to_owned() }).await?)
 }
@@ -67,7 +110,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
     let from = parameter(&req, "from");
     let fields = match &from {
-        Some(name) => fields_of(&*find(&dashboard, name).await?),
+        Some(name) => with_digests(fields_of(&*find(&dashboard, name).await?)),
         None => Fields::of([("zone", "UTC"), ("queue", "default"), ("payload", "{}")]),
     };
     pages::send(&req, &Page { shell, error: None, is_change: from.is_some(), fields })
@@ -165,6 +208,8 @@ async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result
         let text = "a schedule with this name already exists; edit it, or choose another name";
         return Err(ApiError::new(ErrorCode::Conflict, text).into());
     }
+    let merged = before.as_ref().map(|view| with_present_values(fields, &fields_of(view)));
+    let fields = merged.as_ref().unwrap_or(fields);
     let queue = match &before {
         Some(view) if view.spec.queue.as_str() == fields.get("queue") => view.spec.queue.clone(),
         _ => super::typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default(),
@@ -189,6 +234,14 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn field_that_was_not_edited_gets_its_present_value() {
+        let mut sent = with_digests(Fields::of([("cron", "0 3 * * *"), ("payload", "1")]));
+        sent.0[0].1 = "0 4 * * *".to_owned();
+        let merged = with_present_values(&sent, &Fields::of([("every_s", "60"), ("payload", "2")]));
+        assert_eq!(["cron", "every_s", "payload"].map(|name| merged.get(name)), ["0 4 * * *", "", "2"]);
+    }
 
     #[test]
     fn schedule_form_treats_only_a_not_found_error_as_a_deleted_schedule() {

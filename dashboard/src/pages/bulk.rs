@@ -79,6 +79,8 @@ pub(crate) struct Page {
     sample: Vec<JobRow>,
     /// After a retry of dead jobs: how many have died again, and the URL of their list.
     died_since: Option<(u64, String)>,
+    /// Before the confirmation: the number of matching jobs whose workflows would be cancelled.
+    of_workflows: u64,
 }
 
 super::fragments!(Page:
@@ -170,7 +172,13 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<Page, Problem> {
     let view: Box<BulkView> = dashboard.ask(Request::GetBulk { id }).await?;
-    let mut page = Page { shell, op: BulkProgress { view: *view }, sample: Vec::new(), died_since: None };
+    let mut page = Page {
+        shell,
+        op: BulkProgress { view: *view },
+        sample: Vec::new(),
+        died_since: None,
+        of_workflows: 0,
+    };
     page.died_since = died_since(dashboard, &page.op.view).await;
     if page.is_counted() {
         let (filter, within_ms) = (page.op.view.filter.clone(), Some(scan::within_ms(page.op.view.scanned)));
@@ -179,6 +187,12 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
         let act = page.op.view.act;
         let touched = found.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();
+        if act != BulkAct::Retry {
+            let mut query = SummaryQuery::needed_by_workflows(&page.op.view.filter);
+            query.within_ms = within_ms;
+            let counts = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(query)).await?.counts;
+            page.of_workflows = counts.values().sum();
+        }
     }
     Ok(page)
 }

@@ -74,7 +74,7 @@ impl Serve for AmqpParts {
         };
         pass.greeted();
         let (mut session, events) = AmqpSession::new(&self, (caller, origin.peer().to_string()), negotiated);
-        let mut wire = Wire { reader, writer, buffer };
+        let mut wire = Wire { reader, writer, buffer, is_reset: false };
         let end = tokio::select! {
             biased;
             () = self.phases.closing.cancelled() => forced("the server is stopping, or the virtual host is moving to another node; reconnect"),
@@ -83,6 +83,9 @@ impl Serve for AmqpParts {
         tracing::debug!(peer = %origin.peer(), error = end.as_ref().map(ToString::to_string), "AMQP connection ended");
         if self.phases.closing.is_cancelled() {
             self.state.consumers().table().keep_leases();
+        } else if wire.is_reset && origin.is_forwarded() {
+            // The forwarding node has stopped, which is not the client's failure.
+            session.interrupt();
         }
         session.end().await;
         if let Some(error) = end {
@@ -152,6 +155,12 @@ struct Wire<R, W> {
     reader: R,
     writer: W,
     buffer: BytesMut,
+    /// Whether the peer has reset the connection instead of closing it.
+    is_reset: bool,
+}
+
+fn is_reset(result: &std::io::Result<usize>) -> bool {
+    result.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionReset)
 }
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
@@ -188,6 +197,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             self.buffer.reserve(if may_read { read_bytes } else { 0 });
             tokio::select! {
                 written = self.writer.write_buf(&mut session.out), if !is_idle => {
+                    self.is_reset = is_reset(&written);
                     session.wrote(written.ok()?);
                     last_write = Instant::now();
                     if session.out.is_empty() && self.writer.flush().await.is_err() {
@@ -196,6 +206,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 }
                 read = self.reader.read_buf(&mut self.buffer), if may_read => match read {
                     Ok(0) | Err(_) => {
+                        self.is_reset = is_reset(&read);
                         self.handle_remaining_frames(session).await;
                         return None;
                     }

@@ -155,7 +155,7 @@ impl AmqpSession {
 
     /// Stops deliveries to a consumer. Messages that the client has already received stay unacknowledged and
     /// are not requeued.
-    fn stop_consumer(&mut self, id: ConsumerId) -> Option<Consumer> {
+    pub(super) fn stop_consumer(&mut self, id: ConsumerId) -> Option<Consumer> {
         // Send pending acknowledgements to the queue first. Otherwise the cancellation would requeue messages
         // that the client has already acknowledged.
         self.report_ended();

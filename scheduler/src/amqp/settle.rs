@@ -29,6 +29,8 @@ pub(super) enum Settlement {
     /// Like `Requeued`, by `basic.nack`. In a queue with delayed retries, that is no failure.
     Returned,
     Rejected,
+    /// The connection was lost through no fault of the client, so the delivery does not count.
+    Interrupted,
 }
 
 /// A delivered message that has not been settled.
@@ -64,6 +66,7 @@ impl Unacked {
         let is_failure = how != Settlement::Returned || self.retry.is_none();
         let why = match how {
             Settlement::Acknowledged => return Verdict::Done(None),
+            Settlement::Interrupted => return Verdict::Snooze { ms: 0 },
             Settlement::Rejected => "rejected by its consumer".to_owned(),
             _ if self.is_last && is_failure => TOO_MANY_DELIVERIES.to_owned(),
             _ => {
@@ -201,6 +204,21 @@ impl AmqpSession {
             ops.push(&queue, Op::Tell(Command::Report { reply: next_request(), outcomes }));
         }
         ops.send();
+    }
+
+    /// Ends the consumers without counting their deliveries or deleting their auto-delete queues.
+    pub(super) fn interrupt(&mut self) {
+        self.flush();
+        for id in self.consumers.keys().copied().collect::<Vec<_>>() {
+            if let Some(consumer) = self.stop_consumer(id).filter(|it| !it.deleted.is_cancelled()) {
+                self.state.router().forget_consumer(consumer.queue.name());
+            }
+        }
+        for message in self.channels.values_mut().flat_map(|it| std::mem::take(&mut it.unacked).into_values())
+        {
+            self.ended.push(message, Settlement::Interrupted);
+        }
+        self.report_ended();
     }
 
     /// Requeues the messages of closed channels without counting an attempt, and stops deliveries to these

@@ -138,6 +138,9 @@ pub(super) async fn act(
             return print_outcome(&counted, out);
         }
         let (matched, scanned) = (output::count(counted.matched), output::count(counted.scanned));
+        if act != BulkAct::Retry {
+            note_workflows(server, &counted.filter).await;
+        }
         if !output::confirmed(format!("{} {matched} jobs (of {scanned} scanned)?", act.name()))? {
             output::note("no jobs were changed");
             return Ok(());
@@ -153,6 +156,17 @@ pub(super) async fn act(
     out.hint(format!("started operation {}; to stop it, run: windlass bulk stop {0}", started.id));
     let ended = wait_until_finished(server, started, out).await?;
     print_outcome(&ended, out)
+}
+
+async fn note_workflows(server: &Server, filter: &str) {
+    let request = Request::SummarizeJobs(windlass_core::requests::SummaryQuery::needed_by_workflows(filter));
+    // Older servers cannot count them.
+    let Ok(summary) = server.get::<Box<windlass_core::requests::JobSummary>>(request).await else { return };
+    let (jobs, at_least) =
+        (summary.counts.values().sum(), if summary.scan.complete { "" } else { "at least " });
+    if jobs > 0 {
+        output::note(format!("this cancels the workflows of {at_least}{}", output::jobs(jobs)));
+    }
 }
 
 async fn wait_until_finished(

@@ -51,6 +51,23 @@ pub(super) async fn check_agreed(
     now.check_agreed(agreed.jobs()).map_err(|error| CliError::api(&error))
 }
 
+/// Like [`check_agreed`], for items that the caller has counted.
+///
+/// # Errors
+/// Fails if their number has grown by more than a tenth.
+pub(super) fn check_growth(agreed: u64, now: u64) -> Result<(), CliError> {
+    let mut counted = DeletionCount::default();
+    counted.stored = now;
+    counted.check_agreed(agreed).map_err(|mut error| {
+        error.message = format!(
+            "nothing was deleted, because the number has risen from {} to {}",
+            count(agreed),
+            count(now)
+        );
+        CliError::api(&error)
+    })
+}
+
 /// Returns whether to send a request that scripts may send without `--yes`. If `matters` holds for its count,
 /// a terminal is asked, and a script gets a note.
 ///

@@ -2,6 +2,8 @@
 
 mod restore;
 
+use std::io::IsTerminal;
+
 use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
@@ -81,6 +83,9 @@ pub(crate) enum Verb {
         /// Delete its jobs, schedules, streams and workflows too
         #[arg(long)]
         force: bool,
+        /// With --force, do not ask for confirmation on a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Create a namespace from a backup, with its quotas and in its database, while the servers run
     Restore(restore::RestoreArgs),
@@ -157,12 +162,35 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             Verb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
             Verb::Restore(args) => restore::run(&server, &args, out).await,
             Verb::Unpin { name } => set(&server, name, pin(None), out).await,
-            Verb::Delete { name, force } => {
+            Verb::Delete { name, force, yes } => {
+                if force && !yes && std::io::stdin().is_terminal() && !may_delete(&server, &name).await? {
+                    output::note("nothing was deleted");
+                    return Ok(());
+                }
                 let done = format!("namespace {name} deleted");
                 server.show(Request::DeleteNamespace { name, force }, out, |_: u64| out.line(done)).await
             }
         }
     })
+}
+
+/// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.
+async fn may_delete(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
+    let read = async || {
+        let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+        Ok::<_, CliError>(all.into_iter().find(|view| view.name == *name))
+    };
+    let Some(view) = read().await? else { return Ok(true) };
+    let content = match view.figures.content() {
+        _ if view.owner.is_none() || view.is_unknown() => "has no owner that could count its jobs".to_owned(),
+        Some(content) => format!("{content}, and stores {}", bytes(view.figures.bytes)),
+        None => return Ok(true),
+    };
+    if !output::confirmed(format!("namespace {name} {content}; delete it with all its data?"))? {
+        return Ok(false);
+    }
+    let now = read().await?.map_or(0, |now| now.figures.jobs);
+    super::deletion::check_growth(view.figures.jobs, now).map(|()| true)
 }
 
 fn pin(node: Option<NodeName>) -> Box<NamespaceChange> {

@@ -154,16 +154,26 @@ enum OverlapFlag {
     Cancel,
 }
 
-/// Asks on a terminal before a schedule is replaced by one that enqueues another kind of job.
+/// Asks on a terminal before a schedule is replaced by one with another job or other times.
 async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliError> {
     let (Request::PutSchedule(new), true) = (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
     else {
         return Ok(true);
     };
     match server.call(Request::GetSchedule { name: new.name.clone() }).await {
-        Ok(Response::Schedule(old)) if old.spec.job.kind != new.job.kind => {
-            let kind = crate::cli::output::cell(&old.spec.job.kind);
-            crate::cli::output::confirmed(format!("a schedule with this name enqueues {kind}; replace it?"))
+        Ok(Response::Schedule(view)) => {
+            let old = &view.spec;
+            let changes = [
+                ("kind", old.job.kind != new.job.kind),
+                ("payload", old.job.payload != new.job.payload),
+                ("queue", old.queue != new.queue),
+                ("times", old.when != new.when || old.zone != new.zone),
+            ];
+            let changed: Vec<_> = changes.into_iter().filter(|it| it.1).map(|it| it.0).collect();
+            let kind = crate::cli::output::cell(&old.job.kind);
+            let question =
+                format!("a schedule with this name enqueues {kind}; replace its {}?", changed.join(", "));
+            Ok(changed.is_empty() || crate::cli::output::confirmed(question)?)
         }
         _ => Ok(true),
     }

@@ -1,6 +1,7 @@
 //! `windlass store` migrates and checks a PostgreSQL store, copies one store to another, and moves a
 //! namespace to another database.
 
+pub(super) mod backup_dir;
 mod move_namespace;
 mod namespace_checks;
 mod orphans;
@@ -14,6 +15,7 @@ use serde_json::json;
 use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::text;
 
+use self::backup_dir::BackupDir;
 use super::error::{CliError, Exit};
 use super::findings::Finding;
 use super::output::{self, Output, bytes, count};
@@ -188,7 +190,8 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
         StoreCommand::Orphans(args) => orphans::run(&args, out),
         StoreCommand::Move(args) => move_namespace::run(&args, out),
         StoreCommand::Restore { name, backup, to, trust } => {
-            move_namespace::run_restore(&name, &StoreConfig::sled(backup), &store(&to, &trust)?, out)
+            let backup = BackupDir::open(&backup, false)?;
+            move_namespace::run_restore(&name, &StoreConfig::sled(&backup.path), &store(&to, &trust)?, out)
         }
     }
 }
@@ -393,7 +396,9 @@ fn copy_store(
 ) -> Result<(), CliError> {
     check_exists(from)?;
     let begun = Instant::now();
-    let copied = with_progress(out, |progress| copy_into(from, (to, named), progress));
+    let dir = from.database.is_none().then(|| BackupDir::open(&from.data_dir, true)).transpose()?;
+    let source = dir.as_ref().map_or_else(|| from.clone(), |dir| StoreConfig::sled(&dir.path));
+    let copied = with_progress(out, |progress| copy_into(&source, (to, named), progress));
     let (copied, merged) = copied.map_err(|error| refusal(&error))?;
     for NamespaceRecord { name, database, .. } in merged.into_iter().filter(|_| to.database.is_some()) {
         let database = database.unwrap_or_default();

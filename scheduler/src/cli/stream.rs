@@ -244,6 +244,8 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
             note(format!("stream {stream} was not deleted"));
             return Ok(());
         }
+        let now: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+        super::deletion::check_growth(view.messages(), now.messages())?;
     }
     let print = |count: u64| out.line(format!("stream {stream} deleted, with {}", show::messages(count)));
     server.show(Request::DeleteStream { stream: stream.clone() }, out, print).await

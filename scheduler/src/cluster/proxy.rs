@@ -55,6 +55,7 @@ use crate::listener::{
 };
 use crate::store::postgres::leader_row::NodeAddresses;
 use bidirectional_copy::{PortTraffic, copy_bidirectional};
+use forward::set_reset_on_close;
 use health_probe::{HealthProbe, RequestHead, classify, is_complete, languages_of_page};
 
 pub use bidirectional_copy::{HALF_OPEN_MAX, LARGE_BUFFERS_MAX, STALL_MAX};
@@ -284,7 +285,7 @@ impl Serve for RelayService {
             () = self.closing.cancelled() => Err("this node is changing its role; try again".to_owned()),
             dialled = self.dial(origin.peer()) => dialled,
         };
-        let (owner, target) = match dialled {
+        let (mut owner, target) = match dialled {
             Ok(dialled) => dialled,
             Err(why) => {
                 load.refused();
@@ -294,14 +295,16 @@ impl Serve for RelayService {
             }
         };
         pass.greeted();
+        set_reset_on_close(&owner, self.config.protocol, true);
         tokio::select! {
             biased;
             // Poll the copying future first, so that bytes already received are still delivered. They may be
             // the last responses of an owner that is shutting down gracefully.
-            () = copy_bidirectional((reader, writer), owner.into_split(), received, load) => {}
-            () = self.closing.cancelled() => {}
+            () = copy_bidirectional((reader, writer), owner.split(), received, load) => {}
+            () = self.closing.cancelled() => return,
             () = self.replaced(&target) => load.cut(),
         }
+        set_reset_on_close(&owner, self.config.protocol, false);
     }
 
     fn excuse(&self, why: Rejection) -> Bytes {
@@ -334,7 +337,7 @@ impl RelayService {
                 match classify(&received) {
                     RequestHead::Unfinished => {}
                     RequestHead::Other => return RelayOpening::Forward(received.split().freeze()),
-                    RequestHead::Probe(probe) => return RelayOpening::Respond(self.answer(probe)),
+                    RequestHead::Probe(probe) => return RelayOpening::Respond(self.answer(probe).await),
                 }
             }
         };
@@ -346,10 +349,16 @@ impl RelayService {
         }
     }
 
-    fn answer(&self, probe: HealthProbe) -> Bytes {
+    /// An owner that has died stays in the leader row until another node takes over.
+    async fn can_reach_owner(&self) -> bool {
+        let Some(owner) = self.config.owner.borrow().clone() else { return false };
+        timeout(CONNECT_MAX, TcpStream::connect(&*owner.at)).await.is_ok_and(|connected| connected.is_ok())
+    }
+
+    async fn answer(&self, probe: HealthProbe) -> Bytes {
         match probe {
             HealthProbe::Health { body } => responses::probe_ok("ok\n", body),
-            HealthProbe::Ready { body } if self.config.owner.borrow().is_some() => {
+            HealthProbe::Ready { body } if self.can_reach_owner().await => {
                 responses::probe_ok("ready\n", body)
             }
             HealthProbe::Ready { body } => responses::not_ready(body),

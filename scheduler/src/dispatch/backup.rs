@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use windlass_core::access::Caller;
 use windlass_core::namespace::{mirror_writes, own_record_write, read_own_record};
 use windlass_core::requests::{ApiError, ErrorCode, Response};
 use windlass_core::store::{ReadError, Write};
@@ -14,7 +15,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl DispatcherParts {
-    pub(super) async fn start_backup(&self) -> Result<Response, ApiError> {
+    pub(super) async fn start_backup(&self, caller: &Caller) -> Result<Response, ApiError> {
         let now = self.clock.now().wall;
         // An owner that was replaced without noticing would miss the changes that its successor has
         // confirmed. Only the current owner can commit, so a commit rules this out.
@@ -35,7 +36,10 @@ impl DispatcherParts {
             // A store that cannot be written must still be backed up.
             let _ = tokio::time::timeout(RECORD_TIMEOUT, self.writer.write(vec![write], true)).await;
         }
-        self.writer.backups().start(now).await.map(Response::Backup)
+        let backups = self.writer.backups();
+        let is_operator = self.access.sees_namespaces(caller);
+        if is_operator { backups.start_reserved(now).await } else { backups.start(now).await }
+            .map(Response::Backup)
     }
 
     /// Returns the writes that add the catalog to a backup of `default`, or its own record to that of another

@@ -20,6 +20,8 @@ use crate::queue::QueueHandle;
 const SCANNED_MAX: u64 = 50_000;
 /// The maximum number of workflows that a count looks up.
 const WORKFLOWS_MAX: usize = 1_000;
+/// The approximate size of a job's key and its fields of fixed size, in bytes.
+const RECORD_BYTES: usize = 100;
 
 /// A count in progress.
 struct Counter<'a> {
@@ -40,6 +42,12 @@ fn totals(queue: &Queue, now: Now) -> Vec<(JobState, u64)> {
     let dead: u64 = totals.iter().filter(|it| it.0 == JobState::Dead).map(|it| it.1).sum();
     totals.push((JobState::Succeeded, queue.stored_ended().saturating_sub(dead)));
     totals
+}
+
+fn estimated_bytes(job: &JobView) -> u64 {
+    let errors = job.attempts.iter().map(|attempt| attempt.error.len() + RECORD_BYTES / 2);
+    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
+    (RECORD_BYTES + job.payload.data.len() + job.reason.len() + errors.chain(headers).sum::<usize>()) as u64
 }
 
 impl DispatcherParts {
@@ -109,7 +117,7 @@ impl Counter<'_> {
         change.validate()?;
         let read =
             |queue: &Queue, _| (queue.retention(), Retention::STATES.map(|state| queue.retained(state)));
-        let ((view, retained), now) = (queue.read(read).await?, self.parts.clock.now().wall);
+        let ((mut view, retained), now) = (queue.read(read).await?, self.parts.clock.now().wall);
         let new = change.apply_to(view.retention);
         for (state, retained) in Retention::STATES.into_iter().zip(retained) {
             let is_dead = state == JobState::Dead;
@@ -126,6 +134,17 @@ impl Counter<'_> {
             };
             self.count.add_jobs(state, jobs);
         }
+        if new.max_bytes.is_some()
+            && new.time_ms(JobState::Dead).is_some()
+            && view.retention.time_ms(JobState::Dead).is_none()
+        {
+            // Dead jobs count against the size limit only once they have a time.
+            let add = |job: &JobView| {
+                (view.jobs, view.bytes) = (view.jobs + 1, view.bytes + estimated_bytes(job));
+                false
+            };
+            self.scan(JobState::Dead, add).await?;
+        }
         // A size limit deletes the oldest jobs, which are taken to have the average size.
         let excess = new.max_bytes.map_or(0, |max| view.bytes.saturating_sub(max));
         let jobs = excess.div_ceil((view.bytes / view.jobs.max(1)).max(1)).min(view.jobs);
@@ -137,7 +156,7 @@ impl Counter<'_> {
     async fn scan(
         &mut self,
         state: JobState,
-        is_deleted: impl Fn(&JobView) -> bool,
+        mut is_deleted: impl FnMut(&JobView) -> bool,
     ) -> Result<u64, ApiError> {
         let query = JobQuery { queue: Some(self.queue.clone()), state: Some(state), ..JobQuery::default() };
         let (filter, now) = (Filter::of_query(&query), self.parts.clock.now().wall);

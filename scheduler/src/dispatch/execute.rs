@@ -153,7 +153,7 @@ impl DispatcherParts {
             Request::ListAudit { before, limit } => {
                 self.audit_page(caller, before, limit).map(Response::Audit)
             }
-            Request::StartBackup => self.start_backup().await,
+            Request::StartBackup => self.start_backup(caller).await,
             Request::ReadBackup { id, offset } => self.read_backup(id, offset).await,
             Request::EndBackup { id } => Ok(self.end_backup(id)),
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),

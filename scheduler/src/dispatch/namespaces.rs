@@ -84,6 +84,8 @@ impl DispatcherParts {
             Operation::DrainNode | Operation::SetMaintenance => {
                 self.access.scope().manages_cluster() || self.access.is_cluster_wide(caller)
             }
+            // The store of `default` holds the catalog and the audit log of the installation.
+            Operation::StartBackup => !name.is_default() || !self.access.is_confined(caller),
             Operation::ListNamespaces
             | Operation::CreateNamespace
             | Operation::ChangeNamespace

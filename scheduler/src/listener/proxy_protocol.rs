@@ -267,7 +267,7 @@ impl ProxyHeaders {
                 FirstBytes::Peer => return Ok(Some(origin)),
                 FirstBytes::Header(bytes, named) => {
                     stream.read_exact(&mut received[..bytes]).await?;
-                    origin.is_routed = self.is_routed(&received[..bytes]);
+                    (origin.is_routed, origin.is_forwarded) = (self.is_routed(&received[..bytes]), true);
                     origin.peer = self.named(origin.peer, named);
                 }
                 FirstBytes::Wrong(why) => return Err(refused(origin.peer, why)),
@@ -297,6 +297,7 @@ pub struct PeerOrigin {
     peer: SocketAddr,
     proxy_headers: Option<ProxyHeaders>,
     is_routed: bool,
+    is_forwarded: bool,
 }
 
 impl PeerOrigin {
@@ -309,7 +310,7 @@ impl PeerOrigin {
     /// Creates a `PeerOrigin` for a connection that may start with a PROXY header.
     #[must_use]
     pub fn open(peer: SocketAddr, proxy_headers: Option<ProxyHeaders>) -> PeerOrigin {
-        PeerOrigin { peer, proxy_headers, is_routed: false }
+        PeerOrigin { peer, proxy_headers, is_routed: false, is_forwarded: false }
     }
 
     /// Returns the origin of a connection whose handshake the router has read.
@@ -321,6 +322,11 @@ impl PeerOrigin {
     /// the server's part of it. The client's part can still be read from the connection.
     pub(crate) fn is_routed(&self) -> bool {
         self.is_routed
+    }
+
+    /// Returns whether the connection comes through another node.
+    pub(crate) fn is_forwarded(&self) -> bool {
+        self.is_forwarded
     }
 
     /// The client's address.
@@ -350,7 +356,7 @@ impl PeerOrigin {
                 }
                 FirstBytes::Peer => return Ok(()),
                 FirstBytes::Header(bytes, named) => {
-                    self.is_routed = proxy_headers.is_routed(&buffer[..bytes]);
+                    (self.is_routed, self.is_forwarded) = (proxy_headers.is_routed(&buffer[..bytes]), true);
                     buffer.advance(bytes);
                     self.peer = proxy_headers.named(self.peer, named);
                 }

@@ -28,6 +28,10 @@ const FRESH_ROUNDS: u64 = 3;
 /// How long to wait for such a report.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// The error of a namespace whose shard is not in its database.
+const LOST: &str = "its database does not contain it; check the database's URL, or delete the namespace with \
+                    --force and restore it from a backup";
+
 impl Directory for Table {
     fn names(&self) -> Vec<NamespaceName> {
         self.catalog.get().active().map(|record| record.name.clone()).collect()
@@ -46,7 +50,11 @@ impl Directory for Table {
     }
 
     fn has_remote_owner(&self) -> bool {
-        !self.places.borrow().remote.is_empty()
+        // An owner that has died stays in its leader row until another node takes over.
+        let Some(view) = self.watch.get().map(|watch| watch.view().borrow().clone()) else { return false };
+        let silent = view.nodes.iter().map(|row| &row.status).filter(|row| row.silent_ms >= NODE_SILENCE_MS);
+        let silent: Vec<&str> = silent.map(|row| row.name.as_str()).collect();
+        self.places.borrow().remote.values().any(|owner| !silent.contains(&owner.name.as_str()))
     }
 
     fn is_in_maintenance(&self) -> bool {
@@ -208,7 +216,9 @@ impl Table {
                 let others = reports.iter().filter(|(node, _)| **node != self.node);
                 let mut errors =
                     others.filter_map(|(_, report)| report.namespaces.get(&view.shard)?.error.clone());
-                view.error = own_error.or_else(|| errors.next());
+                let is_lost =
+                    self.watch.get().is_some_and(|it| it.view().borrow().missing.contains(&view.shard));
+                view.error = is_lost.then(|| LOST.to_owned()).or(own_error).or_else(|| errors.next());
             }
         }
     }

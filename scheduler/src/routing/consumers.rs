@@ -107,16 +107,18 @@ impl Router {
     /// Unregisters a consumer. An auto-delete queue is deleted when its last consumer is removed.
     pub(crate) async fn unregister_consumer(&self, name: &QueueName) {
         let now = self.now();
-        let ends = {
-            let mut state = self.state();
-            let ends = state.table.remove_consumer(name, now);
-            if state.table.consumers(name) == 0 {
-                state.deleted.remove(name);
-            }
-            ends
-        };
-        if ends {
+        if self.forget_consumer(name) {
             self.end_queue(name.clone(), Ending::LastConsumerLeft(now)).await;
         }
+    }
+
+    /// Unregisters a consumer and keeps its queue. Returns whether it was the last one of an auto-delete queue.
+    pub(crate) fn forget_consumer(&self, name: &QueueName) -> bool {
+        let (now, mut state) = (self.now(), self.state());
+        let was_last = state.table.remove_consumer(name, now);
+        if state.table.consumers(name) == 0 {
+            state.deleted.remove(name);
+        }
+        was_last
     }
 }

@@ -53,43 +53,97 @@ async fn maintenance_lasts_across_a_restart_and_yields_when_no_other_node_is_lef
     Ok(())
 }
 
+const QUEUES: [&str; 3] = ["limited", "transient", "durable"];
+
+/// Declares a queue that allows one delivery and two auto-delete queues, with one message each.
+fn declare_queues(session: &mut Session, api: &Api) -> Result<()> {
+    let once = long(&[&short("x-delivery-limit")[..], b"I\0\0\0\0"].concat());
+    // The flags are durable, auto-delete, and both.
+    for (queue, (flags, arguments)) in QUEUES.iter().zip([(2, once), (8, table(&[])), (10, table(&[]))]) {
+        session.call(&method(1, (50, 10), &[b"\0\0", &short(queue), &[flags], &arguments]), [50, 11])?;
+        api.ok("POST /jobs", &json!({"queue": queue, "kind": "k"}));
+    }
+    Ok(())
+}
+
+fn receive_messages(session: &mut Session, is_redelivered: bool) -> Result<()> {
+    for queue in QUEUES {
+        let consume = method(1, (60, 20), &[b"\0\0", &short(queue), &short(queue), b"\0", &table(&[])]);
+        session.call(&consume, [60, 21])?;
+        let delivery = session.call(&[], [60, 60])?;
+        assert_eq!(delivery[1 + queue.len() + 8] == 1, is_redelivered, "{queue}");
+    }
+    Ok(())
+}
+
+fn wait_for_messages(api: &Api) {
+    for queue in QUEUES {
+        api.until(&format!("/queues/{queue}"), |view| view["queue"]["counts"]["ready"] == 1);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
     put(&admin, "shop", json!({"pin": "a"})).await?;
     wait_for_owner(&admin, "shop", "a").await?;
-    let (port, api) = (
-        fleet.nodes["a"].amqp.context("no AMQP port")?,
-        Api::new(fleet.nodes["a"].http).in_namespace("shop"),
-    );
-    let once = long(&[&short("x-delivery-limit")[..], b"I\0\0\0\0"].concat());
-    // The flags are durable, auto-delete, and both.
-    let queues = [("limited", 2, once), ("transient", 8, table(&[])), ("durable", 10, table(&[]))];
+    let port = fleet.nodes["a"].amqp.context("no AMQP port")?;
+    let api = Api::new(fleet.nodes["a"].http).in_namespace("shop");
     let mut session = Session::open(port, "shop", "guest")?;
-    for (queue, flags, arguments) in &queues {
-        session.call(&method(1, (50, 10), &[b"\0\0", &short(queue), &[*flags], arguments]), [50, 11])?;
-        api.ok("POST /jobs", &json!({"queue": queue, "kind": "k"}));
-    }
+    declare_queues(&mut session, &api)?;
     for node in ["b", "a"] {
-        for (queue, ..) in &queues {
-            session.call(
-                &method(1, (60, 20), &[b"\0\0", &short(queue), &short(queue), b"\0", &table(&[])]),
-                [60, 21],
-            )?;
-            let delivery = session.call(&[], [60, 60])?;
-            let is_redelivered = delivery[1 + queue.len() + 8] == 1;
-            assert_eq!(is_redelivered, node == "a", "{queue}");
-        }
+        receive_messages(&mut session, node == "a")?;
         windlass(&fleet, &format!("namespace pin shop --node {node}"))?;
         assert!(session.call(&[], [0, 0]).unwrap_err().to_string().contains("moving to another node"));
         wait_for_owner(&admin, "shop", node).await?;
         session = Session::open(port, "shop", "guest")?;
     }
-    for (queue, ..) in &queues {
-        api.until(&format!("/queues/{queue}"), |view| view["queue"]["counts"]["ready"] == 1);
-    }
+    wait_for_messages(&api);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn loss_of_a_forwarding_node_is_not_taken_for_a_failure_of_the_client() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let owner = fleet.owner()?.0;
+    let other = if owner == "a" { "b" } else { "a" };
+    let api = Api::new(fleet.nodes[&*owner].http);
+    let open = |fleet: &Fleet| Session::open(fleet.nodes[other].amqp.context("no AMQP port")?, "/", "guest");
+    declare_queues(&mut open(&fleet)?, &api)?;
+    // The node forwards bytes at first, and routes connections once there is a second namespace.
+    for round in 0..4 {
+        let mut session = open(&fleet)?;
+        receive_messages(&mut session, round > 0)?;
+        if round % 2 == 0 {
+            fleet.node(other).stop().map(drop)?
+        } else {
+            fleet.node(other).kill()?
+        }
+        wait_for_messages(&api);
+        if round == 1 {
+            api.ok("PUT /namespaces/default", &json!({"pin": owner}));
+            api.ok("PUT /namespaces/shop", &json!({}));
+        }
+        fleet.node(other).restart()?;
+    }
+    receive_messages(&mut open(&fleet)?, true)?;
+    api.until("/queues", |view| !view.to_string().contains("transient"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn drained_node_is_not_ready_while_the_only_owner_is_dead() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    put(&through(fleet.nodes["a"].native, "default").await?, "shop", json!({})).await?;
+    windlass(&fleet, "node maintenance b")?;
+    windlass(&fleet, "node maintenance b --end")?;
+    windlass(&fleet, "node drain b --for 1h")?;
+    fleet.node("a").kill()?;
+    let is_unready =
+        async || fleet.get("b", "/readyz").is_ok_and(|it| it.1.contains("no namespace has an owner"));
+    until("b is not ready", TIMEOUT, is_unready).await?;
+    wait_for_probe(&fleet, "b", 200).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

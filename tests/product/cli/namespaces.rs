@@ -181,6 +181,9 @@ fn reserved_management_is_closed_to_the_admins_of_default() {
     ] {
         assert!(with(&team, line).err.contains("affects all namespaces"), "{line}");
     }
+    let dir = tempfile::tempdir().expect("a directory");
+    let backup = format!("backup {} --namespace default", dir.path().join("copy").display());
+    assert!(with(&team, &backup).err.contains("affects all namespaces"));
     assert!(with(&team, "token revoke ops").err.contains("there is no token"));
     assert_eq!([&team, &ops].map(|token| with(token, "audit").ok().out.contains("payroll")), [false, true]);
 }

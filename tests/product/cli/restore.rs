@@ -73,11 +73,20 @@ async fn incomplete_restore_is_removed_after_a_wrong_count_or_a_crash() {
 fn listed_jobs_are_enqueued_once_with_their_options() {
     let server = server_with_shop();
     with(&server, "", r#"job enqueue late --namespace shop --queue later --delay 1h --priority 3 --payload {"n":12345678901234567890}"#).ok();
+    let cancelled = with(&server, "", "job enqueue k --namespace shop --queue ended --retention 1d").ok().out;
+    with(&server, "", &format!("job cancel {} --namespace shop", cancelled.trim())).ok();
     let listed = with(&server, "", "job list --namespace shop --json").ok().out;
     for expected in [json!({"enqueued": 2, "duplicates": 0}), json!({"enqueued": 0, "duplicates": 2})] {
         let enqueue = server.command(&["--json", "job", "enqueue", "--batch", "-"]);
-        assert_eq!(run_with_input(enqueue, listed.as_bytes()).ok().json(), expected);
+        let output = run_with_input(enqueue, listed.as_bytes()).ok();
+        assert_eq!((output.json(), output.err.contains("it has ended as cancelled")), (expected, true));
     }
+    let enqueue = server.command(&["--json", "job", "enqueue", "--batch", "-", "--namespace", "shop"]);
+    let output = run_with_input(enqueue, listed.as_bytes()).ok();
+    assert_eq!(
+        (&output.json()["enqueued"], output.err.contains("it is here as scheduled")),
+        (&json!(0), true)
+    );
     assert_eq!(queues(&server, &[]), ["later", "orders"]);
     let copy = with(&server, "", "job list --queue later --json").ok();
     assert!(copy.out.contains("12345678901234567890"));

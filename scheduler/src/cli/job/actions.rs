@@ -75,10 +75,6 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         return each(server, &args.ids, |id| JobAct::Delete.on(id, args.queue.clone()), out).await;
     };
     if !args.yes && std::io::stdin().is_terminal() {
-        let request = Request::DeleteDead { queue: queue.clone(), kind: args.kind.clone() };
-        if let Some(counted) = deletion::count_for(server, &request).await?.filter(|it| it.workflows > 0) {
-            output::note(deletion::describe(&counted));
-        }
         let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
         let filter = format!("state:dead queue:{}{}", quote(queue.as_str()), kind.unwrap_or_default());
         match bulk::delete_with_confirmation(server, filter, out).await {

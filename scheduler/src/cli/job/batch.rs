@@ -9,7 +9,7 @@ use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::text::{self, TextError};
 
-use super::batch_line;
+use super::batch_line::{self, LineJob};
 use super::sender::Sender;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
@@ -104,8 +104,10 @@ async fn stream(
         progress.inc(bytes.len() as u64);
         match read {
             Ok(jobs) => {
-                for (queue, spec, named) in jobs {
-                    sender.add(number, queue, spec, named).await;
+                for LineJob { job: (queue, spec, named), copy_of } in jobs {
+                    if sender.is_needed(number, copy_of).await {
+                        sender.add(number, queue, spec, named).await;
+                    }
                 }
             }
             Err(why) => {
@@ -126,7 +128,7 @@ async fn stream(
 }
 
 /// Parses the jobs on a line. Only a page of `job list --json` has more than one.
-fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Vec<batch_line::ParsedJob>, String> {
+fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Vec<LineJob>, String> {
     let line = text::utf8(bytes).map_err(|error| match error {
         TextError::Broken { column, .. } => format!("not UTF-8 in column {column}; save the file as UTF-8"),
         TextError::Utf16 => format!("the file {error}"),
@@ -141,8 +143,8 @@ fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Vec<batch_line:
         return Ok(Vec::new());
     }
     batch_line::parse(line, defaults)
-        .map(|job| vec![job])
-        .or_else(|why| batch_line::parse_listed(line).unwrap_or(Err(why)))
+        .map(|job| vec![LineJob { job, copy_of: None }])
+        .or_else(|why| batch_line::parse_listed(line, defaults).unwrap_or(Err(why)))
 }
 
 /// Reads a line of at most `LINE_BYTES_MAX` bytes. Returns `false` at the end of the input.

@@ -2,17 +2,23 @@
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, JobState, RunAt};
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{JobSpec, JobState, Membership, RunAt};
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::{JobCopyRequest, JobView};
 
 use super::batch::Defaults;
 use crate::cli::connect::new_id;
-use crate::cli::value;
+use crate::cli::{output, value};
 
 /// The queue, the job, and whether the line determines the job's id.
 pub(super) type ParsedJob = (QueueName, JobSpec, bool);
+
+/// A job on a line, and the listed job that it copies.
+pub(super) struct LineJob {
+    pub(super) job: ParsedJob,
+    pub(super) copy_of: Option<JobId>,
+}
 
 /// Parses a line of a batch file. If it has no id, one is generated here, so that resending the job does not create a
 /// duplicate.
@@ -40,26 +46,48 @@ struct Listed<'a> {
 }
 
 /// Returns copies of the jobs in a line that another command has printed, or `None` for any other line. Their
-/// ids follow from those of the originals, so that sending the file again repeats no job.
+/// ids follow from those of the originals, so that sending the file again repeats no job. Jobs whose
+/// copies would repeat work or lose their context are skipped with a note.
 ///
 /// # Errors
 /// Returns the reason why a job cannot be copied.
-pub(super) fn parse_listed(text: &str) -> Option<Result<Vec<ParsedJob>, String>> {
+pub(super) fn parse_listed(text: &str, defaults: &Defaults) -> Option<Result<Vec<LineJob>, String>> {
     let Listed { jobs, enqueued_at } = serde_json::from_str(text).ok()?;
     let texts = jobs.map(|jobs| jobs.into_iter().map(RawValue::get).collect());
     let texts: Vec<&str> = texts.or_else(|| enqueued_at.map(|_| vec![text]))?;
     let copy = |text: &str| {
         let job: JobView = serde_json::from_str(text)
             .map_err(|error| format!("this is no job of `job list --json`: {error}"))?;
+        if let Some(why) = why_not_copied(&job) {
+            output::note(format!("windlass: job {} is skipped, because {why}", job.id));
+            return Ok(None);
+        }
         let request = JobCopyRequest { id: job.id, queue: Some(&job.queue), changes: "{}", key: "--batch" };
         let (queue, mut spec) =
             request.apply(&job, false, value::now()).map_err(|error| format!("job {}: {error}", job.id))?;
         if job.state == JobState::Scheduled && job.run_at > value::now() {
             spec.run_at = RunAt::At(job.run_at);
         }
-        Ok((queue, spec, true))
+        if job.attempts.is_empty() {
+            spec.options_mut().expires_at = job.expires_at;
+        }
+        let queue = if defaults.queue == QueueName::default() { queue } else { defaults.queue.clone() };
+        Ok(Some(LineJob { job: (queue, spec, true), copy_of: Some(job.id) }))
     };
-    Some(texts.into_iter().map(copy).collect())
+    Some(texts.into_iter().filter_map(|text| copy(text).transpose()).collect())
+}
+
+fn why_not_copied(job: &JobView) -> Option<String> {
+    let has_header = |name| job.headers.iter().any(|header| header.0 == name);
+    if job.state.is_final() && job.state != JobState::Dead {
+        Some(format!("it has ended as {}", job.state))
+    } else if job.expires_at.is_some_and(|at| at <= value::now()) && job.attempts.is_empty() {
+        Some("it has expired".to_owned())
+    } else if Membership::of(&job.headers).is_some() {
+        Some("a copy would not be part of its workflow".to_owned())
+    } else {
+        has_header("windlass-steps").then(|| "a copy would lack its steps and signals".to_owned())
+    }
 }
 
 /// Rewords an error about an HTTP request body so that it describes a line of a file.

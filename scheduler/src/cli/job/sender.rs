@@ -7,8 +7,8 @@ use std::pin::Pin;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
-use windlass_core::requests::{Enqueued, ErrorCode, Request};
+use windlass_core::job::{JobSpec, JobState};
+use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request};
 
 use super::enqueue::Summary;
 use crate::cli::connect::{QUEUE_FULL, Server};
@@ -109,6 +109,26 @@ impl Sender {
             failure: None,
             missing: Vec::new(),
         }
+    }
+
+    /// Returns `false` for the copy of a job that the server will still run or has completed.
+    pub(super) async fn is_needed(&mut self, line: u64, copy_of: Option<JobId>) -> bool {
+        let Some(id) = copy_of else { return true };
+        if self.failure.is_none() {
+            match self.server.get::<Box<JobView>>(Request::GetJob { id }).await {
+                Ok(job) if !job.state.is_final() || job.state == JobState::Succeeded => {
+                    output::note(format!(
+                        "windlass: job {id} is skipped, because it is here as {}",
+                        job.state
+                    ));
+                    return false;
+                }
+                Err(error) if error.code != ErrorCode::NotFound.name() => self.failure = Some(error),
+                _ => return true,
+            }
+        }
+        self.missing.push(line);
+        false
     }
 
     /// Adds the job from a line to its queue's request, and sends the request if it is full.

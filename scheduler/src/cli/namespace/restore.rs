@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
-use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec};
+use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec, Usage};
 use windlass_core::store::keys::region;
 use windlass_core::store::{ReadError, Store};
 use windlass_core::text;
@@ -19,6 +19,7 @@ use crate::cli::connect::Server;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{self, Output, bytes, count};
 use crate::cli::process::Signals;
+use crate::cli::store::backup_dir::BackupDir;
 use crate::cli::store::check_exists;
 use crate::cli::value;
 use crate::rng::Rng;
@@ -29,6 +30,9 @@ use crate::telemetry::StatusPrinter;
 /// How long the command waits until a node serves the namespace, and how often it looks.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const OPEN_POLL: Duration = Duration::from_millis(100);
+
+/// The space that the store of an empty namespace takes, in bytes.
+const EMPTY_STORE_BYTES: u64 = 32 << 20;
 
 /// Arguments of `windlass namespace restore`.
 #[derive(Debug, clap::Args)]
@@ -52,34 +56,36 @@ pub(crate) struct RestoreArgs {
 struct Source {
     store: Arc<dyn Store>,
     original: Option<NamespaceRecord>,
+    _dir: BackupDir,
 }
 
 fn unreadable(error: impl std::fmt::Display) -> CliError {
     CliError::new(Exit::CheckFailed, format!("the backup cannot be read: {error}"))
 }
 
-fn open(dir: &Path) -> Result<Arc<dyn Store>, CliError> {
-    let config = StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(dir) };
-    check_exists(&config)?;
-    store::open(&config).map_err(unreadable)
+fn open(dir: &Path) -> Result<Source, CliError> {
+    check_exists(&StoreConfig::sled(dir))?;
+    let dir = BackupDir::open(dir, false)?;
+    let store = store::open(&StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(&dir.path) })
+        .map_err(unreadable)?;
+    Ok(Source { original: read_own_record(&*store), store, _dir: dir })
 }
 
 impl Source {
     fn find(RestoreArgs { name, backup, from, .. }: &RestoreArgs) -> Result<Source, CliError> {
-        let store = open(backup)?;
-        if namespaces::stored_id(&*store).map_err(unreadable)?.is_some() {
-            let original = read_own_record(&*store);
+        let root = open(backup)?;
+        if namespaces::stored_id(&*root.store).map_err(unreadable)?.is_some() {
             if let Some((from, original)) =
-                from.as_ref().zip(original.as_ref()).filter(|(from, it)| **from != it.name)
+                from.as_ref().zip(root.original.as_ref()).filter(|(from, it)| **from != it.name)
             {
                 return Err(CliError::new(
                     Exit::NotFound,
                     format!("the backup is of {}, not of {from}", original.name),
                 ));
             }
-            return Ok(Source { store, original });
+            return Ok(root);
         }
-        let catalog = read_catalog(&*store).map_err(unreadable)?;
+        let catalog = read_catalog(&*root.store).map_err(unreadable)?;
         let only = (!catalog.has_several()).then(NamespaceName::default);
         let wanted = from.clone().or(only).unwrap_or_else(|| name.clone());
         let Some(original) = catalog.active().find(|record| record.name == wanted).cloned() else {
@@ -91,10 +97,11 @@ impl Source {
             return Err(CliError::new(Exit::NotFound, text));
         };
         if wanted.is_default() {
-            return Ok(Source { store, original: Some(original) });
+            return Ok(Source { original: Some(original), ..root });
         }
-        store.close().map_err(unreadable)?;
-        Ok(Source { store: open(&namespaces::directory(backup, &original))?, original: Some(original) })
+        root.store.close().map_err(unreadable)?;
+        let source = open(&namespaces::directory(backup, &original))?;
+        Ok(Source { original: Some(original), ..source })
     }
 
     fn spec(&self, args: &RestoreArgs) -> Box<RestoreSpec> {
@@ -160,6 +167,22 @@ async fn upload(
     server.call(Request::EndRestore { id, records: Some(records) }).await.map(|_| (records, size))
 }
 
+/// Refuses a backup that would fill the server's disk, because all namespaces would then refuse jobs.
+async fn check_space(server: &Server, store: &dyn Store) -> Result<(), CliError> {
+    let Some(disk) = server.get::<Box<Usage>>(Request::GetUsage).await?.disk else { return Ok(()) };
+    let needed = store.snapshot().map_err(unreadable)?.estimated_bytes() + EMPTY_STORE_BYTES;
+    let free = disk.free_bytes.saturating_sub(disk.reserved_bytes);
+    if needed <= free {
+        return Ok(());
+    }
+    let text = format!(
+        "the namespace needs about {}, but the server has only {} beyond its reserve; free some space",
+        bytes(needed),
+        bytes(free)
+    );
+    Err(CliError::new(Exit::Refused, text))
+}
+
 async fn wait_until_served(server: &Server, name: &NamespaceName) -> Result<(), CliError> {
     let begun = Instant::now();
     loop {
@@ -182,6 +205,7 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     let (source, name) = (Source::find(args)?, &args.name);
     let mut signals = Signals::listen(StatusPrinter::default())?;
     let spec = source.spec(args);
+    check_space(server, &*source.store).await?;
     // A token is valid under any name, so those of the original must not open a copy.
     let (id, keeps_tokens) = (spec.id, source.original.as_ref().is_some_and(|it| it.name == *name));
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;

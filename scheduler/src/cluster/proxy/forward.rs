@@ -7,6 +7,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -87,22 +88,40 @@ impl Traffic {
         &self,
         protocol: Protocol,
         client: (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        (owner, received): (PeerStream, Bytes),
+        (mut owner, received): (PeerStream, Bytes),
         replaced: impl Future<Output = ()>,
     ) {
         let load = self.load(protocol);
         let _open = load.enter();
+        set_reset_on_close(socket(&owner), protocol, true);
         tokio::select! {
             biased;
             // Copy first, so that the last responses of an owner that stops gracefully are still delivered.
-            () = copy_bidirectional(client, tokio::io::split(owner), received, load) => {}
+            () = copy_bidirectional(client, tokio::io::split(&mut owner), received, load) => {}
             () = replaced => load.cut(),
         }
+        set_reset_on_close(socket(&owner), protocol, false);
     }
 
     /// Counts a connection that could not be forwarded.
     pub(crate) fn count_refusal(&self, protocol: Protocol) {
         self.load(protocol).refused();
+    }
+}
+
+fn socket(stream: &PeerStream) -> &TcpStream {
+    match stream {
+        MaybeTls::Plain(socket) => socket,
+        MaybeTls::Tls(tls) => tls.get_ref().0,
+    }
+}
+
+/// Makes the kernel reset an AMQP connection to the owner if this node stops or dies while it forwards. A client
+/// that leaves causes an orderly close, so the owner can tell the two apart.
+pub(super) fn set_reset_on_close(owner: &TcpStream, protocol: Protocol, is_on: bool) {
+    if protocol == Protocol::Amqp {
+        // Without the option, the owner only takes the client for gone.
+        let _ = socket2::SockRef::from(owner).set_linger(is_on.then_some(Duration::ZERO));
     }
 }
 

@@ -314,6 +314,7 @@ fn proxy_responds_to_health_probes_and_forwards_other_requests() {
         set_owner.send_replace(target);
         let fine = ask(ready).await;
         assert!(fine.starts_with("HTTP/1.1 200 OK\r\n") && fine.ends_with("\r\n\r\nready\n"), "{fine}");
+        drop(owner.accept().await.expect("the connection of the probe"));
         let own = ask("GET /metrics/node HTTP/1.1\r\nHost: a\r\n\r\n").await;
         assert!(own.contains("\r\ncontent-type: text/plain; version=0.0.4; charset=utf-8\r\n"), "{own}");
         for line in [
@@ -332,6 +333,8 @@ fn proxy_responds_to_health_probes_and_forwards_other_requests() {
         let mut got = [0; 12];
         served.read_exact(&mut got).await.expect("arrived");
         assert_eq!(&got, b"GET /healthy");
+        drop(owner);
+        assert!(ask(ready).await.starts_with("HTTP/1.1 503 "));
     });
 }
 

@@ -112,6 +112,8 @@ impl Poller {
                 view.rows.extend(rows.clone());
                 view.live.retain(elsewhere);
                 view.live.extend(live);
+                view.missing.retain(elsewhere);
+                view.missing.extend(&self.missing);
             });
             self.order_claims(asked, &rows).await;
             if let Some(main) = &mut main {

@@ -29,11 +29,17 @@ struct ReadPart {
     reply: oneshot::Sender<Result<BackupPart, ApiError>>,
 }
 
+/// A backup in progress.
+struct Running {
+    reads: SyncSender<ReadPart>,
+    is_reserved: bool,
+}
+
 /// The backups of one open store.
 pub struct Backups {
     store: Arc<dyn Store>,
-    /// The mailboxes of the backups in progress, by id. Removing an entry ends its thread.
-    running: Arc<Mutex<BTreeMap<u64, SyncSender<ReadPart>>>>,
+    /// The backups in progress, by id. Removing an entry ends its thread.
+    running: Arc<Mutex<BTreeMap<u64, Running>>>,
     last_completed_at: Mutex<Option<Timestamp>>,
     idle_max: Duration,
 }
@@ -49,9 +55,19 @@ impl Backups {
 
     /// Takes a snapshot of the store. Fails with `Busy` if too many backups are in progress.
     pub async fn start(&self, now: Timestamp) -> Result<BackupView, ApiError> {
+        self.start_counted(now, false).await
+    }
+
+    /// Like [`start`](Self::start), for the operators of the installation. Their backups are counted separately,
+    /// so that the users of a namespace cannot block them.
+    pub async fn start_reserved(&self, now: Timestamp) -> Result<BackupView, ApiError> {
+        self.start_counted(now, true).await
+    }
+
+    async fn start_counted(&self, now: Timestamp, is_reserved: bool) -> Result<BackupView, ApiError> {
         // The id is random, so that a client cannot continue with another backup after a restart.
         let id = rand::random();
-        let reads = self.register(id)?;
+        let reads = self.register(id, is_reserved)?;
         let (started, has_started) = oneshot::channel();
         let (store, running, idle_max) =
             (Arc::clone(&self.store), Arc::downgrade(&self.running), self.idle_max);
@@ -78,9 +94,9 @@ impl Backups {
         has_started.await.unwrap_or_else(|_| Err(unknown()))
     }
 
-    fn register(&self, id: u64) -> Result<Receiver<ReadPart>, ApiError> {
+    fn register(&self, id: u64, is_reserved: bool) -> Result<Receiver<ReadPart>, ApiError> {
         let mut running = lock(&self.running);
-        if running.len() >= BACKUPS_MAX {
+        if running.values().filter(|it| it.is_reserved == is_reserved).count() >= BACKUPS_MAX {
             let text = format!(
                 "{BACKUPS_MAX} backups are already in progress; wait until one has finished, or {} s if its \
                  client was killed",
@@ -89,14 +105,15 @@ impl Backups {
             return Err(ApiError::new(ErrorCode::Busy, text));
         }
         let (sender, receiver) = sync_channel(READS_WAITING_MAX);
-        running.insert(id, sender);
+        running.insert(id, Running { reads: sender, is_reserved });
         Ok(receiver)
     }
 
     /// Returns the part of the archive at `offset`, which must be the next part or the previous one.
     pub async fn read(&self, id: u64, offset: u64) -> Result<BackupPart, ApiError> {
         let (reply, replied) = oneshot::channel();
-        let sent = lock(&self.running).get(&id).ok_or_else(unknown)?.try_send(ReadPart { offset, reply });
+        let sent =
+            lock(&self.running).get(&id).ok_or_else(unknown)?.reads.try_send(ReadPart { offset, reply });
         if let Err(TrySendError::Full(_)) = sent {
             return Err(ApiError::new(ErrorCode::Busy, "read the parts of a backup one at a time"));
         }
@@ -231,6 +248,7 @@ mod tests {
             id = backups.start(NOW).await.unwrap().id;
         }
         assert_eq!(code(backups.start(NOW).await), Some(ErrorCode::Busy));
+        assert!(backups.start_reserved(NOW).await.is_ok());
         backups.end(id);
         assert!(backups.start(NOW).await.is_ok());
     }
