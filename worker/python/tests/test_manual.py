@@ -1,13 +1,15 @@
-"""The code of the manual and the README runs, and mypy accepts it and refuses wrong calls."""
+"""The code of the manual, the docstrings and the README runs, and mypy accepts it and refuses wrong calls."""
 
 import re
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 from support import DEADLINE
 
 PACKAGE = Path(__file__).parent.parent
+SOURCE = PACKAGE / "src/windlass_queue"
 USAGE = PACKAGE / "tests/typing_cases/usage.py"
 EXAMPLES = PACKAGE / "../../examples/workflows-python"
 
@@ -18,8 +20,17 @@ def code_of(page):
     return "\n".join(re.findall(r"^```python\n(.*?)^```", text, re.MULTILINE | re.DOTALL))
 
 
+def code_of_docstrings(*modules):
+    text = "\n".join(module.read_text() for module in modules)
+    blocks = re.findall(r"^ *```python\n(.*?)^ *```", text, re.MULTILINE | re.DOTALL)
+    return "\n".join(map(textwrap.dedent, blocks))
+
+
 def write_apps(folder):
-    (folder / "app.py").write_text(code_of(PACKAGE / "../../docs/python.md"))
+    # The examples of the classes and methods continue the manual's first example.
+    pages = [code_of(PACKAGE / f"../../docs/{page}.md") for page in ("python", "python-worker")]
+    (folder / "app.py").write_text("\n".join([*pages, code_of_docstrings(*sorted(SOURCE.glob("_[a-z]*.py")))]))
+    (folder / "overview.py").write_text(code_of_docstrings(SOURCE / "__init__.py"))
     (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
     (folder / "traced.py").write_text(code_of(PACKAGE / "../../docs/tracing.md"))
     for page in ("workflows", "steps"):

@@ -1,15 +1,44 @@
 """Typed background jobs, schedules and messages for the Windlass server.
 
-    jobs = Windlass(strict_values=True)
+```python
+from windlass_queue import Windlass
 
-    @jobs.job(queue="mail")
-    def send_receipt(order: int) -> str: ...
+jobs = Windlass(strict_values=True)
 
-    send_receipt.enqueue(7).result(timeout=20)
+@jobs.job(queue="mail")
+def send_receipt(order: int) -> str:
+    return f"sent {order}"
 
-Run the jobs with `windlass-worker app:jobs`.
+def checkout() -> str:
+    return send_receipt.enqueue(7).result(timeout=20)
+```
+
+Save this as `app.py`, and run its jobs with `windlass-worker app:jobs`.
+
+| to | see |
+|---|---|
+| connect, and declare jobs | `Windlass`, `Windlass.job`, `Windlass.many` |
+| enqueue a job | `Enqueueable.enqueue`, `Enqueueable.using`, `Options`, `Unique`, `Windlass.enqueue_many` |
+| await, change or cancel a job | `Handle`, `Enqueueable.find`, `Windlass.list_jobs` |
+| write a handler, with steps and signals | `current_job`, `Job`, `Retry`, `Dead`, `Snooze`, `Throttle` |
+| build a workflow | `Windlass.workflow`, `Windlass.chain`, `Workflow`, `WorkflowHandle` |
+| publish and read messages | `Windlass.publish`, `Windlass.subscribe`, `Stream` |
+| declare schedules and limits | `Windlass.schedule`, `Windlass.limit`, `Windlass.retain`, `Windlass.apply` |
+| handle errors | `WindlassError` and its subclasses |
+| test an application | `windlass_queue.testing` |
+| use Django | `windlass_queue.django` |
+
+Each method that sends a request, except `Windlass.apply`, has an async form whose name begins with `a`, such as
+`aenqueue`. Every such method can raise `Unreachable`, or `WindlassError` if the server refuses the request. A
+`Duration` that is a number is in seconds.
+
+The examples below continue the first example on the manual's page "Python". That page also has the rules for arguments
+and results, and "The Python worker" describes the command `windlass-worker`.
 """
 
+from typing import Final
+
+from . import _quantities, _stream
 from ._app import Windlass
 from ._errors import (
     Dead,
@@ -29,67 +58,79 @@ from ._errors import (
 from ._handle import Handle, Published, PublishedMany, Status
 from ._http import VERSION
 from ._job import Job, current_job, current_jobs
-from ._job_type import JobType, ManyJobType
+from ._job_type import Enqueueable, JobType, ManyJobType
 from ._log_handler import AttemptLogHandler
 from ._nodes import Batch, BatchCounts, Node
 from ._options import Options, OutgoingJob, Unique
-from ._quantities import Duration
 from ._search import ListedJob
 from ._step_signals import Signal
-from ._step_values import TIMED_OUT, TimedOut
-from ._stream import Stream, StreamConsumer, StreamStart, StreamStatus
+from ._step_values import TimedOut
+from ._stream import Stream, StreamConsumer, StreamStatus
 from ._stream_reader import StreamMessage
 from ._transaction import Row
 from ._worker.worker import Worker
 from ._workflow import Workflow
 from ._workflow_handle import NodeStatus, WorkflowHandle, WorkflowStatus
 
+# pdoc finds the docstring of a variable only in the module that exports it.
+Duration = _quantities.Duration
+"""Seconds, a `timedelta`, or a string such as `"250ms"`, `"2m"` or `"1h 30m"`. The units are ms, s, m, h, d and w."""
+
+StreamStart = _stream.StreamStart
+"""Where a reader starts: `"first"`, `"last"`, `"next"`, an offset, an aware `datetime`, a `timedelta` as an age, or a
+text such as `"2h"` or `"2030-01-31T09:30:00Z"`.
+"""
+
+TIMED_OUT: Final = TimedOut.TIMED_OUT
+"""The result of `Job.wait_for`, `Job.wait_for_first` and `Job.receive` at a timeout. It is false in a condition."""
+
 __version__ = VERSION
-__all__ = [
-    "TIMED_OUT",
-    "AttemptLogHandler",
-    "Batch",
-    "BatchCounts",
-    "Dead",
-    "Duration",
-    "Handle",
-    "Job",
-    "JobFailed",
-    "JobType",
-    "ListedJob",
-    "ManyJobType",
-    "Node",
-    "NodeStatus",
-    "Options",
-    "OutgoingJob",
-    "Published",
-    "PublishedMany",
-    "QueueFull",
-    "ResultGone",
-    "Retry",
-    "Row",
-    "Signal",
-    "Snooze",
-    "Status",
-    "StepFailed",
-    "StoreFull",
-    "Stream",
-    "StreamConsumer",
-    "StreamMessage",
-    "StreamStart",
-    "StreamStatus",
-    "Suspended",
-    "Throttle",
-    "TimedOut",
-    "Unique",
-    "Unreachable",
+__all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "Windlass",
-    "WindlassError",
-    "Worker",
-    "Workflow",
-    "WorkflowFailed",
-    "WorkflowHandle",
-    "WorkflowStatus",
+    "JobType",
+    "ManyJobType",
+    "Enqueueable",
+    "Options",
+    "Unique",
+    "Duration",
+    "OutgoingJob",
+    "Row",
+    "Handle",
+    "Status",
+    "ListedJob",
     "current_job",
     "current_jobs",
+    "Job",
+    "Signal",
+    "TIMED_OUT",
+    "TimedOut",
+    "Retry",
+    "Dead",
+    "Snooze",
+    "Throttle",
+    "StepFailed",
+    "Suspended",
+    "AttemptLogHandler",
+    "Worker",
+    "Workflow",
+    "Node",
+    "Batch",
+    "BatchCounts",
+    "WorkflowHandle",
+    "WorkflowStatus",
+    "NodeStatus",
+    "Published",
+    "PublishedMany",
+    "Stream",
+    "StreamStart",
+    "StreamMessage",
+    "StreamStatus",
+    "StreamConsumer",
+    "WindlassError",
+    "Unreachable",
+    "StoreFull",
+    "QueueFull",
+    "JobFailed",
+    "WorkflowFailed",
+    "ResultGone",
 ]

@@ -53,26 +53,10 @@ instances: weakref.WeakSet[Windlass] = weakref.WeakSet()
 
 
 class Windlass(CeleryHints):
-    """An application's jobs. It reads the environment and connects at first use, and is safe across threads and forks.
+    """An application's job types, declarations and connection.
 
-    - `url`: one or more nodes. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`. The path `/n/shop` selects the
-      namespace `shop`.
-    - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it no
-      longer declares.
-    - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all
-      of them. `token` is then a cluster token, or a token of each namespace with commas between them.
-    - `token`: defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, or `WINDLASS_ACCESS_TOKEN`.
-    - `tls_ca`: a PEM file with the trusted authorities. Defaults to `WINDLASS_TLS_CA`, or those of the system.
-    - `timeout`: how long a request is retried before it fails with `Unreachable`.
-    - `strict_values`: refuses every argument, result, step and message that would not arrive equal, including those
-      that the package otherwise converts, and fails an attempt whose payload has a key that no parameter takes.
-    - `lifespan`: returns an async context manager that a worker enters once, on its event loop. If it has a required
-      parameter, as a lifespan of FastAPI does, it gets this object.
-    - `around`: returns a context manager that wraps each call of a handler.
-    - `before_enqueue`: gets each `OutgoingJob` and may change it. An exception aborts the enqueue.
-    - `after_enqueue`: gets each `OutgoingJob` and its `Handle`, `Published`, `WorkflowHandle` or exception.
-
-    The last three take a function or a list, and are lists that can be extended later.
+    It reads the environment and connects at first use. Threads and event loops can share one object, and it can be used
+    after `fork`.
     """
 
     _instead: ClassVar = {"task": "@jobs.job"}
@@ -92,13 +76,54 @@ class Windlass(CeleryHints):
         before_enqueue: BeforeEnqueue | Sequence[BeforeEnqueue] = (),
         after_enqueue: AfterEnqueue | Sequence[AfterEnqueue] = (),
     ) -> None:
+        """Creates the object without sending a request.
+
+        - `url`: one or more nodes, as a list or with commas. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
+          The path `/n/shop` selects the namespace `shop`. A node that refuses or does not accept the connection is
+          skipped. A suspended node uses up the timeout of one call, and the next call skips it.
+        - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it
+          no longer declares.
+        - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves
+          all of them. `token` is then a cluster token, or a token of each namespace with commas between them.
+        - `token`: an access token. Defaults to the contents of the file in `WINDLASS_ACCESS_TOKEN_FILE`, or
+          `WINDLASS_ACCESS_TOKEN`.
+        - `tls_ca`: a PEM file with the trusted authorities, for `https://` URLs. Defaults to `WINDLASS_TLS_CA`, or
+          those of the system.
+        - `timeout`: how long a request is retried before it fails with `Unreachable`. A number is in seconds.
+        - `strict_values`: refuses every argument, result, step and message that would not arrive equal, including those
+          that the package otherwise converts, and fails an attempt whose payload has a key that no parameter takes.
+        - `lifespan`, `around`, `before_enqueue`, `after_enqueue`: the hooks, which the attributes of the same names
+          describe. The last three take a function or a list, and their attributes are lists that can be extended later.
+        """
         if not isinstance(strict_values, bool):
             raise TypeError(f"strict_values must be True or False, not {strict_values!r}")
         self.strict_values = strict_values
+        """Whether values that would be converted are refused. See "Values" on the manual's page "Python"."""
         self.lifespan = lifespan
+        """A function that returns an async context manager, for example to open pools and clients.
+
+        Each worker process, and each process for isolated jobs, enters it once on its event loop. If the function has a
+        required parameter, as a lifespan of FastAPI does, it gets this object.
+        """
         self.around: list[Around] = _functions(around)
+        """Functions that return a context manager to wrap each call of a handler, as Flask's `app.app_context` does.
+
+        The context manager may be async if the handlers are. It can replace an exception with another, but suppressing
+        one does not make the job succeed. It sees a suspension as a normal end. With `@jobs.many`, use `current_jobs`,
+        because `current_job` raises there.
+        """
         self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
+        """Functions that get each `OutgoingJob`, and may change its `headers`, `tags`, `group` and other options.
+
+        They run in the caller's thread and context. An exception aborts the enqueue. The job of a workflow has no id at
+        this point.
+        """
         self.after_enqueue: list[AfterEnqueue] = _functions(after_enqueue)
+        """Functions that get each `OutgoingJob` and its outcome after the last try, in the caller's thread and context.
+
+        The outcome is the `Handle`, the `Published` message, the `WorkflowHandle` or the exception. An exception in the
+        hook is only logged.
+        """
         self.handlers = Registry()
         self.declarations = Declarations(name)
         self._settings = url, token, tls_ca, seconds(timeout, "timeout")
@@ -110,7 +135,7 @@ class Windlass(CeleryHints):
 
     @property
     def backend(self) -> Backend:
-        """The destination of jobs: the server, or the replacement that a test has installed."""
+        """@private The destination of jobs: the server, or the replacement that a test has installed."""
         if (replacement := redirected()) is not None:
             return replacement
         if self._backend is None:
@@ -119,7 +144,12 @@ class Windlass(CeleryHints):
 
     @property
     def server(self) -> Server:
-        """The connection to the server. Its method `request` reaches every route of the HTTP API."""
+        """The connection to the server, for the routes of the HTTP API that have no method here.
+
+        `jobs.server.request(method, path, body=None)` sends a request to a path below `/api/v1`, such as `"/queues"`,
+        and returns the parsed response. It repeats the request after transient errors until the timeout. The property
+        raises `TypeError` if the jobs are spread over several namespaces, or if `windlass_fake` is active.
+        """
         first, *others = self._servers()
         if others:
             advice = f"use Windlass({first.settings.urls[0]!r}) and so on"
@@ -152,10 +182,32 @@ class Windlass(CeleryHints):
     def job(
         self, function: Any = None, /, *, kind: Any = None, aliases: Any = (), isolate: bool = False, **options: Any
     ) -> Any:
-        """Declares a function as a job type. The payload is an object with its arguments by name.
+        """Declares a `def` or `async def` as a `JobType`. Write `@jobs.job`, or `@jobs.job(...)` with arguments.
 
-        `kind` defaults to the function's name. A worker also runs jobs whose kind is one of the `aliases`. With
-        `isolate`, each job has a process to itself, so that a crash or timeout ends no other job.
+        - `kind`: the name under which the jobs are stored. Defaults to the function's name, without its module.
+        - `aliases`: further kinds that a worker runs with this function, such as its name before a rename.
+        - `isolate`: gives each job a process to itself, so that a crash or timeout ends no other job.
+        - `options`: the default `Options` of its jobs.
+
+        The payload is a JSON object with the arguments by name, including defaults. A function with `*args`, `**kwargs`
+        or positional-only parameters is refused.
+
+        | the handler | the job |
+        |---|---|
+        | returns | succeeds, even if its result cannot be stored because it is over 1 MiB or refused |
+        | raises `Retry` | runs again, and uses an attempt |
+        | raises `Dead` | is dead at once |
+        | raises `Snooze` or `Throttle` | runs again later, and uses no attempt |
+        | raises anything else | is retried with backoff |
+        | returns an exception or its class | ends as if the handler had raised it |
+
+        The attempt also fails and is retried with backoff in these cases, because the work may not be done:
+
+        - The handler returns a generator, a future, an awaitable that it has not awaited, a lazy `map`, a running
+          thread, a job such as `reindex.job(1)`, an unstarted workflow or an unentered `@contextmanager`, also inside a
+          list, dict or model.
+        - It returns exceptions inside a result, as from `gather(return_exceptions=True)`.
+        - It has dropped a call such as `aenqueue`, `apublish`, `astart` or `astep` without awaiting it.
         """
 
         def declare(function: Callable[..., Any]) -> Any:
@@ -176,10 +228,34 @@ class Windlass(CeleryHints):
         isolate: bool = False,
         **options: Unpack[JobOptions],
     ) -> ManyDecorator:
-        """Declares a function that takes the items of up to `max_jobs` jobs as a list.
+        """Declares a function that takes the items of many jobs as a list, and returns a `ManyJobType`.
 
-        A worker waits for more jobs until `max_wait` after the first one. The function returns a list with a result or
-        an exception for each job, or `None` if all succeeded. An exception that it raises applies to all jobs.
+        ```python
+        from windlass_queue import Dead
+
+        @dataclass
+        class Doc:
+            text: str
+
+        @jobs.many(queue="search", max_jobs=500, max_wait="200ms")
+        def index(docs: list[Doc]) -> list[int | Exception]:
+            return [len(doc.text) if doc.text else Dead("the text is empty") for doc in docs]
+
+        def indexed_length(text: str) -> int:
+            return index.enqueue(Doc(text)).result(timeout=20)
+        ```
+
+        Each job has one item as its whole payload, and is enqueued, retried and cancelled separately. The other
+        arguments are those of `Windlass.job`.
+
+        - A call starts when it has `max_jobs` jobs (1 to 1,000), `max_wait` after its first job (100 ms by default), or
+          when its payloads reach 16 MiB. It starts early if a job would wait for more than half of its `timeout`.
+        - A call takes one slot of the worker, from its first job on. A backlog fills the call, whatever the worker's
+          concurrency.
+        - The function returns a list with a result or an exception for each job, in order, or `None` if all succeeded.
+          An exception that it raises applies to all jobs, and a list of the wrong length fails all jobs.
+        - `current_jobs` returns the jobs in the order of the items. They have no steps. A coroutine is cancelled only
+          when all of its jobs should stop.
         """
         if not isinstance(max_jobs, int) or not 1 <= max_jobs <= MANY_JOBS_MAX:
             raise ValueError(f"max_jobs must be from 1 to {MANY_JOBS_MAX}, not {max_jobs!r}")
@@ -217,7 +293,22 @@ class Windlass(CeleryHints):
     ) -> Callable[[F], F]:
         """Declares a function that gets the payload of each message on these topics, through `queue`.
 
-        In a topic, `*` matches one word and `#` any number of words. `filter` is a filter such as `args.total>100`.
+        ```python
+        from windlass_queue import current_job
+
+        @jobs.subscribe("orders.*.paid", queue="billing")
+        def book(receipt: Receipt) -> None:
+            print(current_job().kind, receipt.order)
+
+        def announce(receipt: Receipt) -> None:
+            jobs.publish("orders.eu.paid", receipt, headers={"tenant": "acme"})
+        ```
+
+        The function has one parameter, which gets the whole message. In a topic, `*` matches one word and `#` any
+        number of words. `filter` is a filter such as `args.total>100`, and must be the same for all subscribers of a
+        queue. `isolate` is as in `Windlass.job`.
+
+        The subscription is stored when a worker starts, or by `apply`.
         """
         if not isinstance(topic, str):
             raise TypeError('subscribe takes topics, as in @jobs.subscribe("orders.*", "refunds.#", queue="billing")')
@@ -233,10 +324,21 @@ class Windlass(CeleryHints):
         return declare
 
     def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
-        """Enqueues jobs in batches of up to 1,000 per queue and namespace, and returns their handles in order.
+        """Enqueues the jobs of any iterable, and returns their handles in order.
 
-        Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `QueueFull` has
-        their `handles`. `tx` is the option of `using`, for all jobs.
+        ```python
+        def reindex_all(shops: list[int]) -> None:
+            jobs.enqueue_many(reindex.job(shop) for shop in shops)
+        ```
+
+        It sends batches of up to 1,000 jobs per queue and namespace, so only the handles stay in memory. `tx` is the
+        option of that name, for all jobs. The errors are those of `Enqueueable.enqueue`.
+
+        - Each batch is atomic, but the whole call is not: after an error, earlier batches stay enqueued. `QueueFull`
+          and `StoreFull` have their `handles`. With idempotency keys the call is safe to repeat.
+        - A queue with a length limit can refuse a batch before it is completely full. A batch that would not even fit
+          into the empty queue is halved, so a later call with the remaining jobs makes progress.
+        - A batch that a proxy refuses for its size is halved too.
         """
         return self._submission(tx).send(jobs)
 
@@ -248,10 +350,11 @@ class Windlass(CeleryHints):
     def workflow(
         self, name: str | None = None, *, retention: Duration | None = None, deadline: Duration | None = None
     ) -> Workflow:
-        """Returns an empty workflow. While one with the same `name` is kept, starting it does nothing.
+        """Returns an empty `Workflow`. While one with the same `name` is kept, starting it does nothing.
 
-        It is kept for `retention` after it has succeeded or was cancelled, by default for a day. If it has not ended
-        `deadline` after its start, it is cancelled.
+        The default name is random. The workflow is kept for `retention` after it has succeeded or was cancelled, by
+        default for a day. If it has not ended `deadline` after its start, it is cancelled; by default it has no
+        deadline.
         """
         return Workflow(self, name, retention, deadline)
 
@@ -264,7 +367,8 @@ class Windlass(CeleryHints):
     ) -> Workflow[R]:
         """Returns a workflow whose jobs run one after the other, as in `chain(resize.job(photo), upload, notify)`.
 
-        A job type gets the result of the link before it as its first argument. A job keeps its own arguments.
+        A job type or Django task gets the result of the link before it as its first argument. A job keeps its own
+        arguments. The options are those of `Windlass.workflow`. Call `Workflow.start` to run the chain.
         """
         workflow: Workflow[R] = Workflow(self, name, retention, deadline)
         workflow._link(links)
@@ -285,7 +389,15 @@ class Windlass(CeleryHints):
         must_route: bool = False,
         **options: Unpack[MessageOptions],
     ) -> Published:
-        """Publishes a message to every queue that subscribes to its topic. With `must_route`, none is an error."""
+        """Publishes a message to every queue and stream that subscribes to its topic, and returns once it is stored.
+
+        - `exchange`: defaults to `amq.topic`.
+        - `must_route`: raises `WindlassError` if the message matches no queue or stream. Otherwise such a message is
+          dropped. It cannot be used in a transaction.
+        - `options`: the `Options` of a job, except `queue`.
+
+        The errors are those of `Enqueueable.enqueue`.
+        """
         published: Published = self._submission().send([_message(self, topic, payload, exchange, must_route, options)])[
             0
         ]
@@ -316,7 +428,12 @@ class Windlass(CeleryHints):
     ) -> PublishedMany:
         """Publishes up to 10,000 messages and 16 MiB in one request, all or none.
 
-        A message is `(topic, payload)` or `(topic, payload, options)`. Its options replace those of the call.
+        It takes the options of `publish`. A message is `(topic, payload)`, or `(topic, payload, options)` to replace
+        some of them, as in `("orders.paid", 7, {"idempotency_key": "order-7"})`. A stream recognises a repeated call
+        only if all its messages have the same keys in the same order.
+
+        The call cannot be part of a transaction; inside Django's `atomic()`, pass `tx=False`. A client with `spread`
+        refuses it.
         """
         return self._submission().publish_many(_messages(self, messages, exchange, must_route, options))
 
@@ -347,7 +464,7 @@ class Windlass(CeleryHints):
     def message_row(
         self, topic: str, payload: object = None, *, exchange: str | None = None, **options: Unpack[MessageOptions]
     ) -> Row:
-        """Returns a message as a row of the outbox, for a database driver that `tx` does not accept."""
+        """Like `Enqueueable.row`, for a message with the arguments of `publish`."""
         return self._row(_message(self, topic, payload, exchange, False, options))
 
     def _row(self, job: OutgoingJob[Any]) -> Row:
@@ -377,14 +494,23 @@ class Windlass(CeleryHints):
         from_: datetime | None = None,
         until: datetime | None = None,
     ) -> None:
-        """Declares that the server enqueues `job` at the times of `cron` in `zone` (UTC by default), or at intervals.
+        """Declares that the server enqueues `job` periodically.
 
-        `catch_up="all"` fires for the latest `catch_up_max` (100) times that were missed. `overlap` says what happens
-        while the last job has not ended. `spread` delays the jobs by less than this, depending on the name. No time
-        before `from_` or after `until` is due.
+        ```python
+        jobs.schedule("nightly", send_receipt.job(7, "ada@example.org"), cron="30 3 * * *", zone="Europe/Berlin")
+        ```
 
-        `job` may also be a Django task, or a workflow without a name. The schedule is stored when a worker starts, or
-        by `apply`.
+        - `job`: a job, a Django task, or a workflow without a name. A job cannot have the options `delay`, `run_at`,
+          `expires_in`, `id`, `idempotency_key` and `tx`.
+        - `cron`, `every`: a cron expression or an interval. Exactly one of them is required.
+        - `zone`: the IANA time zone of `cron`, by default UTC.
+        - `catch_up`: which missed times fire. The default is `"latest"`. `"all"` fires for the latest `catch_up_max`
+          times (100 by default, at most 1,000).
+        - `overlap`: what happens while the last job has not ended. The default is `"allow"`.
+        - `spread`: delays each job by less than this, depending on the schedule's name.
+        - `from_`, `until`: the earliest and the latest time that can be due, with a time zone.
+
+        The schedule is stored when a worker starts, or by `apply`. Declaring a name twice raises `ValueError`.
         """
         timing = {
             "cron": cron,
@@ -414,6 +540,18 @@ class Windlass(CeleryHints):
     ) -> None:
         """Declares limits across all workers for a queue, one of its kinds, or each group that matches `group`.
 
+        ```python
+        jobs.limit("mail", group="*", at_once=5, rate="100/min")
+        ```
+
+        - `kind`, `group`: at most one of them. `group` is a name, a prefix such as `"gold/*"`, or `"*"`.
+        - `at_once`: the number of jobs that may run at the same time.
+        - `rate`: the number of jobs that may start in a time, such as `"100/min"` or `"5/10s"`.
+        - `burst`: how many of those may start at once, by default a tenth.
+        - `weight`: a group's share of the workers' time, by default 1.
+        - `in_order`: runs the jobs of a group one at a time, in order of arrival.
+        - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
+
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
@@ -423,15 +561,25 @@ class Windlass(CeleryHints):
     def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
         """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.
 
-        The limits are stored when a worker starts, or by `apply`. A limit that is `None` is removed.
+        ```python
+        jobs.limit_length("mail", max_length=100_000, max_bytes="1GiB")
+        ```
+
+        `max_bytes` is a number of bytes or a string. The call sets both limits, so one that you omit is removed. The
+        limits are stored when a worker starts, or by `apply`.
         """
         self.declarations.limit_length(queue, max_length, max_bytes)
 
     def retain(self, queue: str, **retention: Unpack[Retention]) -> None:
         """Declares how long a queue keeps the jobs that have ended in each state, and how many bytes of them.
 
-        The retention is stored when a worker starts, or by `apply`. An absent setting stays as it is on the server,
-        and `None` restores its default.
+        ```python
+        jobs.retain("mail", succeeded="7d", dead="90d", max_bytes="10GiB")
+        ```
+
+        `succeeded`, `cancelled`, `expired` and `dead` are durations, and `max_bytes` is a number of bytes or a string.
+        An absent setting stays as it is on the server, and `None` restores its default. The retention is stored when a
+        worker starts, or by `apply`.
         """
         self.declarations.retain(queue, retention)
 
@@ -448,10 +596,13 @@ class Windlass(CeleryHints):
         release_on_stop: bool = False,
         stop_unconfirmed: bool = False,
     ) -> Worker:
-        """Returns a worker that runs inside the application: `async with jobs.worker(): ...`.
+        """Returns a `Worker` that runs inside the application: `async with jobs.worker(): ...`.
 
-        The arguments are the flags of `windlass-worker`. No supervisor renews this worker's leases, so `lease` must be
-        longer than the longest call of native code that holds the GIL.
+        The arguments are the flags of `windlass-worker`; see the manual's page "The Python worker". No supervisor
+        renews this worker's leases, so `lease` (8 s by default) must be longer than the longest call of native code
+        that holds the GIL. The worker kills no subprocesses.
+
+        Raises `ValueError` if the application has no jobs, or a job with `isolate=True`.
         """
         options = WorkerOptions.parse(
             queues, strict, concurrency, labels, name, stop_timeout, lease, release_on_stop, stop_unconfirmed
@@ -461,8 +612,11 @@ class Windlass(CeleryHints):
     def apply(self, *, prune: bool = False) -> list[str]:
         """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each.
 
+        All except subscriptions need an operator's token. `windlass-worker app:jobs --apply` does the same.
+
         With `prune`, it then deletes and logs the schedules that were stored under this application's `name` and are no
-        longer declared. It raises `ValueError` if the application has no name.
+        longer declared. It raises `ValueError` if the application has no name. If several objects share a name, pass
+        all of them to one command `windlass-worker --apply --prune` instead.
         """
         first, *others = self._servers()
         if prune:
@@ -475,7 +629,10 @@ class Windlass(CeleryHints):
         return stored
 
     def purge(self, queue: str, *, all: bool = False) -> int:
-        """Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes ended jobs."""
+        """Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes ended jobs.
+
+        It needs an operator's token, and waits up to an hour for the response.
+        """
         if not isinstance(all, bool):
             raise TypeError(f"all must be True or False, not {all!r}")
         return self.backend.purge(queue_name(queue), all)
@@ -485,9 +642,24 @@ class Windlass(CeleryHints):
         return await in_thread(partial(self.purge, queue, all=all))
 
     def list_jobs(self, **search: Unpack[SearchOptions]) -> Iterator[ListedJob]:
-        """Yields the jobs that match `queue`, `state`, `kind` and `filter`, and loads them page by page.
+        """Yields the jobs that match all arguments, in no defined order, and loads them page by page.
 
-        The order is not defined. An unknown queue has no jobs.
+        ```python
+        def retry_receipts() -> int:
+            jobs.pause("mail")
+            for job in jobs.list_jobs(kind=send_receipt, state="dead", filter='error:"timed out"'):
+                send_receipt.handle(job.id).retry()
+            waiting = jobs.count_jobs(queue="mail", state="ready")
+            jobs.resume("mail")
+            return waiting
+        ```
+
+        - `queue`: the name of a queue. An unknown queue has no jobs.
+        - `state`: one of the states in `Status.state`.
+        - `kind`: a job type, a Django task or a string.
+        - `filter`: a filter such as `args.user:7 age>10m`.
+
+        With `spread`, it lists the jobs of all namespaces.
         """
         return (listed(view) for page in self.backend.pages(Search.parse(search)) for view in page)
 
@@ -502,6 +674,7 @@ class Windlass(CeleryHints):
         """Returns the number of jobs that `list_jobs` would yield.
 
         The server scans the jobs, unless only `queue` and `state` are given and the jobs are waiting, running or dead.
+        It may reuse a recent scan.
         """
         return self.backend.count(Search.parse(search))
 
@@ -521,7 +694,7 @@ class Windlass(CeleryHints):
         await in_thread(self.pause, queue)
 
     def resume(self, queue: str) -> None:
-        """Ends the pause of a queue, if it has one."""
+        """Ends the pause of a queue, if it has one. It needs an operator's token."""
         self.backend.set_paused(queue_name(queue), False)
 
     async def aresume(self, queue: str) -> None:
@@ -531,7 +704,8 @@ class Windlass(CeleryHints):
     def delete_schedule(self, name: str) -> bool:
         """Deletes a stored schedule, and returns whether it existed. It needs an operator's token.
 
-        If the application still declares the schedule, the next worker that starts stores it again.
+        If the application still declares the schedule, the next worker that starts stores it again. The request is not
+        resent once it may have reached the server.
         """
         if not isinstance(name, str):
             raise TypeError(f"the name of a schedule must be a string, not {name!r}")
@@ -544,10 +718,10 @@ class Windlass(CeleryHints):
         return await in_thread(self.delete_schedule, name)
 
     def backup(self, path: str | os.PathLike[str]) -> int:
-        """Saves a backup of the running server as a file, and returns its size. It needs an admin's token.
+        """Saves a backup of the client's namespace as a file, and returns its size in bytes. It needs an admin's token.
 
-        An existing file is replaced only by a complete backup. `windlass backup DIR --from FILE` verifies the file and
-        turns it into a data directory.
+        Only the file's owner can read it. It is written under a temporary name, so only a complete download replaces an
+        existing file. `windlass backup DIR --from FILE` verifies the file and turns it into a data directory.
         """
         return save_backup(self.server, path)
 

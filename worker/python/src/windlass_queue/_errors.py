@@ -11,17 +11,25 @@ if TYPE_CHECKING:
 
 
 class WindlassError(Exception):
-    """A request failed. `code` is stable across versions. `status` is the HTTP status, or 0 without a response."""
+    """A request failed. This is the base class of the errors that the package raises for requests.
+
+    `code` is stable across versions, and the manual's page on the HTTP API lists the server's codes. `status` is the
+    HTTP status, or 0 without a response.
+    """
 
     def __init__(self, detail: str, code: str = "", status: int = 0, retry_after: float | None = None) -> None:
         super().__init__(detail)
         self.code, self.status = code, status
-        #: The delay before another try that the server asked for, in seconds.
         self.retry_after = retry_after
+        """The delay before another try that the server asked for, in seconds, or `None`."""
 
 
 class Unreachable(WindlassError):
-    """No server confirmed the request in time. The request may or may not have taken effect."""
+    """No server confirmed the request within the timeout of the `Windlass`, which is 5 s by default.
+
+    The request may or may not have taken effect. The package keeps no buffer, so enqueue again with the same
+    `idempotency_key`.
+    """
 
     #: Whether the last try failed before it had a connection, so that it cannot have taken effect.
     _is_unsent = False
@@ -30,8 +38,9 @@ class Unreachable(WindlassError):
 class StoreFull(Unreachable):
     """The server has no room for new work, and has stored nothing of the request.
 
-    The namespace has reached its quota, the disk is low, or the database takes no writes. This is a subclass of
-    `Unreachable` only because earlier versions raised that.
+    The namespace has reached its quota, the disk is low, or the database takes no writes. It is raised after the
+    timeout of the `Windlass`, also inside a handler at a quota or on a low disk. If an earlier try may have been
+    stored, a plain `Unreachable` is raised instead.
     """
 
     #: Whether the cause is an unavailable database, which ends without anyone making room.
@@ -41,8 +50,8 @@ class StoreFull(Unreachable):
         self, detail: str, code: str = "store_full", status: int = 503, retry_after: float | None = None
     ) -> None:
         super().__init__(detail, code, status, retry_after)
-        #: One entry for each job that the call had read: its handle if it was enqueued, and otherwise `None`.
         self.handles: list[Handle[Any] | None] = []
+        """One entry for each job that the call had read, in order: its handle if it was enqueued, or else `None`."""
 
 
 def in_doubt(refusal: StoreFull) -> Unreachable:
@@ -52,21 +61,43 @@ def in_doubt(refusal: StoreFull) -> Unreachable:
 
 
 class QueueFull(WindlassError):
-    """A queue has reached a length limit, and has refused the request. The package does not retry it."""
+    """A queue has reached a length limit, and has refused the request. The package does not retry it.
+
+    ```python
+    from windlass_queue import QueueFull
+
+    def try_to_send(order: int) -> bool:
+        try:
+            send_receipt.enqueue(order, "ada@example.org")
+        except QueueFull as full:
+            print(f"{full.queue} has reached its {full.limit} of {full.max}")
+            return False
+        return True
+    ```
+
+    `limit` is `"max_length"` or `"max_bytes"`, and `max` is its value. A single job over `max_bytes` raises
+    `WindlassError` with the code `too_large` instead. With `tx`, nothing is raised, and the row waits in the outbox
+    until the queue has room.
+    """
 
     def __init__(
         self, detail: str, queue: str = "", limit: str = "", max: int = 0, retry_after: float | None = None
     ) -> None:
         super().__init__(detail, "queue_full", 429, retry_after)
         self.queue = queue
+        """The name of the full queue."""
         #: The name of the limit, `max_length` or `max_bytes`, and its value.
         self.limit, self.max = limit, max
-        #: One entry for each job that the call had read: its handle if it was enqueued, and otherwise `None`.
         self.handles: list[Handle[Any] | None] = []
+        """One entry for each job that the call had read, in order: its handle if it was enqueued, or else `None`."""
 
 
 class ResultGone(WindlassError):
-    """The server does not have the job's result."""
+    """The server no longer has the job or its result, or could not store the result.
+
+    To keep results longer, set the option `retention`. A result is not stored if it is over 1 MiB or would not arrive
+    equal.
+    """
 
 
 class JobFailed(WindlassError):
@@ -88,16 +119,21 @@ class WorkflowFailed(JobFailed):
 class Suspended(BaseException):
     """Ends a run of a handler whose job waits or has been cancelled, or whose worker stops before a step.
 
-    Like `KeyboardInterrupt`, it must be raised again if it is caught.
+    It is a `BaseException`, so `finally` blocks run and `except Exception` does not catch it. `around` hooks and spans
+    see a normal end. Like `KeyboardInterrupt`, it must be raised again if it is caught. A handler that swallows it is
+    logged as an error, and can run no further step.
     """
 
 
 class Dead(Exception):
-    """Raised by a handler to fail the job permanently, without further attempts."""
+    """Raised by a handler to fail the job permanently, without further attempts, as in `raise Dead("why")`."""
 
 
 class StepFailed(Dead):
-    """The last try of a `try_step` has failed. Unless the handler catches this, the job is dead."""
+    """The last try of a `Job.try_step` has failed. Unless the handler catches this, the job is dead.
+
+    `name` is the name of the step, and `error` is its last error, as in `ValueError: text`.
+    """
 
     def __init__(self, detail: str, name: str = "", error: str = "") -> None:
         super().__init__(detail)
@@ -106,9 +142,10 @@ class StepFailed(Dead):
 
 
 class Retry(Exception):
-    """Raised by a handler to fail the attempt. `after` replaces the job's backoff for the next attempt."""
+    """Raised by a handler to fail the attempt, as in `raise Retry(after=30)`. This uses an attempt."""
 
     def __init__(self, reason: str = "the handler asked for a retry", *, after: Duration | None = None) -> None:
+        """`reason` becomes the attempt's error. `after` replaces the job's backoff; a number is in seconds."""
         if not isinstance(reason, str):
             raise TypeError(f"the reason must be a string; for a delay, write Retry(after={reason!r})")
         super().__init__(reason)
@@ -116,12 +153,17 @@ class Retry(Exception):
 
 
 class Snooze(Exception):
-    """Raised by a handler to run the job again after `delay`, without using an attempt."""
+    """Raised by a handler to run the job again later without using an attempt, as in `raise Snooze("5m")`."""
 
     def __init__(self, delay: Duration) -> None:
+        """`delay` is the time until the job is due again. A number is in seconds."""
         super().__init__(delay)
         self.delay_ms = milliseconds(delay, "delay", clamp=True)
 
 
 class Throttle(Snooze):
-    """Like `Snooze`, but also pauses the job's whole group. Use it when a service rate-limits a customer."""
+    """Like `Snooze`, but the job's whole group starts no jobs for that time, as in `raise Throttle(30)`.
+
+    Use it when a service rate-limits a customer. A throttle lasts at most a day, and a job without a group is only
+    snoozed.
+    """

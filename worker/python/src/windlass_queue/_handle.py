@@ -37,47 +37,60 @@ POLL_MIN, POLL_MAX = 0.005, 0.5
 
 @dataclasses.dataclass(frozen=True)
 class Published:
-    """A published message. `queues` is the number of queues that received it, or `None` if it is not known."""
+    """The result of `Windlass.publish`."""
 
     id: str
+    """The id of the message, which is also that of its job in each queue."""
     queues: int | None
+    """The number of queues and streams that received it, or `None` if it is not known."""
 
 
 @dataclasses.dataclass(frozen=True)
 class PublishedMany:
-    """The result of `publish_many`."""
+    """The result of `Windlass.publish_many`."""
 
-    #: The ids of the messages, in order.
     ids: list[str]
-    #: The number of messages that reached a queue or stream, and the number of those that reached none.
+    """The ids of the messages, in order."""
     routed: int
+    """The number of messages that reached a queue or stream."""
     unrouted: int
+    """The number of messages that reached none."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Status:
-    """The state of a job at one moment."""
+    """The state of a job at one moment, as `Handle.status` returns it."""
 
-    #: `scheduled`, `ready`, `running`, `retrying`, `succeeded`, `dead`, `cancelled` or `expired`.
     state: str
-    #: The number of attempts used, including a running one.
+    """`scheduled`, `ready`, `running`, `retrying`, `succeeded`, `dead`, `cancelled` or `expired`."""
     attempt: int
-    #: The percentage and message that the running attempt last reported.
+    """The number of attempts used, including a running one."""
     progress: tuple[int, str] | None
-    #: Why the job is in this state, for example its last error.
+    """The percentage and message that the running attempt last reported."""
     reason: str
+    """Why the job is in this state, for example its last error."""
 
 
 @dataclasses.dataclass(slots=True, eq=False)
 class Handle(CeleryHints, Generic[R_co]):
-    """An enqueued job."""
+    """An enqueued job. `Enqueueable.enqueue`, `Enqueueable.handle` and `Enqueueable.find` return one.
+
+    A job of a transaction reaches the server only after the commit. Until then, `result` waits for it, so after a
+    rollback it ends only at its timeout. The other methods raise `WindlassError` with the code `not_found`, and
+    `result` of a handle from `Enqueueable.handle` raises `ResultGone`.
+    """
 
     _instead: ClassVar = {"get": "result()", "ready": "status()", "state": "status().state", "revoke": "cancel()"}
 
     id: str
+    """The job's id, a UUID. `Enqueueable.handle` turns it into a handle again."""
     queue: str
-    #: Whether a job with this id, idempotency key or unique key already existed. `id` is then that job's id.
+    """The job's queue."""
     duplicate: bool
+    """Whether a job with this id, idempotency key or unique key already existed. `id` is then that job's id.
+
+    It is always false in a transaction.
+    """
     _backend: Backend = dataclasses.field(repr=False)
     _decode: Callable[[Any], R_co] = dataclasses.field(repr=False)
     #: The kinds whose results `_decode` can read.
@@ -92,7 +105,15 @@ class Handle(CeleryHints, Generic[R_co]):
     def result(self, timeout: Duration | None = None) -> R_co:
         """Waits until the job has ended, also across outages of the server, and returns its result.
 
-        Raises `JobFailed`, `ResultGone`, or `TimeoutError` after `timeout`. By default there is no time limit.
+        The result has the function's return type. A number as `timeout` is in seconds, and by default there is no time
+        limit. It raises:
+
+        - `JobFailed` if the job is dead, cancelled or expired.
+        - `ResultGone` if the server does not have the result.
+        - `TimeoutError` if the job has not ended in time. The message has its state and reason.
+        - `WindlassError` with the code `other_kind` if the id or key belongs to a job of another kind.
+
+        A worker warns if all its slots have waited here for 10 s, or if the call blocks its event loop.
         """
         wait = _Wait(self, timeout)
         warn_if_blocking_worker()
@@ -121,7 +142,10 @@ class Handle(CeleryHints, Generic[R_co]):
         return await in_thread(self.status)
 
     def cancel(self) -> None:
-        """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`."""
+        """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`.
+
+        A job that has called `Job.on_cancel` runs its compensation first.
+        """
         self._request(self._backend.cancel)
 
     @must_be_awaited
@@ -139,7 +163,16 @@ class Handle(CeleryHints, Generic[R_co]):
         await in_thread(self.terminate)
 
     def update(self, **changes: Unpack[Changes]) -> None:
-        """Changes a waiting or dead job, which keeps its steps. The error for any other job has the code `conflict`."""
+        """Changes a waiting or dead job, which keeps its steps and the options that are not given.
+
+        It takes `priority`, `delay` (from now) or `run_at`, `max_attempts` and `payload`. The payload is a job of the
+        same type, as in `update(payload=reindex.job(8))`. Only its arguments are used, and it must not have the option
+        `tx`.
+
+        Raises `WindlassError` with the code `conflict` if the job is neither waiting nor dead, or if the change is not
+        allowed, such as a payload with another unique key. The code is `other_kind` if you give a payload to a job of
+        another kind.
+        """
         refuse_unknown(changes, Changes)
         options: dict[str, Any] = {name: value for name, value in changes.items() if name != "payload"}
         body = OutgoingJob(self._kinds[0], None, **options).body()
@@ -156,7 +189,10 @@ class Handle(CeleryHints, Generic[R_co]):
         await in_thread(partial(self.update, **changes))
 
     def retry(self, *, reset_attempts: bool = False) -> None:
-        """Makes a dead, cancelled, expired or delayed job ready now. `reset_attempts` restores all of its attempts."""
+        """Makes a dead, cancelled, expired, retrying or delayed job ready now. It needs an operator's token.
+
+        `reset_attempts` restores all of its attempts.
+        """
         self._request(self._backend.retry, reset_attempts)
 
     @must_be_awaited
@@ -198,7 +234,10 @@ class Handle(CeleryHints, Generic[R_co]):
         return await in_thread(partial(self.send, name, value, idempotency_key=idempotency_key))
 
     def reset_step(self, name: str) -> None:
-        """Deletes a step of a dead or waiting job, so that it runs again. Otherwise the error is `conflict`."""
+        """Deletes a step of a dead or waiting job, so that the step runs again.
+
+        The error for a job in another state has the code `conflict`.
+        """
         check_name(name)
         self._request(self._backend.reset, "steps", name)
 

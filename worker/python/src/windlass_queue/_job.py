@@ -42,20 +42,67 @@ _creating_steps = threading.Lock()
 
 
 class Job:
-    """One attempt of a job. It is built from an entry of the response to `POST /fetch`."""
+    """One attempt of a running job, as `current_job` returns it.
+
+    ```python
+    from windlass_queue import Dead, current_job
+
+    @jobs.job
+    def export(rows: int) -> int:
+        job = current_job()
+        if rows < 0:
+            raise Dead("the number of rows is negative")
+        for row in range(rows):
+            if job.stop.is_set():
+                raise InterruptedError
+            job.progress(100 * row / rows, f"row {row}")
+        return rows
+    ```
+
+    The methods from `step` on save the job's progress and suspend it, as the manual's page "Steps and signals"
+    explains. In Python, these rules apply too:
+
+    - An `async def` handler must await their async forms, such as `astep`. The attempt fails if the handler returns
+      without having awaited one. A `@jobs.many` handler has no steps.
+    - A wait ends the run by raising `Suspended`. So does the next step in a stopping worker, and the job then continues
+      on another worker without using an attempt.
+    - Once `stop` is set, the next step raises `asyncio.CancelledError`, also in a `def` handler.
+    - Steps may run concurrently, for example with `asyncio.gather`. A wait or an error of the handler lets running
+      steps finish first.
+    - A wait cannot be inside a step. Concurrent waits are served one after the other, so use `wait_for_first` and not
+      `asyncio.wait`.
+
+    **Open and commit a transaction inside a step's function**, because a rollback does not undo the record of a step.
+
+    - A step or wait raises `RuntimeError` inside Django's `atomic()`, after its `set_autocommit(False)`, inside a
+      `begin()` block of SQLAlchemy 2, and inside a `transaction()` block of psycopg 3 or asyncpg.
+    - If a step's function or a turn of a loop returns with uncommitted writes of SQLAlchemy or psycopg 3, the job is
+      dead, and `save` raises after such writes. They are recognised by their text, so a `SELECT` of a function that
+      writes is missed, as are writes in other threads.
+    - Other drivers, such as psycopg2 and sqlite3, cannot be observed.
+    """
 
     def __init__(self, delivery: Mapping[str, Any], flows: Flows | None = None) -> None:
         self.id: str = delivery["id"]
+        """The job's id, which is the same in all attempts."""
         self.queue: str = delivery["queue"]
-        #: The kind. For a message it is the topic.
+        """The job's queue."""
         self.kind: str = delivery["kind"]
-        #: The payload as plain JSON values.
+        """The kind. For a message it is the topic."""
         self.payload: Any = delivery["payload"]
-        #: The number of this attempt, starting at 1. It becomes 1 again after a new step or a turn of a loop.
+        """The payload as plain JSON values."""
         self.attempt: int = delivery["attempt"]
+        """The number of this attempt, starting at 1.
+
+        It becomes 1 again when a step is saved under a new name or a turn of a loop ends, because the earlier failures
+        stop counting.
+        """
         self.max_attempts: int = delivery["max_attempts"]
+        """The number of attempts that the job may use, including the first."""
         self.tags: list[str] = delivery["tags"]
+        """The tags that the job was enqueued with."""
         self.headers: dict[str, str] = delivery["headers"]
+        """The job's headers, including those that the server adds."""
         self._stop = threading.Event()
         #: Whether the handler can see a stop, as after taking `stop`, so that it may return with its work undone.
         self._watches_stop = False
@@ -85,7 +132,10 @@ class Job:
 
     @property
     def stop(self) -> threading.Event:
-        """Set when the job is cancelled, times out or loses its lease, or the worker reaches its stop timeout."""
+        """Set when the job is cancelled, times out or loses its lease, or the worker reaches its stop timeout.
+
+        Check it in a long `def` handler, which cannot be interrupted unless it is isolated.
+        """
         self._watches_stop = True
         return self._stop
 
@@ -102,6 +152,7 @@ class Job:
 
     @property
     def group(self) -> str | None:
+        """The job's group, or `None`."""
         return self.headers.get("windlass-group")
 
     @property
@@ -111,6 +162,7 @@ class Job:
 
     @property
     def enqueued_at(self) -> datetime:
+        """When the job was enqueued, in UTC."""
         return datetime.fromtimestamp(self._delivery["enqueued_at"] / 1000, timezone.utc)
 
     @property
@@ -144,7 +196,10 @@ class Job:
         self._log.add(log_entry("INFO", safe_text(message)))
 
     def progress(self, percent: float, message: str = "") -> None:
-        """Reports progress from 0 to 100. It never blocks: the worker sends the latest value in the background."""
+        """Reports progress from 0 to 100, with a message that is cut to 512 bytes.
+
+        It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
+        """
         try:
             percent = int(min(max(percent, 0), 100))
         except (TypeError, ValueError):
@@ -154,7 +209,14 @@ class Job:
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Returns the value saved under `name`, or else calls the function and saves its result durably.
 
-        An exception is not saved. The value always passes through JSON, and gets the function's return type.
+        An exception is not saved. To enqueue in a step, return the handle's `id`.
+
+        The value always passes through JSON, and gets the function's return type. Without an annotation, as for a
+        `lambda` or `datetime.now`, it is plain JSON, whatever mypy infers. If the annotation cannot be evaluated, the
+        value must already be plain JSON.
+
+        The job is dead at once if the value cannot be saved, or if a proxy refuses it as too large for a minute,
+        because each attempt would repeat the effect.
         """
         value: T = self._blocking("step").step(name, function, args, kwargs)
         return value
@@ -166,15 +228,21 @@ class Job:
     @overload
     def astep(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Async[T]: ...
     def astep(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Async[Any]:
-        """Like `step`. A function that is not `async def` runs in a thread."""
+        """Like `step`. A function that is not `async def` runs in a thread.
+
+        mypy infers `Any` for an async function that has a parameter of the type `Any` or is a job type.
+        """
         steps = self._durable()
         return steps.tracked(f"astep({name!r})", lambda: steps.astep(name, function, args, kwargs))
 
     def try_step(self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1) -> T:
         """Like `step`, but saves an error too, and raises `StepFailed` for it in this run and all later ones.
 
-        It calls the function up to `attempts` times, unless that raises `Dead`. In between it suspends the job, first
-        for `backoff` and then twice as long each time, up to an hour. This uses none of the job's attempts.
+        It calls the function up to `attempts` times. In between it suspends the job, first for `backoff` (1 s by
+        default) and then twice as long each time, up to an hour. This uses none of the job's attempts. `Dead` from the
+        function ends the tries, and `Retry(after=...)` replaces the backoff.
+
+        To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
         """
         value: T = TriedStep(self._blocking("try_step"), name, function, attempts, backoff).run()
         return value
@@ -199,9 +267,10 @@ class Job:
 
         The function may use steps and waits. Call this once, before the first step that may have to be undone.
 
-        That run is a new one, and calls the function at the place of this call, once the job's earlier children have
-        ended. A list of compensations that the handler fills later is therefore empty. A step whose name the handler
-        has already saved does not run again, so give the function's steps names of their own.
+        That run is a new one. It calls the function at the place of this call, once the job's earlier children have
+        ended, and then ends with `Suspended`. A list of compensations that the handler fills later is therefore empty;
+        read the steps with `saved` instead. A step whose name the handler has already saved does not run again, so give
+        the function's steps names of their own.
         """
         Compensation(self._blocking("on_cancel"), function).run()
 
@@ -214,7 +283,8 @@ class Job:
         """Calls the function with `start` and then with each result, until that is `None`. Returns the last state.
 
         After each turn it saves the state, which gets the function's return type, and deletes the steps, waits and
-        signals of that turn.
+        signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
+        `contextvars.copy_context().run`.
         """
         state: T = Loop(self._blocking("loop"), name, function, start).run()
         return state
@@ -242,7 +312,10 @@ class Job:
     @overload
     def saved(self, name: str, of: type[T]) -> T | None: ...
     def saved(self, name: str, of: Any = Any) -> Any:
-        """Returns the value saved under `name` as the type `of`, or `None` if there is none."""
+        """Returns the value saved under `name` as the type `of`, or `None` if there is none.
+
+        Without `of`, the value is plain JSON.
+        """
         return self._blocking("saved").saved(name, of)
 
     @overload
@@ -278,7 +351,8 @@ class Job:
     def wait_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Returns the value of the signal `name` as the type `of`, or `TIMED_OUT` once `timeout` has passed.
 
-        Until then it suspends the job, as `sleep` does. The first call fixes the deadline.
+        Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
+        plain JSON. The first call fixes the deadline, and without `timeout` there is none.
         """
         return Wait(self._blocking("wait_for"), name, *_type_and_timeout(of, timeout)).run()
 
@@ -308,10 +382,10 @@ class Job:
     def wait_for_first(
         self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
     ) -> Any:
-        """Like `wait_for`, but returns the name and value of the signal that has arrived first, out of up to 16.
+        """Like `wait_for`, but returns the `Signal` that has arrived first, out of up to 16.
 
-        The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives
-        after the timeout is kept for a later wait.
+        The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives after
+        the timeout is kept for a later wait.
         """
         return WaitForFirst(self._blocking("wait_for_first"), name, signals, *_type_and_timeout(of, timeout)).run()
 
@@ -322,7 +396,10 @@ class Job:
     @overload
     def receive(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
     def receive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
-        """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`."""
+        """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`.
+
+        Calls for one series must not overlap.
+        """
         return Receive(self._blocking("receive"), name, *_type_and_timeout(of, timeout)).run()
 
     @overload
@@ -365,7 +442,11 @@ class Job:
     def run_all(self, name: str, jobs: Jobs, *, on: str = "success") -> list[Any]:
         """Enqueues jobs once, suspends this job until they have succeeded, and returns their results in order.
 
-        A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give `None`.
+        A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give
+        `None`.
+
+        Every run must pass the same jobs in the same order, or the attempt fails. Their kinds, queues and payloads are
+        compared. The order of a dict's keys does not count, and an argument that is annotated as a set is sorted.
         """
         return Children(self._blocking("run_all"), name, jobs, on).run()
 

@@ -33,7 +33,10 @@ Returned = TypeVar("Returned", default=Any)
 
 
 class Enqueueable(CeleryHints, Generic[P, R]):
-    """The methods that all job types have."""
+    """The methods that all job types have. This is the base class of `JobType` and `ManyJobType`.
+
+    A job type also has the attributes `kind`, `queue`, `aliases`, `function` and `app`, which is its `Windlass`.
+    """
 
     _instead: ClassVar = {
         "delay": "enqueue(...)",
@@ -67,7 +70,14 @@ class Enqueueable(CeleryHints, Generic[P, R]):
                     raise ValueError(f"the unique path {path!r} must begin with a parameter of {self.kind}: {known}")
 
     def using(self, **options: Unpack[Options]) -> Self:
-        """Returns this job type with other options. `headers` are merged, and all other options are replaced."""
+        """Returns this job type with other `Options`. `headers` are merged, and all other options are replaced.
+
+        ```python
+        async def after_payment(order: int) -> None:
+            receipt = send_receipt.using(group="acme", idempotency_key=f"receipt-{order}")
+            await receipt.aenqueue(order, to="ada@example.org")
+        ```
+        """
         refuse_unknown(options, Options)
         merged = {**self._options, **options}
         merged["headers"] = {**self._options.get("headers", {}), **options.get("headers", {})}
@@ -79,7 +89,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return changed
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
-        """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain` or a batch."""
+        """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain`, a batch or `run_all`."""
         return self._job_with(self._signature.encode_arguments(args, kwargs))
 
     def _job_with(self, payload: Any) -> OutgoingJob[R]:
@@ -88,10 +98,15 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         )
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
-        """Enqueues a job, and returns once the server has stored it.
+        """Enqueues a job with the function's arguments, and returns its `Handle` once the server has stored it.
 
-        Raises `TypeError` or `ValueError` for invalid arguments or options, `Unreachable` after the timeout,
-        `QueueFull` at a length limit, `StoreFull` at a quota or on a low disk, or `WindlassError` for another refusal.
+        With the option `tx`, it returns once the row is inserted. It raises:
+
+        - `TypeError` or `ValueError` for invalid arguments or options. A `TypeError` for an argument names the field.
+        - `QueueFull` at a length limit.
+        - `StoreFull` at a quota or on a low disk.
+        - `Unreachable` after the timeout of the `Windlass`, 5 s by default. The job may or may not exist.
+        - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
         """
         return self.app.enqueue_many([self.job(*args, **kwargs)])[0]
 
@@ -101,15 +116,33 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return (await self.app.aenqueue_many([self.job(*args, **kwargs)]))[0]
 
     def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
-        """Returns a job as a row of the outbox, for a database driver that `tx` does not accept."""
+        """Returns a job as a `Row` of the outbox, for a database driver that `tx` does not accept.
+
+        It runs the enqueue hooks. Insert the row in your own transaction.
+        """
         return self.app._row(self.job(*args, **kwargs))
 
     def handle(self, id: str | uuid.UUID) -> Handle[R]:
-        """Returns the handle of a job that was enqueued earlier. It looks in this job type's queue first."""
+        """Returns the handle of a job that was enqueued earlier, in whichever queue it is. It sends no request.
+
+        The handle looks in this job type's queue first. In other queues it finds only jobs of this kind and its
+        aliases.
+        """
         return self._handle(str(id).strip(), any_queue=True)
 
     def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
-        """Returns the job that holds the unique key that these arguments would have, or `None`. No hook runs."""
+        """Returns the job that holds the unique key that these arguments would have, or `None`.
+
+        ```python
+        def reindex_now(shop: int) -> bool:
+            if handle := reindex.find(shop):
+                handle.update(delay=0, priority=10)  # or handle.cancel()
+            return handle is not None
+        ```
+
+        No enqueue hook runs, so if a hook changes the queue or the unique key, pass the final values to `using`. Raises
+        `TypeError` without the option `unique`, and `ValueError` with the option `tx`.
+        """
         if (unique := self._options.get("unique")) is None:
             raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
         return self._find(unique, self._signature.encode_arguments(args, kwargs))
@@ -119,7 +152,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return await in_thread(functools.partial(self.find, *args, **kwargs))
 
     def find_by_key(self, key: str) -> Handle[R] | None:
-        """Returns the job that was enqueued with `Unique(key=key)` and still holds that key, or `None`."""
+        """Like `find`, for a job that was enqueued with `Unique(key=key)`."""
         if not isinstance(key, str):
             raise TypeError(f"the unique key must be a string, not {key!r}")
         return self._find(dataclasses.replace(self._options.get("unique") or Unique(), key=key, by=()), None)
@@ -143,18 +176,26 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):
-    """A function that can be enqueued. Calling it runs the function directly."""
+    """A function that can be enqueued, as `Windlass.job` returns it. Calling it runs the function directly.
+
+    `Enqueueable` describes its methods: `enqueue`, `using`, `job`, `handle`, `find`, `find_by_key` and `row`.
+    """
 
     function: Callable[P, Returned]
+    """The function without the decorator."""
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Returned:
         return self.function(*args, **kwargs)
 
 
 class ManyJobType(Enqueueable[[Item], R], Generic[Item, R, Returned]):
-    """A function for many jobs. `enqueue` takes one item. Calling it with a list runs the function directly."""
+    """A function for many jobs, as `Windlass.many` returns it. Calling it with a list runs the function directly.
+
+    `Enqueueable` describes its methods. `enqueue` and `job` take one item.
+    """
 
     function: Callable[[list[Item]], Returned]
+    """The function without the decorator."""
 
     def __call__(self, items: list[Item], /) -> Returned:
         return self.function(items)

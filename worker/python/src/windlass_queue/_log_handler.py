@@ -17,6 +17,7 @@ class AttemptLogHandler(logging.Handler):
     """
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Adds the formatted record to the log of each job that the calling handler runs."""
         jobs, _ = running.get(((), False))
         # The worker's own record of a failure would only repeat the error.
         if not jobs or record.name == "windlass":

@@ -31,9 +31,13 @@ class BatchCounts:
     """The numbers of jobs in a batch. As an annotation, it receives the result of a batch."""
 
     total: int
+    """The number of jobs that were added."""
     succeeded: int
+    """The number of jobs that have succeeded."""
     dead: int
+    """The number of dead jobs."""
     cancelled: int
+    """The number of cancelled jobs."""
 
 
 @dataclasses.dataclass(frozen=True, eq=False, repr=False)
@@ -94,11 +98,20 @@ class Node(_Argument, Generic[R_co]):
         return self
 
     def on(self, outcome: On) -> Edge:
-        """Returns an argument for `Workflow.add` that waits for this outcome instead of success."""
+        """Returns an argument for `Workflow.add` or `after` that waits for this outcome instead of success.
+
+        With `"end"`, the later node starts however this one has ended, and gets `None` unless the job has succeeded.
+        With `"death"`, it starts only if this one is dead, and gets the job's `id` and `error`, or the counts of a
+        batch.
+        """
         return Edge(self, outcome)
 
     def after(self, *nodes: Node[Any] | Edge, on: On = "success") -> Self:
-        """Makes this node wait for others without receiving their results, and returns it."""
+        """Makes this node wait for others without receiving their results, and returns it.
+
+        `on` is `"success"`, `"end"` or `"death"`, as in `Node.on`. A batch and the node of `Workflow.on_failure` cannot
+        wait, and raise `TypeError`.
+        """
         self._workflow._check_unstarted()
         if self._job is None:
             raise TypeError("a batch is open from the start and cannot wait; for that, add a job that calls run_all")
@@ -113,7 +126,7 @@ class Node(_Argument, Generic[R_co]):
 
 
 class Batch(Node[R_co]):
-    """A node for any number of jobs."""
+    """A `Node` for any number of jobs. `Workflow.batch` returns one, and `WorkflowHandle.fill` adds its jobs."""
 
     def __init__(self, workflow: Workflow[Any], name: str, results: bool) -> None:
         super().__init__(workflow, name, unchanged, None, [], True)

@@ -22,24 +22,36 @@ _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(","
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Unique:
-    """Allows only one job at a time with the same unique key. Without `by` and `key`, the key is the payload."""
+    """The option `unique`, which allows only one job at a time with the same key in a queue.
 
-    #: Parameters, or paths such as `order.id`, whose values form the key.
+    ```python
+    from windlass_queue import Unique
+
+    @jobs.job(queue="search", delay="10s", unique=Unique(by=["shop"], until="start", on_conflict="debounce"))
+    def reindex(shop: int) -> None: ...
+    ```
+
+    The attributes are keyword arguments. Without `by` and `key`, the key is the payload. The manual's page "Unique
+    jobs" explains each value.
+    """
+
     by: Sequence[str] = ()
+    """Parameters, or paths such as `order.id`, whose values form the key."""
     key: str | None = None
-    #: How long a job holds its key. The default is `end`.
+    """A key of 1 to 1,024 bytes, in place of `by`."""
     until: Literal["start", "end", "success", "time"] | None = None
-    #: The duration for `until="time"`, and otherwise an upper limit.
+    """How long a job holds its key. The default is `end`."""
     for_: Duration | None = None
-    #: Whether only jobs of the same `kind` (the default) can conflict, or all jobs of the `queue`.
+    """The duration for `until="time"`, and otherwise an upper limit."""
     per: Literal["kind", "queue"] | None = None
-    #: What happens if another job holds the key. The default is `skip`.
+    """Whether only jobs of the same `kind` (the default) can conflict, or all jobs of the `queue`."""
     on_conflict: Literal["skip", "refuse", "replace", "reschedule", "debounce"] | None = None
-    #: Whether a request during a run creates one waiting job, which starts when that run has ended.
+    """What happens if another job holds the key. The default is `skip`."""
     rerun: bool = False
+    """Whether a request during a run creates one waiting job, which starts when that run has ended."""
 
     def body(self) -> dict[str, Any]:
-        """Returns the option in its form in the HTTP API."""
+        """@private Returns the option in its form in the HTTP API."""
         for_ms = None if self.for_ is None else milliseconds(self.for_, "for_")
         fields = {"key": self.key, "until": self.until, "per": self.per, "on_conflict": self.on_conflict}
         return without_none({"by": names(self.by) or None, "for_ms": for_ms, "rerun": self.rerun or None, **fields})
@@ -79,7 +91,39 @@ class MessageOptions(CommonOptions, total=False):
 
 
 class Options(JobOptions, MessageOptions, total=False):
-    """The options of `using`."""
+    """The options of a job. The decorator sets the defaults, and `Enqueueable.using` changes them for one call.
+
+    | option | value | default |
+    |---|---|---|
+    | `queue` | the name of a queue | `"default"` |
+    | `group` | the customer or account of the job, up to 128 bytes | none |
+    | `priority` | -128 to 127; higher runs first | 0 |
+    | `max_attempts` | 1 to 10,000, including the first | 20 |
+    | `backoff` | `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"` | 2 s, doubling up to 2 days |
+    | `delay` | a `Duration` until the job is due | none |
+    | `expires_in` | a `Duration` after which the job does not start | never |
+    | `timeout` | a `Duration` for each attempt | no limit |
+    | `retention` | a `Duration` for which the finished job is kept | that of the queue |
+    | `tags` | a list of strings for searching | none |
+    | `needs` | a list of the labels that a worker must have | none |
+    | `headers` | a dict of strings; `using` adds to those of the decorator | none |
+    | `unique` | a `Unique` | none |
+
+    The decorator does not take the following options:
+
+    - `run_at`: a `datetime` with a time zone, in place of `delay`.
+    - `idempotency_key` (any text) or `id` (a UUID): the same value in the same queue creates no second job. If a job of
+      another kind has used the key, or an id that is not of version 7, `enqueue` raises `WindlassError` with the code
+      `idempotency_key_reused`.
+    - `tx`: a database session or connection whose transaction the job joins. `None` means no transaction, and `False`
+      also ignores Django's `atomic()`. In a transaction, an `id` of version 7 raises `ValueError` because the outbox
+      refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page "Python".
+
+    The package checks the options and the payload's size against the server's limits, and raises `TypeError` or
+    `ValueError`. It checks at the declaration, in `using`, and after the `before_enqueue` hooks. It also refuses a job
+    that would expire before it is due. A queue name that is not plain is checked only at the call, because an AMQP
+    client may have declared the queue.
+    """
 
 
 class Changes(TypedDict, total=False):
@@ -120,18 +164,24 @@ def unchanged(value: Any) -> Any:
 
 @dataclasses.dataclass(slots=True, eq=False)
 class OutgoingJob(Generic[R_co]):
-    """A job or message that is not enqueued yet. A `before_enqueue` hook may change its attributes."""
+    """A job or message that is not enqueued yet. `Enqueueable.job` returns one, and the enqueue hooks get one.
+
+    Besides the attributes below, it has one for each of the `Options`. A `before_enqueue` hook may change them.
+    """
 
     kind: str
-    #: The payload as plain JSON values.
+    """The kind. For a message it is the topic."""
     payload: Any
+    """The payload as plain JSON values."""
     _: dataclasses.KW_ONLY
-    #: The queue. It is empty for a message.
     queue: str = DEFAULT_QUEUE
-    #: The topic of a message, or `None` for a job.
+    """The queue. It is empty for a message."""
     topic: str | None = None
+    """The topic of a message, or `None` for a job."""
     exchange: str | None = None
+    """The exchange of a message, or `None` for `amq.topic`."""
     must_route: bool = False
+    """Whether it is an error if the message reaches no queue or stream."""
     priority: int | None = None
     delay: Duration | None = None
     run_at: datetime | None = None
@@ -145,8 +195,8 @@ class OutgoingJob(Generic[R_co]):
     tags: list[str] = dataclasses.field(default_factory=list)
     headers: dict[str, str] = dataclasses.field(default_factory=dict)
     unique: Unique | None = None
-    #: Unless the caller chose an id, it is set after the `before_enqueue` hooks.
     id: str | uuid.UUID | None = None
+    """The id. Unless the caller chose one, it is set after the `before_enqueue` hooks."""
     idempotency_key: str | None = None
     tx: object = None
     #: Converts the result from plain JSON values to the handler's return type.
@@ -172,7 +222,7 @@ class OutgoingJob(Generic[R_co]):
         return copy
 
     def choose_id(self) -> str:
-        """Returns the id that was given or that follows from the idempotency key, or else a new one."""
+        """@private Returns the id that was given or that follows from the idempotency key, or else a new one."""
         key = self.idempotency_key
         if self.id is not None:
             if key is not None:
@@ -191,7 +241,7 @@ class OutgoingJob(Generic[R_co]):
         return derived_id(f"key of {self.exchange or DEFAULT_EXCHANGE} {self.topic} {key}")
 
     def body(self) -> dict[str, Any]:
-        """Returns the body of `POST /jobs` without `id`, after checking the options. A message has no `queue`."""
+        """@private Returns the body of `POST /jobs` without `id`, and checks the options. A message has no `queue`."""
         if self.unique is not None and not isinstance(self.unique, Unique):
             raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
         if self.delay is not None and self.run_at is not None:

@@ -43,16 +43,21 @@ class ListedJob:
     """A job at the moment of a search. `job_type.handle(job.id)` cancels, retries or awaits it."""
 
     id: str
+    """The job's id."""
     queue: str
+    """The job's queue."""
     kind: str
+    """The kind. For a message it is the topic."""
     state: str
-    #: The payload as plain JSON values.
+    """One of the states in `Status.state`."""
     payload: Any
-    #: The number of attempts used, including a running one.
+    """The payload as plain JSON values."""
     attempt: int
+    """The number of attempts used, including a running one."""
     enqueued_at: datetime
-    #: Why the job is in this state, for example its last error.
+    """When the job was enqueued, in UTC."""
     reason: str
+    """Why the job is in this state, for example its last error."""
 
 
 def listed(view: Mapping[str, Any]) -> ListedJob:

@@ -23,10 +23,12 @@ _SERIES_STEP = Key("steps", "windlass:series")
 
 @dataclasses.dataclass(frozen=True)
 class Signal(Generic[T_co]):
-    """The signal that has ended a `wait_for_first`."""
+    """The signal that has ended a `Job.wait_for_first`."""
 
     name: str
+    """The signal's name."""
     value: T_co
+    """The value that was sent with it."""
 
 
 class Wait:

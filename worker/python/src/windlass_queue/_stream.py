@@ -54,17 +54,19 @@ class StreamConsumer:
     """A consumer of a stream, or a queue that subscribes to it."""
 
     name: str
+    """The name of the consumer or queue."""
     is_queue: bool
-    #: The next message to read.
+    """Whether it is a subscribed queue."""
     offset: int
-    #: The number of retained messages from `offset` on, whether or not they match.
+    """The next message to read."""
     lag: int
-    #: The number of messages that retention has deleted before they were read.
+    """The number of retained messages from `offset` on, whether or not they match."""
     missed: int
-    #: Why a subscribed queue gets no messages now, or an empty text. Servers before 0.1.2 do not report it.
+    """The number of messages that retention has deleted before they were read."""
     waits_because: str = ""
-    #: Why the reader needs an operator, or an empty text. Servers before 0.1.2 do not report it.
+    """Why a subscribed queue gets no messages now, or an empty text."""
     problem: str = ""
+    """Why the reader needs an operator, or an empty text."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -72,25 +74,45 @@ class StreamStatus:
     """The settings, offsets and readers of a stream at one moment."""
 
     name: str
+    """The stream's name."""
     topics: list[str]
+    """The topic patterns whose messages it keeps."""
     max_age: timedelta | None
+    """How long it keeps a message, or `None` for no limit."""
     max_bytes: int | None
-    #: The offset of the oldest retained message, and the offset that the next message will have.
+    """How many bytes it keeps, or `None` for no limit."""
     first: int
+    """The offset of the oldest retained message."""
     end: int
-    #: The stored size of the retained messages.
+    """The offset that the next message will have."""
     bytes: int
+    """The stored size of the retained messages."""
     oldest_at: datetime | None
+    """The time of the oldest retained message, or `None`."""
     newest_at: datetime | None
-    #: The readers, with the highest lag first. `Windlass.streams` returns only the first 20.
+    """The time of the newest retained message, or `None`."""
     consumers: list[StreamConsumer]
+    """The readers, with the highest lag first. `Windlass.streams` returns only the first 20."""
     consumer_count: int
-    #: The time after which a consumer that leaves messages unread is deleted, or `None` for never.
+    """The number of all readers, including those that `consumers` leaves out."""
     consumer_expiry: timedelta | None = None
+    """The time after which a consumer that leaves messages unread is deleted, or `None` for never."""
 
 
 class Stream:
-    """A stream, which need not exist yet. The methods that begin with `a` do not block the event loop."""
+    """A stream, which need not exist yet. `Windlass.stream` returns one. A client with `spread` refuses streams.
+
+    ```python
+    orders = jobs.stream("orders")
+
+    def record_orders() -> None:
+        orders.set(topics=["orders.#"], max_age="30d", max_bytes=None)
+        jobs.publish_many([("orders.eu.created", {"total": 120}), ("orders.us.created", {"total": 80})])
+
+    def audit_orders() -> list[int]:
+        return [message.payload["total"] for message in orders.read(consumer="audit", start="first", follow=False)]
+    ```
+    """
 
     def __init__(self, app: Windlass, name: str) -> None:
         self._app, self.name = app, _name("stream", name).strip()
@@ -100,7 +122,13 @@ class Stream:
         return f"<Stream {self.name}>"
 
     def set(self, **settings: Unpack[StreamSettings]) -> StreamStatus:
-        """Creates the stream, or changes the settings that are given. `None` removes a limit."""
+        """Creates the stream, or changes the settings that are given. `None` removes a limit.
+
+        - `topics`: the topic patterns whose messages it keeps.
+        - `max_age`: how long it keeps a message. A new stream has 7 days.
+        - `max_bytes`: how much it keeps, as a number of bytes or a string. A new stream has 1 GiB.
+        - `consumer_expiry`: deletes a consumer that has left messages unread for this long. The default is never.
+        """
         refuse_unknown(settings, StreamSettings)
         body: dict[str, Any] = {}
         if "topics" in settings:
@@ -116,6 +144,7 @@ class Stream:
             return status_of(self._app.server.request("PUT", self._path, body))
 
     async def aset(self, **settings: Unpack[StreamSettings]) -> StreamStatus:
+        """Like `set`, without blocking the event loop."""
         return await in_thread(partial(self.set, **settings))
 
     def get(self) -> StreamStatus:
@@ -123,6 +152,7 @@ class Stream:
         return status_of(self._app.server.request("GET", self._path))
 
     async def aget(self) -> StreamStatus:
+        """Like `get`, without blocking the event loop."""
         return await in_thread(self.get)
 
     def delete(self) -> int:
@@ -131,6 +161,7 @@ class Stream:
         return count
 
     async def adelete(self) -> int:
+        """Like `delete`, without blocking the event loop."""
         return await in_thread(self.delete)
 
     def seek(self, consumer: str, start: StreamStart) -> StreamConsumer:
@@ -139,6 +170,7 @@ class Stream:
         return _consumer_of(self._app.server.request("PUT", self._consumer_path(consumer), body))
 
     async def aseek(self, consumer: str, start: StreamStart) -> StreamConsumer:
+        """Like `seek`, without blocking the event loop."""
         return await in_thread(self.seek, consumer, start)
 
     def delete_consumer(self, consumer: str) -> None:
@@ -146,31 +178,65 @@ class Stream:
         self._app.server.request_once("DELETE", self._consumer_path(consumer))
 
     async def adelete_consumer(self, consumer: str) -> None:
+        """Like `delete_consumer`, without blocking the event loop."""
         await in_thread(self.delete_consumer, consumer)
 
     def subscribe(
         self, queue: str, *, topics: str | Sequence[str] = (), filter: str = "", start: StreamStart = "next"
     ) -> None:
-        """Makes each matching message a job in `queue`, in place of its topics. `start` counts only the first time."""
+        """Makes each matching message a job in `queue`, in place of its topics. `start` counts only the first time.
+
+        Without `topics`, all messages match. A handler with `Windlass.subscribe` for this queue then sets its topics,
+        and the queue keeps the stream. The worker fails at its start if the stream cannot receive a new topic.
+        """
         body = {"stream": self.name, "topics": names(topics), "filter": filter, "from": _position(start)}
         self._app.server.request("PUT", f"/subscriptions/{segment(queue_name(queue))}", body)
 
     async def asubscribe(
         self, queue: str, *, topics: str | Sequence[str] = (), filter: str = "", start: StreamStart = "next"
     ) -> None:
+        """Like `subscribe`, without blocking the event loop."""
         await in_thread(partial(self.subscribe, queue, topics=topics, filter=filter, start=start))
 
     def read(self, **options: Unpack[ReadOptions]) -> Generator[StreamMessage, None, None]:
-        """Yields the messages in order. The first request is sent when the loop begins.
+        """Yields the messages in order. The first request is sent when the loop begins, and resolves `start`.
 
-        A message counts as done when the loop asks for the next one. So a consumer gets a message again if the loop
-        was left while handling it, by an exception or by `break`. If the stream is deleted and created again, the loop
-        raises `WindlassError` with the code `conflict`, or `not_found` if it notices the deletion first.
+        - `consumer`: the name under which the position is stored. By default it is not stored.
+        - `start`: a `StreamStart`, by default `"next"`. A consumer uses it only the first time.
+        - `topics`: topic patterns, one of which a message must match.
+        - `where`: a filter such as `args.total>100`.
+        - `follow`: whether to wait for new messages, which is the default. The reader then logs a warning and keeps
+          trying while the server is unreachable. Otherwise it raises `Unreachable` after the timeout of the `Windlass`,
+          and ends with the messages that the stream had at its first read.
+
+        A message counts as done when the loop asks for the next one. After an exception, `break` or `return` in the
+        loop's body, a consumer therefore gets that message again. To go on after it, call
+        `seek(consumer, message.offset + 1)` once the iterator is closed.
+
+        The position is stored once a second between messages, and when the iterator is closed. Leaving a `for` loop
+        closes it, unless a variable still refers to it.
+
+        If the stream is deleted, the loop raises `WindlassError` with the code `not_found`, or `conflict` once it has
+        been created again. The old position is not stored in the new stream.
         """
         return self._reader(options).read()
 
     def aread(self, **options: Unpack[ReadOptions]) -> AsyncGenerator[StreamMessage, None]:
-        """Like `read`, for `async for`. Use `contextlib.aclosing` to wait for the last position to be stored."""
+        """Like `read`, for `async for`.
+
+        After the loop, Python closes the iterator in the background. Use `contextlib.aclosing` to wait until the
+        position is stored, or the next loop can repeat messages and a `seek` can be undone.
+
+        ```python
+        import contextlib
+
+        async def follow_orders() -> None:
+            reader = orders.aread(consumer="search", topics="orders.eu.*", where="args.total>100")
+            async with contextlib.aclosing(reader):
+                async for message in reader:
+                    print(message.offset, message.time, message.topic, message.payload)
+        ```
+        """
         return self._reader(options).aread()
 
     def _reader(self, options: ReadOptions) -> Reader:

@@ -32,20 +32,24 @@ log = logging.getLogger("windlass")
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class StreamMessage:
-    """A message of a stream."""
+    """A message of a stream, as `Stream.read` yields it."""
 
-    #: The position in the stream. Offsets rise, but can have gaps.
     offset: int
+    """The position in the stream. Offsets rise, but can have gaps."""
     id: str
-    #: When the message was stored, in UTC.
+    """The id that the message was published with."""
     time: datetime
+    """When the message was stored, in UTC."""
     exchange: str
+    """The exchange that it was published to."""
     topic: str
-    #: The topic, unless the publisher chose another kind.
+    """Its topic, or routing key."""
     kind: str
-    #: Plain JSON values. As in a job, other content is `{"content_type": ..., "base64": ...}`.
+    """The topic, unless the publisher chose another kind."""
     payload: Any
+    """Plain JSON values. As in a job, other content is `{"content_type": ..., "base64": ...}`."""
     headers: dict[str, str]
+    """The headers that it was published with."""
 
 
 class Consumer(NamedTuple):

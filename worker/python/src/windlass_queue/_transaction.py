@@ -17,10 +17,15 @@ from ._options import OutgoingJob, encode_json, without_none
 
 
 class Row(NamedTuple):
-    """The values for `INSERT INTO windlass_outbox (id, job)`, as text."""
+    """A row of the outbox, as `Enqueueable.row` and `Windlass.message_row` return it.
+
+    It has the parameters for `INSERT INTO windlass_outbox (id, job) VALUES (%s::uuid, %s::json)`.
+    """
 
     id: str
+    """The job's id, as text."""
     job: str
+    """The job, as JSON text."""
 
 
 class Destination(NamedTuple):

@@ -36,15 +36,18 @@ _Prepare = Callable[[OutgoingJob[Any]], tuple[OutgoingJob[Any], dict[str, Any]]]
 
 
 class Workflow(Generic[R]):
-    """A graph of jobs that has not been started. `jobs.workflow` and `jobs.chain` return one."""
+    """A graph of jobs that has not been started. `Windlass.workflow` and `Windlass.chain` return one.
+
+    Once it has started or is part of a schedule, a change of the graph raises `RuntimeError`.
+    """
 
     def __init__(
         self, app: Windlass, name: str | None, retention: Duration | None, deadline: Duration | None = None
     ) -> None:
         if name is not None and not isinstance(name, str):
             raise TypeError(f"the name of a workflow must be a string, not {name!r}")
-        #: The given name, or a random one.
         self.name = str(uuid.uuid4()) if name is None else name
+        """The given name, or a random one."""
         self._app, self._is_named = app, name is not None
         self._retention_ms = None if retention is None else milliseconds(retention, "retention")
         self._deadline_ms = None if deadline is None else milliseconds(deadline, "deadline")
@@ -68,8 +71,12 @@ class Workflow(Generic[R]):
     def add(self, job: Any, /, *args: Any, **kwargs: Any) -> Node[Any]:
         """Adds a job with the arguments of `enqueue`. A node among them is an edge, and stands for its result.
 
-        It also takes a Django task. The new node is named after its kind. Further nodes of that kind get `-2`, `-3`
-        and so on.
+        Write `flow.add(ship, order, receipt=paid)`, and pass `ship.using(...)` for options. It also takes a Django
+        task, or a job without further arguments. The new node is named after its kind. Further nodes of that kind get
+        `-2`, `-3` and so on.
+
+        A node must be a whole argument, and not part of a list or model. mypy checks the other arguments, but accepts a
+        node for any parameter; the worker checks its result against the annotation.
         """
         if isinstance(job, OutgoingJob) and not (args or kwargs):
             return self._add_job(job, [])
@@ -167,6 +174,9 @@ class Workflow(Generic[R]):
         """Stores the whole workflow or nothing, and enqueues the jobs that wait for no other.
 
         If a workflow with this name is kept, nothing is started and the handle refers to that one.
+
+        A workflow cannot join a transaction, and starts at once even inside Django's `atomic()`. Use
+        `transaction.on_commit(flow.start)` there.
         """
         hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
         with hooks.reporting_errors():

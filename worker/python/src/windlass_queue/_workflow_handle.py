@@ -46,14 +46,14 @@ _ASYNC_WAIT_MAX = 1.0
 class NodeStatus:
     """The state of a node at one moment."""
 
-    #: `held`, `running`, `succeeded`, `dead`, `cancelled` or `skipped`.
     state: str
-    #: Why the node is in this state, for example its job's error. It may be empty.
+    """`held`, `running`, `succeeded`, `dead`, `cancelled` or `skipped`."""
     reason: str
-    #: The id of the node's job, once it is enqueued. It is `None` for a batch.
+    """Why the node is in this state, for example its job's error. It may be empty."""
     job_id: str | None
-    #: The counts of a batch. They are `None` for a job.
+    """The id of the node's job, once it is enqueued. It is `None` for a batch."""
     counts: BatchCounts | None
+    """The counts of a batch. They are `None` for a job."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -61,16 +61,18 @@ class WorkflowStatus:
     """The state of a workflow at one moment."""
 
     id: str
-    #: `running`, `succeeded`, `dead` or `cancelled`.
+    """The workflow's id, which differs from that of a later workflow with the same name."""
     state: str
-    #: The nodes by name, in the order of adding.
+    """`running`, `succeeded`, `dead` or `cancelled`."""
     nodes: dict[str, NodeStatus]
+    """The nodes by name, in the order of adding."""
 
 
 class WorkflowHandle(Generic[R]):
     """A workflow that has started. Its methods take a node, or the name of one.
 
-    The handle from `start` refers to that workflow only. The one from `workflow_handle` refers to the name.
+    The handle from `Workflow.start` refers to that workflow only, even if its name is used again. The one from
+    `Windlass.workflow_handle` refers to the name.
     """
 
     def __init__(
@@ -84,8 +86,9 @@ class WorkflowHandle(Generic[R]):
         _id: str | None = None,
     ) -> None:
         self.name = name
-        #: Whether a workflow with this name already existed, so that nothing was started.
+        """The workflow's name."""
         self.duplicate = duplicate
+        """Whether a workflow with this name already existed, so that nothing was started."""
         self._app, self._flows, self._graph = app, flows, graph
         #: The id, if it is known, because a later workflow may get the same name.
         self._address = _id or name
@@ -104,7 +107,8 @@ class WorkflowHandle(Generic[R]):
     def wait(self, timeout: Duration | None = None) -> WorkflowStatus:
         """Waits until the workflow stops running, also across outages of the server. It may then be dead.
 
-        Raises `TimeoutError` after `timeout`. By default there is no time limit.
+        Raises `TimeoutError` after `timeout`, and `ResultGone` if the server does not have the workflow. By default
+        there is no time limit. Up to four threads wait with a request that the server holds, and further ones poll.
         """
         return _status(self._wait(timeout))
 
@@ -121,7 +125,7 @@ class WorkflowHandle(Generic[R]):
     def result(self, node: Node[Any] | str | None = None, *, timeout: Duration | None = None) -> Any:
         """Waits as `wait` does, and returns the result of a node, by default the last one.
 
-        Raises `WorkflowFailed` if that node has not succeeded.
+        For a node's name, the result is plain JSON. Raises `WorkflowFailed` if that node has not succeeded.
         """
         name = None if node is None else self._name_of(node)
         return self._result_of(self._wait(timeout), name, node)
@@ -138,7 +142,10 @@ class WorkflowHandle(Generic[R]):
         return await in_thread(self._result_of, await self._await(timeout), name, node)
 
     def cancel(self) -> None:
-        """Starts no further node, and cancels the jobs. The error for a workflow that has succeeded is `conflict`."""
+        """Starts no further node, and cancels the jobs. The error for a workflow that has succeeded is `conflict`.
+
+        The node of `Workflow.on_failure` and the compensation of the jobs still run.
+        """
         self._flows.cancel(self._address)
 
     @must_be_awaited
@@ -217,6 +224,7 @@ class WorkflowHandle(Generic[R]):
         """Adds the jobs of any iterable to a batch, closes it, and returns its total number of jobs.
 
         After an error the batch stays open. Repeating the call with the same jobs adds only those that are missing.
+        Some may be added twice if the list has changed.
         """
         self._addition(batch, ContentKeys("fill")).send(jobs)
         return self.close(batch)

@@ -62,9 +62,11 @@ class Supervision(NamedTuple):
 
 
 class Worker:
-    """Runs jobs while it is entered with `async with`. `async def` handlers run on the loop that enters it.
+    """A worker inside the application, as `Windlass.worker` returns it.
 
-    Leaving the block stops the worker. It raises the `WindlassError` with which the server refused the worker, if any.
+    It runs jobs while it is entered with `async with`, and can be entered only once. `async def` handlers run on the
+    loop that enters it. Leaving the block stops the worker, and raises the `WindlassError` with which the server
+    refused the worker, if any.
     """
 
     def __init__(
@@ -75,8 +77,8 @@ class Worker:
         declare: bool = True,
     ) -> None:
         refuse_green_threads()
-        #: The id under which the server lists this worker.
         self.id = str(uuid.uuid4())
+        """The id under which the server lists this worker."""
         self._apps, self._options, self._supervision = apps, options, supervision
         self._status = None if supervision is None else supervision.status
         self._servers = [WorkerConnection(server.settings) for server in apps[0]._servers()]
@@ -92,8 +94,8 @@ class Worker:
             raise ValueError("the application has no jobs; import the modules that use @jobs.job where jobs is defined")
         self._check_isolation()
         self._exit_stack: contextlib.AsyncExitStack | None = None
-        #: Set once the worker has stopped and left the server.
         self.finished = threading.Event()
+        """Set once the worker has stopped and left the server."""
         self._result: Future[None] = Future()
         # A cancelled `wait` must not cancel the future.
         self._result.set_running_or_notify_cancel()

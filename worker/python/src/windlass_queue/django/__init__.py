@@ -1,9 +1,12 @@
 """The Django application: a backend for `django.tasks`, the command `windlass_worker`, and the outbox table.
 
-    INSTALLED_APPS += ["windlass_queue.django"]
-    TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
+```python
+INSTALLED_APPS += ["windlass_queue.django"]
+TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
+```
 
 While the application is installed, a job that is enqueued inside `atomic()` exists only if the transaction commits.
+`Backend` and `job` need Django 6.0 or later. The manual's page "Django" describes the settings and the worker.
 """
 
 from __future__ import annotations

@@ -29,7 +29,13 @@ R = TypeVar("R")
 
 
 class Backend(BaseTaskBackend):
-    """Enqueues Django's tasks as jobs. The kind is the task's `module_path`, and the payload `{"args", "kwargs"}`."""
+    """The backend for `django.tasks`. It supports priorities, `run_after`, async tasks and results.
+
+    A job's kind is the task's `module_path`, and its payload is `{"args": [...], "kwargs": {...}}`.
+
+    The signals `task_started` and `task_finished` are sent for every attempt. If another attempt follows, the status in
+    `task_finished` is `READY`.
+    """
 
     task_class = WindlassTask
     supports_defer = True
@@ -42,6 +48,11 @@ class Backend(BaseTaskBackend):
         self._entry = Entry(alias, params)
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Reports a missing application as `windlass.E001`.
+
+        With the application installed, `manage.py check` also reports wrong `QUEUES` (`E002`), an unknown or wrong
+        option (`E003`), an unusable `outbox` (`E004`), and a wrong `windlass` or server address (`E005`).
+        """
         # The application has the other checks, because they also apply to Django 5.2.
         if apps.is_installed("windlass_queue.django"):
             return []
@@ -49,7 +60,10 @@ class Backend(BaseTaskBackend):
         return [checks.Error(f"TASKS[{self.alias!r}] needs the Windlass application", hint, id="windlass.E001")]
 
     def validate_task(self, task: AnyTask) -> None:
-        """Django calls this for every task that is declared, so it also records the tasks that a worker may run."""
+        """Raises `InvalidTask` for a task with a wrong queue or option.
+
+        Django calls this for every task that is declared, so it also records the tasks that a worker may run.
+        """
         self._entry.queues()
         super().validate_task(task)
         if (problem := find_problem(JOB_OPTIONS | own_options(task))) is not None:
@@ -57,6 +71,12 @@ class Backend(BaseTaskBackend):
         imported.setdefault(task.module_path, task)
 
     def enqueue(self, task: Task[P, R], args: Sequence[Any], kwargs: dict[str, Any]) -> TaskResult[P, R]:
+        """Enqueues a task, or inside `atomic()` makes it part of the transaction. The result has its id at once.
+
+        Arguments and results are converted by Django's rules, so a tuple arrives as a list and keys as strings. A dict
+        with keys such as `1` and `"1"` raises `TypeError`. Outside a transaction, the errors are those of
+        `windlass_queue.Enqueueable.enqueue`.
+        """
         self.validate_task(task)
         # Django converts the arguments to JSON values here, or refuses them.
         result = Result(
@@ -81,6 +101,25 @@ class Backend(BaseTaskBackend):
         return cast("TaskResult[P, R]", result)
 
     def get_result(self, result_id: str) -> AnyResult:
+        """Returns the result of a task, in any process. `TaskResult.refresh` uses it too.
+
+        | status | state of the job |
+        |---|---|
+        | `READY` | `scheduled`, `ready`, `retrying`, or still in the outbox |
+        | `RUNNING` | `running` |
+        | `SUCCESSFUL` | `succeeded` |
+        | `FAILED` | `dead`, `cancelled`, `expired`, or a row of the outbox that the server has refused |
+
+        - `return_value` raises `windlass_queue.ResultGone` if the value was larger than 1 MiB.
+        - `errors` has an entry for each failed attempt. If there is no traceback, as after a lost worker, a
+          cancellation, `Retry` or `Dead`, its class is `windlass_queue.JobFailed`.
+        - The result's `task` has the job's priority, and as `run_after` the time at which the job was last due. So has
+          `context.task_result.task`, at the cost of one request for each attempt. In the signals of a task without
+          `takes_context`, both are the declared values.
+
+        Raises `TaskResultDoesNotExist` after the retention, and before the commit that sends the task. If the database
+        role may not `SELECT` from `windlass_outbox`, it is also raised while the task is still in that table.
+        """
         try:
             id = str(uuid.UUID(str(result_id).strip()))
         except ValueError:

@@ -66,8 +66,10 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
 def job(task: Task[P, R], /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
     """Returns a call of a task as a job for `schedule`, `chain`, a batch, `run_all` or `enqueue_many`.
 
-    Raises `TypeError` if the arguments do not fit the function or are not JSON values. Django's signal `task_enqueued`
-    is not sent for such a job.
+    The job has the options of the task and of `OPTIONS`, so by default one attempt. `get_result` finds it by the job's
+    id. Django's signal `task_enqueued` is not sent for it. The same holds for a task in a workflow or schedule.
+
+    Raises `TypeError` if the arguments do not fit the function or are not JSON values.
     """
     made, nodes = job_around_nodes(task, args, kwargs)
     if nodes:

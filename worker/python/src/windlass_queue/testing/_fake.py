@@ -43,7 +43,16 @@ def windlass_fake() -> Iterator[Fake]:
 
 
 class Fake(Runner):
-    """Records jobs at the call, also inside a transaction. It applies no backoff, unique keys, limits or filters."""
+    """A replacement for the server that keeps jobs in memory. `Runner.run_all` runs them.
+
+    - It passes payloads and results through JSON, and delivers messages to subscribers.
+    - It records a job at the call and does not use its `tx`, so a rollback changes nothing.
+    - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
+      `pause` and `resume`.
+    - It imitates no automatic retries, priorities, expiry, limits or schedules. A filter raises `RuntimeError`.
+    - It records a job even if its unique key is held. `find` returns the newest such job, and ignores `for_`.
+    - It records `publish_many` and counts every message as routed, but streams need `windlass_server`.
+    """
 
     def __init__(self) -> None:
         self._store = Store()

@@ -76,7 +76,7 @@ class Handlers:
 
 
 class Runner(ABC):
-    """The methods that both fixtures have."""
+    """The methods that both fixtures have. This is the base class of `Fake` and `LocalServer`."""
 
     @abstractmethod
     def _take(self, handlers: Handlers) -> Call | None:
@@ -86,14 +86,15 @@ class Runner(ABC):
     def _report(self, job: Job, outcome: Outcome) -> None: ...
 
     def run_all(self, *apps: Windlass, raise_errors: bool = True, lifespan: bool = True, limit: int = RUNS_MAX) -> int:
-        """Runs the jobs that are due, including those that they enqueue, and returns the number of runs.
+        """Runs the jobs that are due and have a handler, including those that they enqueue. Returns the number of runs.
 
         - `apps`: the objects whose handlers are used. The default is every `Windlass` of the process.
         - `raise_errors`: whether the first exception of a handler is raised here, after its job has failed.
         - `lifespan`: whether the lifespan of a `Windlass` is entered before its first job, and left before returning.
         - `limit`: the number of runs after which remaining jobs are a `RuntimeError`.
 
-        `def` handlers run in the calling thread, so they see the test's database transaction.
+        It runs one call at a time, inside the `around` hooks. `def` handlers run in the calling thread, so they see the
+        test's database transaction. In an async test it raises `RuntimeError`; use `arun_all` there.
         """
         __tracebackhide__ = True
         if _is_loop_running():

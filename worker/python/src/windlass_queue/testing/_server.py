@@ -45,8 +45,11 @@ _FLAGS = "--test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktor
 def windlass_server(*, outbox: str | None = None) -> Iterator[LocalServer]:
     """Starts a server with an empty memory store, and sends the jobs of every `Windlass` to it.
 
-    `outbox` is the URL of a PostgreSQL database whose outbox the server reads. The program is `WINDLASS_BINARY`, or
-    that of the package `windlass-server`, or `windlass` on the `PATH`.
+    The program is `WINDLASS_BINARY`, or that of the package `windlass-server`, or `windlass` on the `PATH`. Without
+    one, it raises `FileNotFoundError`.
+
+    `outbox` is the URL of a PostgreSQL database whose outbox the server reads. `run_all` then waits for the committed
+    rows. With pytest, define a fixture `windlass_outbox` that returns this URL.
     """
     with _process(outbox) as url:
         server = LocalServer(url, outbox)
@@ -102,14 +105,17 @@ def _read_url(process: subprocess.Popen[bytes], binary: str) -> str:
 
 
 class LocalServer(Runner):
-    """A real server. Its clock stands still until `advance` moves it, and no job runs until `run_all`.
+    """A real server. Its clock stands still until `advance` moves it, and no job runs until `Runner.run_all`.
 
-    The subscriptions of all `Windlass` objects are stored. Schedules and limits are stored by `jobs.apply()`.
+    - The subscriptions of all `Windlass` objects are stored. For the other declarations, call `jobs.apply()`.
+    - `result()` of a job that has not run raises `TimeoutError` after 5 s, unless a worker serves its queue by then.
+    - Rate limits, throttles and job timeouts follow the real time. A job with `run_at` moves the clock on by the real
+      time that has passed.
     """
 
     def __init__(self, url: str, outbox: str | None) -> None:
-        #: The address of the HTTP API and the dashboard, for example as `WINDLASS_URL` of another process.
         self.url = url
+        """The address of the HTTP API and the dashboard, for example as `WINDLASS_URL` of another process."""
         self._outbox = outbox
         self._backend = _Backend(url)
         self._worker: dict[str, str] = {}
