@@ -12,13 +12,16 @@ import { markedBy } from "./pruning.js";
 import { bytes, type Size } from "./size.js";
 import type { Workflow } from "./workflow/builder.js";
 
-/** When a schedule fires: by a cron expression, or at a fixed interval. */
+/**
+ * When a schedule fires. Give either `cron`, an expression such as `"30 3 * * *"`, or `every`, an interval of 1 s to ten years.
+ * The manual's page on schedules has the syntax of cron expressions.
+ */
 export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
   /** A time zone such as `"Europe/Berlin"`. Defaults to UTC. */
   zone?: string;
   /** After a downtime of the server, `"latest"` (the default) fires once, `"skip"` does not fire, and `"all"` fires for each missed time. */
   catchUp?: "latest" | "skip" | "all";
-  /** With `catchUp: "all"`: the number of missed times to fire for. Earlier ones are skipped. Defaults to 100. */
+  /** With `catchUp: "all"`: the number of missed times to fire for, up to 1,000. Earlier ones are skipped. Defaults to 100. */
   catchUpMax?: number;
   /** While the last job or workflow has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time, `"queue"` waits for the job, and `"cancel"` cancels it. */
   overlap?: "allow" | "skip" | "queue" | "cancel";
@@ -32,14 +35,15 @@ export type ScheduleOptions = ({ cron: string; every?: never } | { every: Durati
 
 /** Limits that apply to all workers together: for a queue, or with `kind` or `group` for some of its jobs. */
 export interface LimitOptions {
+  /** The exact kind to which the limits apply. It excludes `group`. */
   kind?: string;
   /** A group, a prefix such as `"gold/*"`, or `"*"`. The limits apply to each matching group separately. */
   group?: string;
-  /** The maximum number of running jobs. */
+  /** The maximum number of running jobs. By default there is no limit. */
   atOnce?: number;
-  /** The maximum number of starts in a time, such as `"100/min"`. */
+  /** The maximum number of starts in a time, such as `"100/min"` or `"5/10s"`. By default there is no limit. */
   rate?: string;
-  /** The number of jobs that may start at once after an idle period. Defaults to a tenth of the rate. */
+  /** With `rate`: the number of jobs that may start at once after an idle period. Defaults to a tenth of the rate. */
   burst?: number;
   /** With `group`: its share of the workers. Defaults to 1. */
   weight?: number;
@@ -53,17 +57,21 @@ export interface LimitOptions {
 export interface LengthOptions {
   /** The maximum number of waiting jobs, including delayed and retrying ones. */
   maxLength?: number | undefined;
-  /** The maximum size of those jobs. */
+  /** The maximum total size of the payloads of those jobs. */
   maxBytes?: Size | undefined;
 }
 
 /** How long a queue keeps the jobs that have ended in each state. An absent setting stays as it is, and `null` restores the default. */
 export interface RetentionOptions {
+  /** How long a succeeded job stays on disk. By default only recent ones are kept, in memory. */
   succeeded?: Duration | null | undefined;
+  /** How long a cancelled job stays on disk. By default only recent ones are kept, in memory. */
   cancelled?: Duration | null | undefined;
+  /** How long an expired job stays on disk. By default only recent ones are kept, in memory. */
   expired?: Duration | null | undefined;
+  /** How long a dead job stays. By default it stays until it is retried or deleted. */
   dead?: Duration | null | undefined;
-  /** Beyond this size the oldest jobs are deleted early. */
+  /** Beyond this size the oldest jobs are deleted early. By default there is no limit. */
   maxBytes?: Size | null | undefined;
 }
 

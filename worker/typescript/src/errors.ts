@@ -4,11 +4,20 @@ import { brand } from "./brand.js";
 import type { JobHandle, JobState } from "./handle.js";
 import type { NodeStatus } from "./workflow/handle.js";
 
-/** The base class of this package's errors. Invalid arguments are a `TypeError` instead. */
+/**
+ * The base class of the errors that a call of the client throws, and the error for a request that the server has refused. Invalid
+ * arguments are a `TypeError` instead. For all errors of this package, `instanceof` also recognises those of another copy of the
+ * package, as a bundler may create one.
+ */
 export class WindlassError extends Error {
   static { brand(this, "WindlassError"); }
+  /** The name of the error's class. */
   override name = "WindlassError";
-  /** A stable code, such as `denied` or `conflict`. The manual of the HTTP API lists those of the server. */
+  /**
+   * A stable code, such as `denied`, `not_found` or `conflict`. The manual's page on the HTTP API lists those of the server. Each
+   * subclass names its own. The package also uses `http` for a response that is not from a Windlass server, `unsupported` if the
+   * server lacks a feature, `other_kind` in `update`, and `batch_failed` in `runAll`.
+   */
   readonly code: string;
   /** The HTTP status, or 0 if the error is not a response of the server. */
   readonly status: number;
@@ -20,7 +29,13 @@ export class WindlassError extends Error {
   }
 }
 
-/** No server accepted the request in time. A job may have been stored nevertheless, if only the response was lost. */
+/**
+ * No server accepted the request within `giveUpAfter`. The code is `unreachable`. A job may have been stored nevertheless, if
+ * only the response was lost, so use an `idempotencyKey` if you try again. The client's own retries never create a second job.
+ *
+ * Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets, and the deletion of
+ * a workflow, stream or consumer. They throw this error at once, and may or may not have taken effect.
+ */
 export class Unreachable extends WindlassError {
   static { brand(this, "Unreachable"); }
   override name = "Unreachable";
@@ -31,8 +46,8 @@ export class Unreachable extends WindlassError {
 }
 
 /**
- * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the
- * disk is low, or the database takes no writes. It extends `Unreachable` and has its code, because earlier versions threw that.
+ * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the disk is
+ * low, or the database takes no writes. The client has retried for `giveUpAfter`. The code is `unreachable`.
  */
 export class StoreFull extends Unreachable {
   static { brand(this, "StoreFull"); }
@@ -46,14 +61,19 @@ export class StoreFull extends Unreachable {
   }
 }
 
-/** A queue has reached a length limit, and has refused the request. The client does not retry it. */
+/**
+ * A queue has reached a length limit, and has refused the request. The code is `queue_full`. `enqueue`, `enqueueMany` and
+ * `publish` throw it at once, without a retry. If `enqueueMany` has already stored some jobs, it is the `cause` of
+ * {@link PartlyEnqueued}. With `tx` there is no error, and the row waits in the outbox until the queue has room.
+ */
 export class QueueFull extends WindlassError {
   static { brand(this, "QueueFull"); }
   override name = "QueueFull";
+  /** The queue that is full. */
   readonly queue: string;
   /** The limit that was reached, as the HTTP API names it. */
   readonly limit: "max_length" | "max_bytes";
-  /** The value of that limit. */
+  /** The value of that limit, in jobs or bytes. */
   readonly max: number;
 
   constructor(message: string, { queue, limit, max }: Pick<QueueFull, "queue" | "limit" | "max">) {
@@ -64,11 +84,13 @@ export class QueueFull extends WindlassError {
   }
 }
 
-/** The job ended as `dead`, `cancelled` or `expired`. */
+/** `result()` has found that the job ended without success. The code is `job_failed`. */
 export class JobFailed extends WindlassError {
   static { brand(this, "JobFailed"); }
   override name = "JobFailed";
+  /** The id of the job. */
   readonly id: string;
+  /** `"dead"`, `"cancelled"` or `"expired"`. */
   readonly state: JobState;
   /** The server's explanation, usually the last error. */
   readonly reason: string;
@@ -81,7 +103,7 @@ export class JobFailed extends WindlassError {
   }
 }
 
-/** A node of a workflow has no result. */
+/** `result()` of a workflow has found that the node has not succeeded. The code is `workflow_failed`. */
 export class WorkflowFailed extends WindlassError {
   static { brand(this, "WorkflowFailed"); }
   override name = "WorkflowFailed";
@@ -89,6 +111,7 @@ export class WorkflowFailed extends WindlassError {
   readonly workflow: string;
   /** The dead, cancelled or skipped node that is the cause. It may be an earlier one than the node that was asked for. */
   readonly node: string;
+  /** The state of `node`. */
   readonly state: NodeStatus["state"];
   /** The server's explanation, usually the last error of the node's job. */
   readonly reason: string;
@@ -102,7 +125,13 @@ export class WorkflowFailed extends WindlassError {
   }
 }
 
-/** The server does not have the job's result. The option `retention` keeps results for longer. */
+/**
+ * The server does not have the job's result. The code is `result_gone`. There are three causes:
+ *
+ * - The job ended too long ago. The option `retention` keeps results for longer.
+ * - The result was over 1 MiB or was not JSON, and so was never stored.
+ * - The handle is from `byId`, and the job has not arrived from the outbox yet.
+ */
 export class ResultGone extends WindlassError {
   static { brand(this, "ResultGone"); }
   override name = "ResultGone";
@@ -112,7 +141,10 @@ export class ResultGone extends WindlassError {
   }
 }
 
-/** The job did not end in time. `result()` throws it, and it is the `reason` of `job.signal` after a timeout. */
+/**
+ * A time limit has passed. The code is `timeout`. `result()` and `wait()` throw it after their option `timeout`, and the job or
+ * workflow continues. It is also the `reason` of `job.signal` after the timeout of an attempt.
+ */
 export class TimeoutError extends WindlassError {
   static { brand(this, "TimeoutError"); }
   override name = "TimeoutError";
@@ -122,11 +154,11 @@ export class TimeoutError extends WindlassError {
   }
 }
 
-/** `enqueueMany` failed after it had enqueued some of the jobs. `cause` is the error. */
+/** `enqueueMany` failed after it had enqueued some of the jobs. The code is `partly_enqueued`, and `cause` is the original error. */
 export class PartlyEnqueued extends WindlassError {
   static { brand(this, "PartlyEnqueued"); }
   override name = "PartlyEnqueued";
-  /** The handle of each enqueued job, at the job's position in the input. */
+  /** An entry for each job that was read from the input, in order: its handle if it was enqueued, or else undefined. */
   readonly handles: (JobHandle | undefined)[];
 
   constructor(handles: (JobHandle | undefined)[], cause: unknown) {

@@ -4,7 +4,7 @@ import { onAbort } from "./abort.js";
 import type { Transport } from "./connection.js";
 import { Countdown } from "./countdown.js";
 
-/** The part of `fetch` that the client uses. */
+/** The type of the option `fetch`. It is the part of the global `fetch` that the client uses. */
 export type Fetch = (
   url: string,
   options: { method: string; headers: Record<string, string>; body?: string; signal: AbortSignal; redirect: "manual"; cache: "no-store" },

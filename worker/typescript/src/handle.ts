@@ -17,32 +17,47 @@ const ARRIVAL_MS_MAX = 3_000;
 const NOT_ARRIVED =
   "it has not arrived from the outbox; was the transaction committed? `windlass outbox list` shows waiting and refused rows";
 
+/**
+ * The state of a job. A `scheduled` job waits for its start time, is snoozed or is suspended. A `ready` job waits for a worker,
+ * and a `retrying` one for its next attempt. A `dead` job has no attempts left or has failed permanently. `held` is reserved, and
+ * no job has it.
+ */
 export type JobState = "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
+/** The state of a job at one moment, as {@link JobHandle.status} returns it. */
 export interface JobStatus {
+  /** Whether the job waits, runs or has ended. */
   state: JobState;
   /** The number of attempts used, including a running one. */
   attempt: number;
   /** Why the job is in its state, for example its last error. */
   reason: string;
-  /** The last progress that the running attempt has reported. */
+  /** The last `percent` (0 to 100) and `message` that the running attempt has reported, or undefined. */
   progress: { percent: number; message: string } | undefined;
 }
 
+/** The options of a wait for a job or a workflow. */
 export interface ResultOptions {
-  /** By default there is no limit, and the wait also outlasts an outage of the server. */
+  /**
+   * The time after which the wait throws {@link TimeoutError}. By default there is no limit, and the wait also outlasts an outage
+   * of the server.
+   */
   timeout?: Duration | undefined;
-  /** Ends the wait, but not the job. */
+  /** Ends the wait, which then throws the signal's reason. The job continues. */
   signal?: AbortSignal | undefined;
 }
 
 /** The changes to a waiting or dead job. An absent or undefined one stays as it is. */
 export interface JobChanges<Payload = unknown> {
+  /** Replaces the whole payload. It is checked as in `enqueue`, and must give the same unique key. */
   payload?: Payload | undefined;
+  /** From -128 to 127; higher runs first. */
   priority?: number | undefined;
   /** The time from now until the job is due. */
   delay?: Duration | undefined;
+  /** The time at which the job is due. It excludes `delay`. */
   runAt?: Date | undefined;
+  /** The new number of attempts, which must exceed the attempts used. */
   maxAttempts?: number | undefined;
 }
 
@@ -73,9 +88,16 @@ export function statusOf({ state, attempt, reason, progress }: JobJson): JobStat
   return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
 }
 
-/** Refers to an enqueued job. To keep it, store its `id` and call `byId` of the job's type later. */
+/**
+ * Refers to an enqueued job. {@link JobType.enqueue} returns it. To keep it, store its `id` and call {@link JobType.byId} later.
+ *
+ * A job that was enqueued with `tx` reaches the server only after the commit. `result()` waits until it arrives. The other
+ * methods wait about 3 s for it, and then throw an error with the code `not_found`; the job may still arrive later.
+ */
 export class JobHandle<Result = unknown, Payload = unknown> {
+  /** The job's id, a UUID. */
   readonly id: string;
+  /** The job's queue. In a handle from `byId`, this is the queue that is searched first. */
   readonly queue: string;
   /** Whether a job with the same idempotency key or unique key already existed. Always false with `tx`. */
   readonly duplicate: boolean;
@@ -89,7 +111,16 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     this.#source = source;
   }
 
-  /** Waits until the job has ended and returns its result. Throws `JobFailed`, `TimeoutError` or `ResultGone`. */
+  /**
+   * Waits until the job has ended and returns its result. By default it waits without a limit, and through outages of the server.
+   * After `tx`, give it a `timeout` if the transaction may roll back or a unique key may skip the job.
+   *
+   * @throws {@link JobFailed} if the job is dead, cancelled or expired.
+   * @throws {@link TimeoutError} if the job has not ended in time. The job continues.
+   * @throws {@link ResultGone} if the server does not have the result.
+   * @throws {@link SchemaError} if the result does not fit its schema.
+   * @throws `RangeError` if the result has an integer that a `number` would round.
+   */
   async result(options: ResultOptions = {}): Promise<Result> {
     checkKeys("result()", options, ["timeout", "signal"]);
     const timeoutMs = options.timeout === undefined ? Infinity : milliseconds("timeout", options.timeout);
@@ -121,14 +152,21 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return this.#onceArrived((queue) => this.#source.backend.cancel(this.id, queue));
   }
 
-  /** Like `cancel`, but the function of `onCancel` does not run, or is stopped. */
+  /** Like {@link cancel}, but the function of `onCancel` does not run, or is stopped. It needs an operator's token. */
   terminate(): Promise<void>;
   async terminate(extra?: unknown): Promise<void> {
     noOptions("terminate()", extra);
     return this.#onceArrived((queue) => this.#source.backend.terminate(this.id, queue));
   }
 
-  /** Changes a waiting or dead job, which keeps its steps. Throws an error with the code `conflict` in any other state. */
+  /**
+   * Changes a waiting or dead job, which keeps its steps and its other options. A producer's token may change only jobs that
+   * never ran.
+   *
+   * The error has the code `conflict` if the job is in another state or if the change is not allowed, such as a payload with
+   * another unique key. It is `other_kind` if you give a payload to a job of another kind. After {@link Unreachable}, the change
+   * may or may not have taken effect.
+   */
   update(changes: JobChanges<Payload>): Promise<void>;
   async update(changes: JobChanges<Payload>, extra?: unknown): Promise<void> {
     noOptions("update()", extra);
@@ -139,7 +177,11 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     await this.#onceArrived((queue) => this.#source.backend.update(this.id, queue, { fields, payload }));
   }
 
-  /** Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of its attempts. */
+  /**
+   * Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of its
+   * attempts; by default a job without attempts left gets one more. It needs an operator's token. After {@link Unreachable}, the
+   * retry may or may not have taken effect.
+   */
   async retry(options: { resetAttempts?: boolean | undefined } = {}): Promise<void> {
     checkKeys("retry()", options, ["resetAttempts"]);
     const resetAttempts = flag("resetAttempts", options.resetAttempts ?? false);
@@ -172,7 +214,10 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return this.#onceArrived((queue) => this.#source.backend.send(this.id, queue, series, json, key));
   }
 
-  /** Deletes a step of a dead or waiting job, so that it runs again. Throws an error with the code `conflict` in any other state. */
+  /**
+   * Deletes a step of a dead or waiting job, so that it runs again. It needs an operator's token, and throws an error with the
+   * code `conflict` in any other state. After {@link Unreachable}, the step may or may not have been deleted.
+   */
   resetStep(name: string): Promise<void>;
   async resetStep(name: string, extra?: unknown): Promise<void> {
     noOptions("resetStep()", extra);
@@ -180,8 +225,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   /**
-   * Like `resetStep`, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal it also
-   * deletes the `waitForFirst` that has taken it. A signal of a series is a `conflict`.
+   * Like {@link resetStep}, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal it also
+   * deletes the `waitForFirst` that has taken it. A signal of a series is refused with the code `conflict`.
    */
   resetWait(name: string): Promise<void>;
   async resetWait(name: string, extra?: unknown): Promise<void> {

@@ -12,27 +12,44 @@ import type { FlowMethods, StepMethods } from "./steps.js";
 import { unfinishedIn } from "./unfinished.js";
 import type { WindlassOptions } from "./windlass.js";
 
-/** The members of a running job that all versions have. It gains no new ones, so that mocks of it keep compiling. */
+/**
+ * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the {@link FlowMethods}.
+ * This interface gains no new members, so that mocks of it keep compiling.
+ */
 export interface Job extends StepMethods {
+  /** The job's id, which is the same in every attempt. */
   readonly id: string;
+  /** The queue from which the job was fetched. */
   readonly queue: string;
-  /** For a message, its routing key. */
+  /** The job's kind, or the routing key of a message. */
   readonly kind: string;
   /** The number of this attempt, beginning with 1. */
   readonly attempt: number;
+  /** The number of attempts that the job may use, including the first. */
   readonly maxAttempts: number;
+  /** When the job was enqueued, by the server's clock. */
   readonly enqueuedAt: Date;
+  /** The job's group, or undefined if it has none. */
   readonly group: string | undefined;
+  /** The tags with which the job was enqueued. */
   readonly tags: readonly string[];
+  /** The job's headers, including those of Windlass, whose names begin with `windlass-`. */
   readonly headers: Readonly<Record<string, string>>;
-  /** The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. */
+  /**
+   * The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. Compare `epoch`
+   * first, and then `delivery`.
+   */
   readonly token: { readonly epoch: number; readonly delivery: number };
   /**
-   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is released
-   * or interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded.
+   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is released or
+   * interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded. It is also aborted
+   * after the handler has failed, so that the other branches of a `Promise.all` do not run beside the retry.
    */
   readonly signal: AbortSignal;
-  /** Shows progress on the dashboard and in `status()`. Rejects only if the worker has lost the job's lease. */
+  /**
+   * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`. Rejects only if
+   * the worker has lost the job's lease.
+   */
   progress(percent: number, message?: string): Promise<void>;
   /**
    * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt fails,
@@ -41,24 +58,25 @@ export interface Job extends StepMethods {
   log(message: string, level?: keyof Logger): void;
 }
 
-/** A running job, as handlers and hooks get it. */
+/** A running job, as handlers and hooks get it. {@link StepMethods} has the rules that apply to all its steps and waits. */
 export interface JobContext extends Job, FlowMethods {
   /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
   readonly stopping: AbortSignal;
 }
 
+/** The options of {@link JobType.handle}. */
 export interface HandlerOptions {
   /** Runs each call in a process that runs nothing else meanwhile. Defaults to the option `isolate` of `work`. */
   isolate?: boolean | undefined;
 }
 
-/** The options of a handler for many jobs. */
+/** The options of {@link JobType.handleMany}. */
 export interface ManyOptions extends HandlerOptions {
   /** The maximum number of jobs in one call, up to 1,000. Defaults to 100. */
   maxJobs?: number | undefined;
   /** How long the worker waits for more jobs, counted from the first. Defaults to 100 ms. */
   maxWait?: Duration | undefined;
-  /** The number of calls that may run at once. They do not count towards the worker's `concurrency`. Defaults to 1. */
+  /** The number of calls that may run at once, up to 1,000. They do not count towards the worker's `concurrency`. Defaults to 1. */
   concurrency?: number | undefined;
 }
 

@@ -1,4 +1,42 @@
-// The main entry. It must work with only `fetch` and Web Crypto, and so must not import anything of Node.
+/**
+ * The client of Windlass. It defines job types, enqueues jobs, and reads their results. It also runs in edge runtimes. To run the
+ * jobs, import `windlass-queue/worker`; for tests, import `windlass-queue/testing`.
+ *
+ * | to | start at |
+ * |---|---|
+ * | connect | {@link Windlass}, {@link WindlassOptions} |
+ * | define and enqueue jobs | {@link Windlass.define}, {@link JobType}, {@link JobOptions} |
+ * | wait for a job, change it or cancel it | {@link JobHandle} |
+ * | write a handler | {@link JobType.handle}, {@link JobContext}, {@link Retry}, {@link Dead}, {@link Snooze} |
+ * | save progress and wait for signals | {@link StepMethods}, {@link FlowMethods} |
+ * | run a graph or a batch of jobs | {@link Workflow}, {@link WorkflowHandle} |
+ * | publish and read messages | {@link Windlass.publish}, {@link Windlass.subscribe}, {@link Stream} |
+ * | declare schedules and limits | {@link Windlass.schedule}, {@link Windlass.limit}, {@link Windlass.apply} |
+ * | handle errors | {@link WindlassError}, {@link SchemaError} |
+ *
+ * Only `Windlass` and the errors are exported as values. The other classes are exported as types, and methods return their
+ * instances. Times are a {@link Duration}, and sizes a {@link Size}.
+ *
+ * The examples of this reference import the following file:
+ *
+ * ```ts
+ * // jobs.ts: the web application and the worker both import this file
+ * import { Windlass } from "windlass-queue";
+ * import { z } from "zod";
+ *
+ * export const jobs = new Windlass({ name: "shop", strictJson: true });
+ * export const sendReceipt = jobs.define("send_receipt", {
+ *   payload: z.object({ order: z.number() }),
+ *   result: z.object({ id: z.string() }),
+ *   queue: "mail",
+ *   maxAttempts: 8,
+ * });
+ * ```
+ *
+ * @module windlass-queue
+ */
+
+// This entry must work with only `fetch` and Web Crypto, and so must not import anything of Node.
 
 export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations.js";
 export type { Duration } from "./duration.js";

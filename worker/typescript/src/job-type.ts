@@ -15,17 +15,21 @@ import type { Delivered } from "./steps.js";
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
 
-/** A job that has not been sent yet, for `enqueueMany`, `schedule`, `row`, chains and batches. */
+/** A job that has not been sent yet, for `enqueueMany`, `schedule`, `row`, chains and batches. {@link JobType.job} returns it. */
 export interface JobRequest<Result = unknown, Payload = unknown, Returned = unknown> {
+  /** The kind of the job. */
   readonly kind: string;
-  /** This and the next properties exist only as types. */
+  /** @hidden This and the next properties exist only as types. */
   readonly "~result"?: Result;
+  /** @hidden */
   readonly "~payload"?: Payload;
+  /** @hidden */
   readonly "~returned"?: Returned;
 }
 
-/** A message that has not been sent yet, for `publishMany`, `schedule` and `row`. */
+/** A message that has not been sent yet, for `publishMany`, `schedule` and `row`. {@link Windlass.message} returns it. */
 export interface MessageRequest {
+  /** The topic of the message. */
   readonly routingKey: string;
 }
 
@@ -64,10 +68,12 @@ export function draftOf(request: JobRequest | MessageRequest): Draft {
   throw new TypeError("expected a job as the method job(payload) of a job type returns it");
 }
 
+/** @inline */
 type Awaitable<Value> = Value | PromiseLike<Value>;
+/** @inline */
 type ManyOutcome<Returned> = Returned | Error | PromiseSettledResult<Returned | Error>;
 
-/** The messages that a queue receives. Job types have the same methods. */
+/** The messages that a queue receives. {@link Windlass.subscribe} returns it. */
 export class Subscription<Payload = unknown, Returned = unknown> {
   static { brand(this, "Subscription"); }
   /** @internal */
@@ -78,11 +84,19 @@ export class Subscription<Payload = unknown, Returned = unknown> {
     this.source = source;
   }
 
+  /** The queue in which a worker looks for the jobs by default. */
   get queue(): string {
     return this.source.queue;
   }
 
-  /** Creates a handler for `work`. Its return value is the job's result, and an error fails the attempt, also a returned one. */
+  /**
+   * Creates a handler for `work`. The return value of `run` is the job's result. An error fails the attempt, also a returned one;
+   * {@link Retry}, {@link Dead}, {@link Snooze} and {@link Throttle} choose another outcome.
+   *
+   * Returning unfinished work also fails the attempt. This is a promise, generator, open stream, running subprocess, pending
+   * timer or function, also inside an array, plain object, `Map`, `Set` or instance of a class without methods. A promise that is
+   * the whole return value is awaited.
+   */
   handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options?: HandlerOptions): Handler;
   handle(run: (payload: never, job: never) => unknown, options: HandlerOptions = {}, extra?: unknown): Handler {
     noMoreOptions("handle(run, options)", extra);
@@ -90,8 +104,36 @@ export class Subscription<Payload = unknown, Returned = unknown> {
   }
 
   /**
-   * Creates a handler that gets many jobs in one call. It returns a result or an `Error` for each job, in order, or
-   * what `Promise.allSettled` gives, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
+   * Creates a handler that gets the payloads and the jobs as two arrays. It returns a result or an `Error` for each job, in
+   * order, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
+   *
+   * - It may return `Promise.allSettled(…)`. An entry of exactly the form `{ status: "rejected", reason }` is the job's error,
+   *   and `{ status: "fulfilled", value }` its result.
+   * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a copy, and
+   *   return the outcomes in the original order.
+   * - A call starts at `maxJobs`, at about 16 MiB of payloads, or `maxWait` after the first job. It starts earlier if a job would
+   *   wait for more than half of its `timeout`.
+   * - A job whose payload does not fit, or that is cancelled before the call, is left out. During the call each job has its own
+   *   `signal`.
+   * - The methods for steps and waits, and `addToBatch`, throw a `TypeError`.
+   * - Each such handler appears as a worker of its own in `windlass worker list`.
+   *
+   * @example
+   * ```ts
+   * // search.ts
+   * import { Dead } from "windlass-queue";
+   * import { work } from "windlass-queue/worker";
+   * import { jobs } from "./jobs.ts";
+   *
+   * const index = jobs.define<{ text: string }>("index", { queue: "search" });
+   * await index.enqueue({ text: "one document" });
+   *
+   * const indexAll = index.handleMany(
+   *   async (documents) => documents.map(({ text }) => (text === "" ? new Dead("no text") : "indexed")),
+   *   { maxJobs: 500, maxWait: "1s" },
+   * );
+   * await work(jobs, [indexAll]);
+   * ```
    */
   handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options?: ManyOptions): Handler;
   handleMany(run: (payloads: never, jobs: never) => unknown, options: ManyOptions = {}, extra?: unknown): Handler {
@@ -101,11 +143,16 @@ export class Subscription<Payload = unknown, Returned = unknown> {
 }
 
 /**
- * One kind of job. `enqueue` takes a `Payload`, and `result()` gives a `Result`. The handler gets a `Parsed` and returns
- * a `Returned`; these differ from the first two only if a schema transforms its input.
+ * One kind of job. {@link Windlass.define} returns it.
+ *
+ * @typeParam Payload The argument of `enqueue`.
+ * @typeParam Result The value of `result()`.
+ * @typeParam Parsed The payload that the handler gets. It differs from `Payload` only if a schema transforms its input.
+ * @typeParam Returned The value that the handler returns. It differs from `Result` only if a schema transforms its input.
  */
 export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<Parsed, Returned> {
   static { brand(this, "JobType"); }
+  /** The name that was passed to `define`. */
   readonly kind: string;
   /** @internal */
   readonly type: HandleType;
@@ -130,8 +177,16 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /**
-   * Enqueues a job, and resolves once it is on the server's disk. Throws `QueueFull` at a length limit,
-   * `StoreFull` at a quota or on a low disk, and `Unreachable` if no server accepts the job in time.
+   * Enqueues a job, and resolves once it is on the server's disk. With `tx`, it resolves once the row is inserted.
+   *
+   * @throws `TypeError` for an invalid name or option, or a payload that is not JSON or is over 4 MiB. This also holds with `tx`
+   * and in the fake.
+   * @throws {@link SchemaError} if the payload does not fit its schema.
+   * @throws {@link QueueFull} at a length limit of the queue.
+   * @throws {@link StoreFull} at a quota or on a low disk.
+   * @throws {@link Unreachable} if no server accepts the job in time. The job may exist nevertheless.
+   * @throws {@link WindlassError} if the server refuses the job. A single job over the queue's `maxBytes` has the code
+   * `too_large`.
    */
   enqueue(payload: Payload, options?: JobOptions<Payload> & TransactionOption): Promise<JobHandle<Result, Payload>>;
   async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}, extra?: unknown): Promise<JobHandle<Result, Payload>> {
@@ -149,7 +204,10 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return this.#draft(payload, options);
   }
 
-  /** Returns the handle of a job that was enqueued earlier. Without `queue`, it looks in the queue of this type, then in all. */
+  /**
+   * Returns the handle of a job that was enqueued earlier, without sending a request. Without `queue`, the handle looks for the
+   * job in the queue of this type, and then in all queues.
+   */
   byId(id: string, options?: { queue?: string }): JobHandle<Result, Payload>;
   byId(id: string, options: { queue?: string } = {}, extra?: unknown): JobHandle<Result, Payload> {
     noMoreOptions("byId(id, options)", extra);
@@ -158,7 +216,11 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
   }
 
-  /** Returns the job that holds the unique key that this payload would have, if there is one. No hook runs. */
+  /**
+   * Returns the handle of the job that now holds the unique key that this payload would have, or undefined. It uses the `queue`
+   * and `unique` of this type unless you pass them, and throws a `TypeError` if there is no `unique`. The enqueue hooks do not
+   * run, so if a hook changes the unique key, pass the final one.
+   */
   async find(payload: Payload, options: Pick<JobOptions<Payload>, "queue" | "unique"> = {}): Promise<JobHandle<Result, Payload> | undefined> {
     checkKeys("find()", options, ["queue", "unique"]);
     const draft = this.#draft(payload, options);
@@ -169,7 +231,22 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     return this.#find(options.queue, unique, draft.json);
   }
 
-  /** Returns the job that was enqueued with `unique: { key }` and still holds that key, if there is one. */
+  /**
+   * Returns the handle of the job that was enqueued with `unique: { key }` and still holds that key, or undefined. `queue` and
+   * `per` default to those of this type; pass `per: "queue"` if only the job had that scope. The enqueue hooks do not run, so if
+   * a hook changes the unique key, pass the final one.
+   *
+   * @example
+   * ```ts
+   * // postpone.ts
+   * import { sendReceipt } from "./jobs.ts";
+   *
+   * await sendReceipt.enqueue({ order: 9 }, { delay: "1h", unique: { key: "cart-17" } });
+   *
+   * const job = await sendReceipt.findByKey("cart-17");
+   * await job?.update({ payload: { order: 10 }, delay: "2h" }); // or job?.cancel()
+   * ```
+   */
   async findByKey(key: string, options: { queue?: string | undefined; per?: "kind" | "queue" | undefined } = {}): Promise<JobHandle<Result, Payload> | undefined> {
     checkKeys("findByKey()", options, ["queue", "per"]);
     const { unique } = this.#defaults;

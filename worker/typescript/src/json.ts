@@ -1,5 +1,6 @@
 // Encodes and decodes payloads, results, steps and signals, so that a value arrives equal or is refused.
 
+/** The options of a client that decide how payloads, results, steps and signals are converted to and from JSON. */
 export interface JsonOptions {
   /**
    * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`, half
@@ -7,8 +8,9 @@ export interface JsonOptions {
    */
   strictJson?: boolean | undefined;
   /**
-   * Reads integers beyond `Number.MAX_SAFE_INTEGER` as `bigint`, and writes a `bigint` as a JSON integer. By default a
-   * `bigint` is refused, and an integer that a `number` would round is an error.
+   * Reads integers beyond `Number.MAX_SAFE_INTEGER` as `bigint`, and writes a `bigint` as a JSON integer. A smaller `bigint`
+   * arrives as a `number`, and `strictJson` refuses it. By default a `bigint` is refused, and reading an integer that a `number`
+   * would round is a `RangeError`.
    */
   bigint?: boolean | undefined;
 }

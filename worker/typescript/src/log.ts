@@ -1,9 +1,12 @@
 // Writes the log of the client and the worker.
 
-/** The methods that `console`, pino and winston have in common. */
+/** The type of the option `logger`. It has the methods that `console`, pino and winston have in common. */
 export interface Logger {
+  /** Logs a normal event, such as the start of a worker. */
   info(message: string): void;
+  /** Logs a problem, such as a result that cannot be stored. */
   warn(message: string): void;
+  /** Logs an error, such as one in the hook `afterEnqueue`. */
   error(message: string): void;
 }
 

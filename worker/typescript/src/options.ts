@@ -6,41 +6,50 @@ import { backoff, boundedDuration, checkHeaders, DELAY_MS_MAX, groupName, labelN
 
 /** The options that a job type can set for all of its jobs. */
 export interface JobDefaults<Payload = unknown> {
-  /** Defaults to `"default"`. */
+  /** Up to 128 ASCII letters, digits and `_.:/@-`, or a name in the client's `declaredQueues`. Defaults to `"default"`. */
   queue?: string | undefined;
-  /** From -128 to 127; higher runs first. Defaults to 0. */
+  /** From -128 to 127; higher runs first, unlike in BullMQ. Defaults to 0. */
   priority?: number | undefined;
-  /** The number of attempts, including the first. Defaults to 20. */
+  /** The number of attempts, including the first, from 1 to 10,000. Defaults to 20. */
   maxAttempts?: number | undefined;
-  /** The wait between attempts: `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"`. Defaults to 2 s, doubling. */
+  /**
+   * The wait between attempts: `"fixed:5s"`, `"list:1s,5s,1m"`, or `"exp:1s:2:1h~20"` with the first wait, the factor, the
+   * longest wait and the jitter in percent. Defaults to 2 s, doubling up to 2 days, with up to 20 % of jitter.
+   */
   backoff?: string | undefined;
-  /** The time limit of one attempt. By default there is none. */
+  /** The time limit of one attempt, counted from the start of the handler. It aborts `job.signal`. By default there is none. */
   timeout?: Duration | undefined;
-  /** The job does not start before this time has passed. */
+  /** The job does not start before this time has passed. It may be up to ten years, and must be shorter than `expiresIn`. */
   delay?: Duration | undefined;
-  /** The job expires if it has not started within this time. */
+  /** The job expires if it has not started within this time. By default it never expires. */
   expiresIn?: Duration | undefined;
-  /** How long the job and its result stay on disk after it has ended. By default only recent jobs are kept, in memory. */
+  /**
+   * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue; without one, only
+   * recent jobs are kept, in memory.
+   */
   retention?: Duration | undefined;
-  /** The job's group, such as a customer. The groups of a queue take turns and can have their own limits. */
+  /** The job's group, such as a customer, of up to 128 bytes. The groups of a queue take turns and can have their own limits. */
   group?: string | undefined;
-  /** Only workers with all of these labels get the job. */
+  /** Up to 8 labels of 64 bytes each. Only workers with all of them get the job. */
   needs?: readonly string[] | undefined;
-  /** Tags for searching. Those of a job are added to those of its type. */
+  /** Up to 32 tags of 128 bytes each, for searching. Those of a job are added to those of its type. */
   tags?: readonly string[] | undefined;
-  /** Passed to the handler. Those of a job are added to those of its type. */
+  /** Up to 32 headers with 8 KiB in total, which the handler gets. Those of a job are added to those of its type. */
   headers?: Readonly<Record<string, string>> | undefined;
   /** Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. */
   unique?: Unique<Payload> | boolean | undefined;
 }
 
-/** The options of one job. */
+/** The options of one job. They replace those of its type, and an undefined one keeps the value of the type. */
 export interface JobOptions<Payload = unknown> extends JobDefaults<Payload> {
-  /** The job does not start before this time. */
+  /** The job does not start before this time. It may be up to ten years ahead, must be before `expiresAt`, and excludes `delay`. */
   runAt?: Date | undefined;
-  /** The job expires if it has not started by this time. */
+  /** The job expires if it has not started by this time. It excludes `expiresIn`. */
   expiresAt?: Date | undefined;
-  /** Any text. A second job with the same idempotency key in the same queue is not created. */
+  /**
+   * Any text. A second job with the same idempotency key in the same queue is not created, and its handle has `duplicate`. If a
+   * job of another kind has used the key, the error has the code `idempotency_key_reused`.
+   */
   idempotencyKey?: string | undefined;
 }
 
@@ -48,25 +57,35 @@ export interface JobOptions<Payload = unknown> extends JobDefaults<Payload> {
 export interface MessageOptions extends Omit<JobOptions, "queue"> {
   /** Defaults to `"amq.topic"`, the exchange of subscriptions. */
   exchange?: string | undefined;
-  /** Makes it an error if no queue receives the message. */
+  /**
+   * Makes it an error with the code `not_found` if no queue or stream receives the message. By default such a message is dropped.
+   * It cannot be combined with `tx`.
+   */
   mustRoute?: boolean | undefined;
 }
 
-/** Defines a job's unique key, and what happens if another job has it. */
+/** Defines a job's unique key, and what happens if another job has it. Without `key` and `by`, the key is the whole payload. */
 export interface Unique<Payload = unknown> {
-  /** The unique key as text. */
+  /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. */
   key?: string;
-  /** The paths in the payload whose values form the unique key, such as `"customer.id"`. */
+  /** The paths in the payload whose values form the unique key, such as `"customer.id"`. A payload with none of them is a `TypeError`. */
   by?: readonly Path<Payload>[];
-  /** Whether jobs of other kinds in the queue also conflict. Defaults to `"kind"`. */
+  /** With `"queue"`, jobs of other kinds in the queue also conflict. Defaults to `"kind"`. */
   per?: "kind" | "queue";
-  /** How long a job holds its unique key. Defaults to `"end"`. */
+  /**
+   * How long a job holds its unique key: until it starts, until it ends (the default), also while it is dead (`"success"`), or
+   * for the time in `for`.
+   */
   until?: "start" | "end" | "success" | "time";
   /** The time for `until: "time"`, and otherwise an upper limit. */
   for?: Duration;
-  /** Defaults to `"skip"`, which returns the handle of the existing job. */
+  /**
+   * The effect of an enqueue while another job holds the key. `"skip"`, the default, returns the handle of that job. `"refuse"`
+   * throws an error with the code `conflict`. If that job is waiting, `"replace"` gives it the new payload, `"reschedule"` the
+   * new start time, and `"debounce"` both.
+   */
   onConflict?: "skip" | "refuse" | "replace" | "reschedule" | "debounce";
-  /** Whether a request during a run creates one waiting job, which starts when that run has ended. */
+  /** Whether a request during a run creates one waiting job, which starts when that run has ended. Defaults to `false`. */
   rerun?: boolean;
 }
 
@@ -85,7 +104,7 @@ export const JOB_KEYS = [...DEFAULT_KEYS, ...PER_JOB];
 export const MESSAGE_KEYS = [...COMMON, ...PER_JOB, "exchange", "mustRoute"];
 
 /** Options whose `tags` and `headers` are copies that may be changed. */
-export type MergedOptions = JobOptions & MessageOptions & { tags: string[]; headers: Record<string, string> };
+export type MergedOptions = MessageOptions & Pick<JobOptions, "queue"> & { tags: string[]; headers: Record<string, string> };
 
 /** Applies the options of one job to the defaults of its type. An undefined option keeps the default. */
 export function mergeOptions(defaults: JobDefaults, options: JobOptions & MessageOptions): MergedOptions {

@@ -5,20 +5,40 @@ import { withPayload } from "./json.js";
 import type { Log } from "./log.js";
 import type { MergedOptions } from "./options.js";
 
-/** Runs a statement with the parameters `$1`, `$2`, … */
+/**
+ * Runs a statement with the parameters `$1`, `$2`, … inside a transaction, and returns its promise.
+ *
+ * @inline
+ */
 export type Query = (sql: string, values: string[]) => PromiseLike<unknown>;
 
-/** A connection with an open transaction, such as a client of `pg` or a transaction of postgres.js, or a function that runs a statement in one. */
+/**
+ * An open PostgreSQL transaction: an object with a method `query(sql, values)`, such as a client of `pg`; a transaction of
+ * postgres.js; or a function that takes `sql` and `values`. A pool is refused, because it would insert the row outside the
+ * transaction.
+ */
 export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never } | { unsafe: Query; savepoint: unknown };
 
+/** The option with which `enqueue`, `enqueueMany` and `publish` join a transaction. Other methods refuse it. */
 export interface TransactionOption {
-  /** Inserts a row into the table `windlass_outbox` instead. The job exists only if this transaction commits. */
+  /**
+   * Inserts a row into the table `windlass_outbox` instead of sending a request. The job exists only if this transaction commits.
+   * Await the call before the transaction ends, or the row may be inserted after a rollback.
+   *
+   * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. That needs a
+   * token that may read all queues. The row is written in any case.
+   *
+   * Only the server can detect an unknown `exchange`, or an idempotency key of another kind. `windlass outbox list` shows the
+   * rows that it has refused.
+   */
   tx?: Transaction | undefined;
 }
 
 /** The two values for `INSERT INTO windlass_outbox (id, job) VALUES ($1::text::uuid, $2::text::json)`. */
 export interface OutboxRow {
+  /** The job's id, a UUID. */
   id: string;
+  /** The job as JSON text. */
   job: string;
 }
 

@@ -6,9 +6,10 @@ import { type Duration, milliseconds } from "./duration.js";
 import { isError } from "./errors.js";
 import { tagOf } from "./json.js";
 
-/** Fails the job permanently, without further attempts. */
+/** Throw this in a handler to fail the job permanently, without further attempts: `throw new Dead("no such customer")`. */
 export class Dead extends Error {
   static { brand(this, "Dead"); }
+  /** The name of the error's class. */
   override name = "Dead";
 }
 
@@ -29,10 +30,15 @@ export class StepFailed extends Dead {
   }
 }
 
-/** Fails the attempt like any other error, but `after` replaces the job's backoff. */
+/**
+ * Throw this in a handler to choose the time of the next attempt: `throw new Retry("busy", { after: "30s" })`. It fails the
+ * attempt like any other error, but `after` replaces the job's backoff.
+ */
 export class Retry extends Error {
   static { brand(this, "Retry"); }
+  /** The name of the error's class. */
   override name = "Retry";
+  /** The option `after` in milliseconds, or undefined if the job's backoff applies. */
   readonly afterMs: number | undefined;
 
   constructor(options?: RetryOptions);
@@ -48,15 +54,20 @@ export class Retry extends Error {
   }
 }
 
+/** @inline */
 interface RetryOptions {
+  /** The time until the next attempt. Defaults to the job's backoff. */
   after?: Duration;
+  /** The original error. */
   cause?: unknown;
 }
 
-/** Runs the job again after a delay, without using an attempt. */
+/** Throw this in a handler to run the job again after a delay, without using an attempt: `throw new Snooze("5m")`. */
 export class Snooze extends Error {
   static { brand(this, "Snooze"); }
+  /** The name of the error's class. */
   override name = "Snooze";
+  /** The delay in milliseconds. */
   readonly delayMs: number;
 
   constructor(delay: Duration, options?: { cause?: unknown }) {
@@ -67,7 +78,10 @@ export class Snooze extends Error {
   }
 }
 
-/** Like `Snooze`, but the job's whole group waits. Use it when a service rate-limits a customer. */
+/**
+ * Like {@link Snooze}, but the job's whole group starts no jobs for that time, and for at most a day. Use it when a service
+ * rate-limits a customer. A job without a group is snoozed.
+ */
 export class Throttle extends Snooze {
   static { brand(this, "Throttle"); }
   override name = "Throttle";

@@ -30,15 +30,17 @@ const DEFAULT_EXCHANGE = "amq.topic";
 
 /** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
 export interface OutgoingJob extends MergedOptions {
-  /** For a message, its routing key. */
+  /** The job's kind, or the routing key of a message. */
   readonly kind: string;
+  /** The job's payload. For a job of a workflow, it lacks the results of other nodes. */
   readonly payload: unknown;
-  /** Undefined for a message. */
+  /** The job's queue, or undefined for a message. */
   readonly queue?: string | undefined;
 }
 
 /** A published message. */
 export interface Published {
+  /** The id of the message, which is also that of its job in each queue. */
   id: string;
   /** The number of queues that received it. Undefined with `tx`, because the server routes it later, and in `publishMany`. */
   queues: number | undefined;
@@ -54,7 +56,10 @@ export interface PublishedMany {
   unrouted: number;
 }
 
-/** How an enqueue has ended. For a job of a workflow, `handle` has only the workflow's name or id as its `id`. */
+/**
+ * How an enqueue has ended: with the `handle` of the job or message, or with an `error`. For a job of a workflow, `handle` has
+ * only the workflow's name or id as its `id`.
+ */
 export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
 
 interface Prepared extends EncodedJob {

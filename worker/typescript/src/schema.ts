@@ -2,8 +2,9 @@
 
 import { brand } from "./brand.js";
 
-/** A Standard Schema, as zod, valibot and arktype create them. */
+/** A Standard Schema of version 1, as zod (3.24 or later), valibot and arktype create them. */
 export interface Schema<Input = unknown, Output = Input> {
+  /** @hidden */
   readonly "~standard": {
     readonly validate: (value: unknown) => Validated<Output> | Promise<Validated<Output>>;
     readonly types?: { readonly input: Input; readonly output: Output } | undefined;
@@ -12,8 +13,15 @@ export interface Schema<Input = unknown, Output = Input> {
 
 type Validated<Output> = { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
 
+/**
+ * One mismatch that a schema has found.
+ *
+ * @inline
+ */
 interface Issue {
+  /** The description from the schema library. */
   readonly message: string;
+  /** The keys that lead from the whole value to the field. */
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
@@ -23,6 +31,7 @@ const ISSUES_SHOWN_MAX = 10;
 /** A payload, a result or a signal does not fit its schema. The message names the fields. */
 export class SchemaError extends TypeError {
   static { brand(this, "SchemaError"); }
+  /** The name of the error's class. */
   override name = "SchemaError";
   /** The issues as the schema library reported them. */
   readonly issues: readonly Issue[];

@@ -10,25 +10,35 @@ const STATES: readonly JobState[] = ["scheduled", "ready", "running", "retrying"
 /** How many jobs a list remembers in order to yield each once. They take about 100 MB. */
 const REMEMBERED_JOBS_MAX = 1_000_000;
 
-/** A job must match all conditions that are given. */
+/** The conditions of {@link Windlass.list} and {@link Windlass.count}. A job must match all that are given. */
 export interface JobQuery {
+  /** The exact name of a queue. By default all queues are searched. */
   queue?: string | undefined;
+  /** The exact kind. For a pattern, use `filter: "kind:send_*"`. */
   kind?: string | undefined;
   /** One state, or several of which the job must have one. */
   state?: JobState | readonly JobState[] | undefined;
-  /** Further terms, such as `'args.user.id:123 error:"timed out" age>10m'`. */
+  /** Further terms in the manual's filter language, such as `'args.user.id:123 error:"timed out" age>10m'`. */
   filter?: string | undefined;
 }
 
 /** A job at the moment at which it was listed. To act on it, pass `id` and `queue` to `byId` of its type. */
 export interface ListedJob extends JobStatus {
+  /** The job's id, which is unique within its queue. */
   id: string;
+  /** The queue that holds the job. */
   queue: string;
+  /** The job's kind, or the routing key of a message. */
   kind: string;
+  /** From -128 to 127; higher runs first. */
   priority: number;
+  /** The number of attempts that the job may use, including the first. */
   maxAttempts: number;
+  /** The job's group, or undefined if it has none. */
   group: string | undefined;
+  /** The tags with which the job was enqueued. */
   tags: string[];
+  /** When the job was enqueued, by the server's clock. */
   enqueuedAt: Date;
   /** No schema has checked this or the result. Reading them throws a `RangeError` if an integer would be rounded. */
   readonly payload: unknown;

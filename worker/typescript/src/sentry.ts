@@ -12,10 +12,13 @@ interface Scope {
   clearBreadcrumbs(): unknown;
 }
 
-/** The parts of `@sentry/node` (8 or later) that Windlass uses. */
+/** The type of the option `sentry`. Pass the whole module `@sentry/node` (8 or later), of which Windlass uses these parts. */
 export interface Sentry {
+  /** Gives each call of a handler its own scope. */
   withIsolationScope<Value>(run: (scope: Scope) => Value): Value;
+  /** Sends the event of a failed attempt. */
   captureException(error: unknown, context?: { tags: Record<string, string>; contexts: Record<string, Record<string, unknown>>; fingerprint: string[] }): unknown;
+  /** Sends the buffered events. */
   flush(timeoutMs?: number): PromiseLike<unknown>;
 }
 

@@ -27,13 +27,22 @@ export interface Span {
   end(): void;
 }
 
-/** The parts of `@opentelemetry/api` (1.1 or later) that Windlass uses. */
+/**
+ * The type of the option `opentelemetry`. Pass the whole module `@opentelemetry/api` (1.1 or later), of which Windlass uses these
+ * parts.
+ */
 export interface OpenTelemetry {
+  /** The parent of a span that begins a trace. */
   ROOT_CONTEXT: unknown;
+  /** The kinds of the spans of enqueues and attempts. */
   SpanKind: { PRODUCER: number; CONSUMER: number };
+  /** The status of a refused enqueue or a failed attempt. */
   SpanStatusCode: { ERROR: number };
+  /** Parses the header `tracestate` of a job. */
   createTraceState(header?: string): { serialize(): string };
+  /** Reads the caller's context, and sets that of a handler. */
   context: { active(): unknown; with(context: unknown, run: () => unknown): unknown };
+  /** Creates the spans. */
   trace: {
     getTracer(name: string): { startSpan(name: string, options?: unknown, context?: unknown): Span };
     getTracerProvider?(): unknown;

@@ -20,15 +20,19 @@ const PAGE_MESSAGES = 1_000;
 export interface StreamMessage<Payload = unknown> {
   /** The position in the stream. Offsets rise, but can have gaps. */
   readonly offset: number;
+  /** The id with which the message was published. */
   readonly id: string;
   /** When the message was stored. */
   readonly time: Date;
+  /** The exchange to which the message was published, usually `"amq.topic"`. */
   readonly exchange: string;
+  /** The routing key with which the message was published. */
   readonly topic: string;
   /** The topic, unless the publisher chose another kind. */
   readonly kind: string;
   /** As in a job, content that is not JSON is `{ content_type, base64 }`. */
   readonly payload: Payload;
+  /** The headers with which the message was published. */
   readonly headers: Record<string, string>;
 }
 

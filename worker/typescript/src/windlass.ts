@@ -27,55 +27,101 @@ import { lacksKey, tooOld } from "./versions.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
+/** The options of `new Windlass(…)`. The client reads the environment variables at its first use. */
 export interface WindlassOptions extends JsonOptions {
-  /** The application's name. Its schedules are marked with it, so that `apply({ prune: true })` can find them. By default there is none. */
+  /**
+   * The application's name. The jobs of its schedules get it in the header `windlass-declared-by`, so that
+   * `apply({ prune: true })` can find them. By default there is none.
+   */
   name?: string | undefined;
-  /** The URL of the server, or those of several nodes. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`. */
+  /**
+   * The URL of the server's HTTP port, or those of several nodes as an array or with commas between them.
+   * `http://host:7420/n/shop` selects the namespace `shop`. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`.
+   */
   url?: string | readonly string[] | undefined;
   /**
    * The namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all of them. `token`
    * is then a cluster token, or a token of each namespace with commas between them. For one namespace, end `url` with `/n/NAME`.
    */
   spread?: string | readonly string[] | undefined;
-  /** The access token. Defaults to the contents of `WINDLASS_ACCESS_TOKEN_FILE`, then to `WINDLASS_ACCESS_TOKEN`. */
+  /** The access token. Defaults to the contents of the file that `WINDLASS_ACCESS_TOKEN_FILE` names, then to `WINDLASS_ACCESS_TOKEN`. */
   token?: string | undefined;
-  /** How long a request is retried before it throws `Unreachable`. Defaults to 5 s. */
+  /**
+   * How long a request is retried before it throws {@link Unreachable}. Defaults to 5 s. Time in which the event loop is blocked
+   * does not count. A wait for a free connection counts only while the server does not respond.
+   *
+   * Inside a handler, a call to the job's own server waits beyond this time for the end of an outage of the server or its
+   * database, and only its first second counts towards the job's timeout. It also waits for up to 5 minutes while a proxy
+   * responds in place of the server, as with status 404, but not 413. The reader of a stream and `backup` do not wait longer than
+   * elsewhere, and a request that is never resent throws after a try that may have taken effect.
+   */
   giveUpAfter?: Duration | undefined;
-  /** Sends the client's requests, for example through a proxy. Defaults to `node:http`, and in edge runtimes to the global `fetch`. */
+  /**
+   * Sends the client's requests, for example with a client certificate. The worker does not use it for its jobs. Defaults to
+   * `node:http`, and in edge runtimes to the global `fetch`. A client with this option shares no connections with other clients.
+   */
   fetch?: Fetch | undefined;
-  /** By default, the log goes to stderr. */
+  /** Receives the log of the client and its worker. By default, the log goes to stderr. */
   logger?: Logger | undefined;
-  /** The module `@opentelemetry/api`. With it, enqueues and attempts get spans. By default there are none. */
+  /**
+   * The module `@opentelemetry/api`. With it, enqueues and attempts get spans. By default there are none. An instrumentation of
+   * `node:http` cannot replace this option, because a request with merged enqueues belongs to no caller's trace.
+   */
   opentelemetry?: OpenTelemetry | undefined;
   /** The module `@sentry/node`. With it, each attempt has its own scope, and a failed one is an event. By default there are none. */
   sentry?: Sentry | undefined;
-  /** The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. */
+  /**
+   * The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. The client refuses other
+   * such names. By default there are none.
+   */
   declaredQueues?: readonly string[] | undefined;
-  /** Runs once for each job and message, in the caller's context. It may change the options; an error aborts the enqueue. */
+  /**
+   * Runs once for each job and message, in the caller's context, and may be asynchronous. It may change all options except
+   * `queue`, in place; returning another object is a `TypeError`. An error aborts the enqueue.
+   *
+   * It also runs for `enqueueMany`, `publish`, `tx`, `row` and the fake, but not for the jobs of schedules. For the jobs of a
+   * workflow it runs when the workflow is started or a batch is filled, and `job.payload` lacks the results of other nodes.
+   */
   beforeEnqueue?: ((job: OutgoingJob) => unknown) | undefined;
-  /** Runs once for each job and message that has passed `beforeEnqueue`. An error in it is only logged. */
+  /**
+   * Runs once for each job and message that has passed `beforeEnqueue`, after the enqueue has succeeded or failed. It may be
+   * asynchronous. An error in it is only logged.
+   */
   afterEnqueue?: ((job: OutgoingJob, outcome: EnqueueOutcome) => unknown) | undefined;
-  /** Wraps each call of a `handle` function, which `next` runs. */
+  /**
+   * Wraps each call of a `handle` function, and must call `next` to run it. The hook can replace the handler's outcome only by
+   * throwing. `next()` rejects with a {@link Snooze} when the job is suspended, and resolves when the function of `onCancel` has
+   * succeeded.
+   */
   around?: ((job: JobContext, next: () => Promise<unknown>) => unknown) | undefined;
-  /** Wraps each call of a `handleMany` function, which `next` runs. */
+  /** Like `around`, for each call of a `handleMany` function. */
   aroundMany?: ((jobs: JobContext[], next: () => Promise<unknown>) => unknown) | undefined;
 }
 
+/** The schemas and aliases of a job type, and the default options of its jobs. */
 export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDefaults<NoInfer<Payload>> {
-  /** Checked at `enqueue`, and again by the worker. */
+  /**
+   * The schema of the payload. `enqueue` throws a {@link SchemaError} if the payload does not fit. The worker checks it again;
+   * there a mismatch is a failed attempt, because a newer worker may be able to read the payload. The payload is stored as you
+   * passed it, including keys that the schema removes, and the handler gets the schema's output. By default nothing is checked.
+   */
   payload?: Schema<Payload, Parsed>;
-  /** Checked by `result()`. */
+  /**
+   * The schema of the result. If a result does not fit, the worker logs a warning, and `result()` throws a {@link SchemaError}.
+   * With `strictJson`, the worker does not store the keys that the schema removes. By default nothing is checked.
+   */
   result?: Schema<Returned, Result>;
-  /** Earlier names of the kind. The handler also runs jobs that have these names. */
+  /** Earlier names of the kind, whose jobs the handler also runs. After a rename, keep the old name here until its jobs have ended. */
   aliases?: readonly string[];
 }
 
+/** The options of {@link Windlass.subscribe}. */
 export interface SubscribeOptions<Payload> {
   /** The queue that receives the messages. Each program that needs all messages has its own queue. */
   queue: string;
-  /** Checked by the worker. */
+  /** The schema of the payload. The worker checks it, and a mismatch is a failed attempt. By default nothing is checked. */
   payload?: Schema<unknown, Payload>;
-  /** A filter that messages must also match, such as `"args.total>100"`. A queue has only one. */
+  /** A filter that messages must also match, such as `"args.total>100"`. All subscriptions of a queue must have the same one. */
   filter?: string;
 }
 
@@ -85,13 +131,27 @@ type HandleOf<Request> = Request extends JobRequest<infer Result, infer Payload>
 const FLAGS = ["strictJson", "bigint"] as const;
 const FUNCTIONS = ["fetch", "beforeEnqueue", "afterEnqueue", "around", "aroundMany"] as const;
 
-/** The client. It connects at first use, and does not need to be closed. */
+/**
+ * The client. It connects at first use, and does not need to be closed.
+ *
+ * In Node, a client has at most 56 requests in flight for each namespace, however many calls you make. Clients with the same URL,
+ * token and `giveUpAfter` share these connections. Only a reader of a stream, a purge and a backup take one of their own. In an
+ * edge runtime each call is a request.
+ *
+ * - **Concurrent enqueues are merged.** A single job is sent at once. While two requests for a queue are in flight, further jobs
+ *   gather and are sent together, and a refused job fails only its own call. Their order is not defined; use {@link enqueueMany}
+ *   if it matters.
+ * - **Results are awaited together,** up to 1,000 with one request. If more than 24 calls wait for workflows, they take turns,
+ *   and notice an end later.
+ * - **Other calls wait for a free connection.**
+ */
 export class Windlass {
   /** @internal */
   readonly producer: Producer;
   /** @internal */
   readonly declarations = new Declarations();
 
+  /** Creates a client without sending a request. Throws a `TypeError` for an unknown or invalid option. */
   constructor(options: WindlassOptions = {}) {
     checkKeys("Windlass", options, ["name", "url", "spread", "token", "giveUpAfter", "logger", "opentelemetry", "sentry", "declaredQueues", ...FLAGS, ...FUNCTIONS]);
     for (const name of FLAGS) flag(name, options[name] ?? false);
@@ -101,7 +161,14 @@ export class Windlass {
     this.producer = new Producer({ ...options });
   }
 
-  /** Defines a kind of job. Its types come from the schemas `payload` and `result`, or from `define<Payload, Result>`. */
+  /**
+   * Defines a kind of job. Its types come from the schemas `payload` and `result`. Without schemas, write
+   * `define<Payload, Result>(kind)`; the types are then not checked at run time. Throws a `TypeError` for an invalid name or
+   * option.
+   *
+   * @param kind The name that selects the handler. It has 1 to 255 bytes, and must not be a topic pattern.
+   * @param options The schemas, and the default options of all jobs of this kind.
+   */
   define<Payload = void, Result = unknown, Parsed = Payload, Returned = Result>(
     kind: string,
     options?: DefineOptions<Payload, Result, Parsed, Returned>,
@@ -124,8 +191,24 @@ export class Windlass {
   }
 
   /**
-   * Enqueues jobs of any types, and returns their handles in order. The jobs are read and sent in batches, so the call
-   * is not atomic: it throws `PartlyEnqueued` if it fails after the first batch.
+   * Enqueues jobs of any types, and returns their handles in order. It reads any iterable, also an asynchronous one, and sends up
+   * to 1,000 jobs at a time. It uses the server and hooks of this client, also for a job type that another client has defined.
+   *
+   * The call is not atomic. It throws the errors of {@link JobType.enqueue}, or {@link PartlyEnqueued} if some jobs were already
+   * stored.
+   *
+   * A request is accepted or refused as a whole, so a queue with a length limit can refuse one before it is completely full. A
+   * request is halved if a proxy refuses its size, or if it would not even fit into the empty queue, so that a later call with
+   * the remaining jobs makes progress.
+   *
+   * @example
+   * ```ts
+   * // backfill.ts
+   * import { jobs, sendReceipt } from "./jobs.ts";
+   *
+   * const handles = await jobs.enqueueMany([1, 2, 3].map((order) => sendReceipt.job({ order }, { priority: -1 })));
+   * await handles[2].result();
+   * ```
    */
   enqueueMany<Request extends JobRequest>(jobs: Iterable<Request> | AsyncIterable<Request>, options?: TransactionOption): Promise<HandleOf<Request>[]>;
   async enqueueMany<Request extends JobRequest>(
@@ -138,12 +221,30 @@ export class Windlass {
     return (await this.producer.enqueueMany(jobs, options.tx)) as HandleOf<Request>[];
   }
 
-  /** Returns an empty workflow. Its name has up to 160 ASCII letters, digits and `_.:@-`, and defaults to a random one. */
+  /**
+   * Returns an empty workflow. Its name has up to 160 ASCII letters, digits and `_.:@-`, and defaults to a random one.
+   * {@link Workflow} has an example.
+   */
   workflow(name?: string, options: WorkflowOptions = {}): Workflow {
     return new Workflow(this.producer, name, options);
   }
 
-  /** Returns a workflow in which each job gets the result of the one before. To name it, use `workflow(name).chain(…)`. */
+  /**
+   * Returns a workflow in which each job gets the result of the one before. Its `result()` needs no node, and returns the result
+   * of the last job. To name the workflow, use `workflow(name).chain(…)`.
+   *
+   * @example
+   * The example of {@link Workflow} has the file `shop.ts`.
+   *
+   * ```ts
+   * // chain.ts
+   * import { jobs } from "./jobs.ts";
+   * import { notify, ship } from "./shop.ts";
+   *
+   * const run = await jobs.chain(ship.job({ payment: { receipt: "r-7" }, parcel: 7 }), notify).start();
+   * await run.result();
+   * ```
+   */
   chain<Result, Returned, const Rest extends AnyLinks>(
     first: JobRequest<Result, unknown, Returned>,
     ...rest: Rest extends Readonly<Links<Returned, Rest>> ? Rest : Links<Returned, Rest>
@@ -154,7 +255,7 @@ export class Windlass {
     return flow;
   }
 
-  /** Returns the handle of a workflow that was started earlier. */
+  /** Returns the handle of a workflow that was started earlier. It sends no request, and so does not check that the workflow exists. */
   getWorkflow(name: string): WorkflowHandle;
   getWorkflow(name: string, extra?: unknown): WorkflowHandle {
     noOptions("getWorkflow()", extra);
@@ -162,14 +263,20 @@ export class Windlass {
     return new WorkflowHandle(this.producer, this.producer.backendOfWorkflow(exact), exact);
   }
 
-  /** Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. */
+  /**
+   * Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. It checks the
+   * job and runs the enqueue hooks, as `enqueue` does.
+   */
   row(request: JobRequest | MessageRequest): Promise<OutboxRow>;
   async row(request: JobRequest | MessageRequest, extra?: unknown): Promise<OutboxRow> {
     noOptions("row()", extra);
     return this.producer.row(draftOf(request));
   }
 
-  /** Publishes a message to every queue with a matching subscription. */
+  /**
+   * Publishes a message to every queue with a matching subscription and every stream with a matching topic, and resolves once it
+   * is on the server's disk. It throws the errors of {@link JobType.enqueue}.
+   */
   publish(routingKey: string, payload?: unknown, options?: MessageOptions & TransactionOption): Promise<Published>;
   async publish(routingKey: string, payload?: unknown, options: MessageOptions & TransactionOption = {}, extra?: unknown): Promise<Published> {
     noMoreOptions("publish(routingKey, payload, options)", extra);
@@ -178,14 +285,20 @@ export class Windlass {
     return this.producer.publish(draftOf(this.message(routingKey, payload, rest)), tx);
   }
 
-  /** Publishes up to 10,000 messages and 16 MiB in one request, all or none. They must have the same `exchange` and `mustRoute`. */
+  /**
+   * Publishes up to 10,000 messages and 16 MiB in one request, all or none. Create them with {@link message}. A stream recognises
+   * a repeated call only if all its messages have the same `idempotencyKey` as before, in the same order.
+   *
+   * Throws a `TypeError` beyond these limits, if the messages differ in `exchange` or `mustRoute`, or if the client has `spread`.
+   * There are no options, and so there is no `tx`.
+   */
   async publishMany(messages: Iterable<MessageRequest> | AsyncIterable<MessageRequest>, options: Record<string, never> = {}): Promise<PublishedMany> {
     // Ignoring an option such as `tx` would publish the messages of a transaction that is rolled back.
     if (Object.keys(options).length > 0) throw new TypeError("publishMany() has no options; pass them to message(), or use publish() for tx");
     return this.producer.publishMany(messages);
   }
 
-  /** Returns the handle of a stream, which need not exist yet. The type `Payload` is not checked at run time. */
+  /** Returns the handle of a stream, which need not exist yet. It sends no request. The type `Payload` is not checked at run time. */
   stream<Payload = unknown>(name: string): Stream<Payload>;
   stream<Payload = unknown>(name: string, extra?: unknown): Stream<Payload> {
     noOptions("stream()", extra);
@@ -207,7 +320,26 @@ export class Windlass {
     return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options), undefined, this.producer.options);
   }
 
-  /** Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. */
+  /**
+   * Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. A starting
+   * worker or {@link apply} stores the declaration, and the declared topics of a queue then replace its earlier ones.
+   *
+   * If a message matches several topics of a queue, the handler with the exact name runs, or else that with the longest topic.
+   *
+   * @example
+   * ```ts
+   * // billing.ts
+   * import { work } from "windlass-queue/worker";
+   * import { z } from "zod";
+   * import { jobs } from "./jobs.ts";
+   *
+   * const created = jobs.subscribe("orders.*.created", { queue: "billing", payload: z.object({ total: z.number() }) });
+   * await jobs.apply(); // stores the subscription now; `work` would do it at its start
+   *
+   * await jobs.publish("orders.eu.created", { total: 250 }); // { id: "…", queues: 1 }
+   * await work(jobs, [created.handle((order, job) => console.log(job.kind, order.total))]);
+   * ```
+   */
   subscribe<Payload = unknown>(topics: string | readonly string[], options: SubscribeOptions<Payload>): Subscription<Payload> {
     checkKeys("subscribe()", options, ["queue", "payload", "filter"]);
     checkSchema("payload", options.payload);
@@ -219,7 +351,27 @@ export class Windlass {
     return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, hooks, spans, producer: this.producer });
   }
 
-  /** Declares a schedule, which enqueues the job, publishes the message or starts the unnamed workflow each time it fires. */
+  /**
+   * Declares a schedule, which enqueues the job, publishes the message or starts the workflow each time it fires. A starting
+   * worker or {@link apply} stores the declaration.
+   *
+   * Throws a `TypeError` if the workflow has a name, if the schedule is already declared differently, or if the job or message
+   * has `delay`, `runAt`, `expiresIn`, `expiresAt`, `idempotencyKey` or `mustRoute`.
+   *
+   * @example
+   * ```ts
+   * // schedules.ts
+   * import { jobs } from "./jobs.ts";
+   *
+   * const report = jobs.define<string>("report");
+   * jobs.schedule("nightly", report.job("yesterday"), { cron: "30 3 * * *", zone: "Europe/Berlin", overlap: "skip", spread: "10m" });
+   * jobs.schedule("tick", jobs.message("clock.tick"), { every: "5m", catchUp: "skip" });
+   * jobs.limit("mail", { atOnce: 20 });
+   * jobs.limit("mail", { group: "*", rate: "100/min" });
+   *
+   * await jobs.apply();
+   * ```
+   */
   schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): void;
   schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions, extra?: unknown): void {
     noMoreOptions("schedule(name, job, options)", extra);
@@ -227,34 +379,71 @@ export class Windlass {
     this.declarations.schedule(trimmedName("the name of a schedule", name), work, options, this.producer.name);
   }
 
-  /** Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. A declared one returns at the next `apply()`. */
+  /**
+   * Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. If the schedule is still
+   * declared, the next worker or `apply()` stores it again.
+   */
   deleteSchedule(name: string): Promise<boolean>;
   async deleteSchedule(name: string, extra?: unknown): Promise<boolean> {
     noOptions("deleteSchedule()", extra);
     return this.producer.members[0].deleteSchedule(trimmedName("the name of a schedule", name));
   }
 
-  /** Declares the limits of a queue, or of a kind or of groups in it. */
+  /**
+   * Declares the concurrency and rate limits of a queue, or of a kind or of groups in it. A starting worker or {@link apply}
+   * stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are already declared differently.
+   */
   limit(queue: string, options: LimitOptions): void {
     this.declarations.limit(trimmedName("the queue", queue), options);
   }
 
-  /** Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue throws `QueueFull`. */
+  /**
+   * Declares how many jobs, and how many bytes, may wait in a queue. A starting worker or {@link apply} stores the declaration.
+   * It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws {@link QueueFull}.
+   *
+   * @example
+   * ```ts
+   * // queues.ts
+   * import { QueueFull } from "windlass-queue";
+   * import { jobs, sendReceipt } from "./jobs.ts";
+   *
+   * jobs.limitLength("mail", { maxLength: 100_000, maxBytes: "1GiB" });
+   * jobs.retain("mail", { succeeded: "7d", dead: "90d", maxBytes: "10GiB" });
+   * await jobs.apply();
+   *
+   * try {
+   *   await sendReceipt.enqueue({ order: 11 });
+   * } catch (error) {
+   *   if (!(error instanceof QueueFull)) throw error;
+   *   console.log(`${error.queue} has reached its ${error.limit} of ${error.max}`);
+   * }
+   * ```
+   */
   limitLength(queue: string, options: LengthOptions): void {
     this.declarations.limitLength(trimmedName("the queue", queue), options);
   }
 
-  /** Declares how long a queue keeps the jobs that have ended, and how many bytes of them. */
+  /**
+   * Declares how long a queue keeps the jobs that have ended, and how many bytes of them. A starting worker or {@link apply}
+   * stores the declaration.
+   */
   retain(queue: string, options: RetentionOptions): void {
     this.declarations.retain(trimmedName("the queue", queue), options);
   }
 
   /**
-   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts,
-   * but all except subscriptions need an operator's token; call this with one when you deploy. With `prune`, it then deletes
-   * and logs the schedules that an application of the same `name` has stored and that this one does not declare.
+   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts. If the
+   * server has tokens, all except subscriptions need an operator's token, and a worker only warns; call this with such a token
+   * when you deploy. It deletes nothing whose declaration was removed.
    */
   apply(): Promise<void>;
+  /**
+   * Stores the declarations, as above. With `prune`, it then deletes and logs each schedule that an application of the same
+   * `name` has stored and that this one does not declare, so call it in a program that has loaded all declarations. A starting
+   * worker never prunes, because an old one would delete the schedules of a new release.
+   *
+   * `prune` defaults to `false`, and throws a `TypeError` if the client has no {@link WindlassOptions.name | name}.
+   */
   apply(options: { prune?: boolean | undefined }): Promise<void>;
   async apply(given?: unknown): Promise<void> {
     // As a callback, as in `.then(apply)`, the method may get any value.
@@ -278,18 +467,36 @@ export class Windlass {
     }
   }
 
-  /** Yields the jobs that match, by default all that the server keeps. It requests them page by page while the loop runs. */
+  /**
+   * Yields the jobs that match, by default all that the server keeps. It requests them page by page while the loop runs. It needs
+   * a viewer's token.
+   *
+   * @example
+   * ```ts
+   * // inspect.ts
+   * import { jobs } from "./jobs.ts";
+   *
+   * console.log(`${await jobs.count({ queue: "mail", state: "scheduled" })} waiting`);
+   * for await (const job of jobs.list({ state: ["scheduled", "retrying"], filter: "args.order:10" })) console.log(job.kind, job.payload);
+   * ```
+   */
   list(query: JobQuery = {}): AsyncGenerator<ListedJob, void, undefined> {
     return listJobs(this.producer.members, searchOf("list()", query), this.producer.options);
   }
 
-  /** Returns the number of jobs that match. The server scans its jobs for this, and may reuse a recent result if that took long. */
+  /**
+   * Returns the number of jobs that match. The server scans its jobs for this, and reuses the result of a long scan for a while.
+   * It needs a viewer's token.
+   */
   async count(query: JobQuery = {}): Promise<number> {
     const search = searchOf("count()", query);
     return (await Promise.all(this.producer.members.map((member) => member.count(search)))).reduce((sum, count) => sum + count, 0);
   }
 
-  /** Lets no further job of a queue start, and still accepts new ones. It needs an operator's token. An unknown queue gives `not_found`. */
+  /**
+   * Lets no further job of a queue start. The queue still accepts new jobs. It needs an operator's token, and throws an error
+   * with the code `not_found` for an unknown queue. With `spread`, it affects the namespaces in which the queue exists.
+   */
   pause(queue: string): Promise<void>;
   async pause(queue: string, extra?: unknown): Promise<void> {
     noOptions("pause()", extra);
@@ -303,15 +510,24 @@ export class Windlass {
     await this.producer.backend.setPaused(trimmedName("the queue", queue), false);
   }
 
-  /** Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. */
+  /**
+   * Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. It needs
+   * an operator's token.
+   *
+   * After five minutes it throws {@link Unreachable}, and the purge continues. The request is not resent once it may have reached
+   * the server.
+   */
   async purge(queue: string, options: { all?: boolean | undefined } = {}): Promise<number> {
     checkKeys("purge()", options, ["all"]);
     return this.producer.backend.purge(trimmedName("the queue", queue), flag("all", options.all ?? false));
   }
 
   /**
-   * Saves a backup of the running server as a file, and returns its size. It needs an admin's token. An existing file is
-   * replaced only by a complete backup. `windlass backup DIR --from FILE` verifies the file and turns it into a data directory.
+   * Saves a backup of the client's namespace as a file that only its owner can read, and returns its size in bytes. It needs an
+   * admin's token and Node's file system, and throws a `TypeError` if the client has `spread`.
+   *
+   * The backup is written under a temporary name, so only a complete download replaces an existing file. An incomplete one throws
+   * {@link Unreachable}. `windlass backup DIR --from FILE` verifies the file and turns it into a data directory.
    */
   async backup(path: string, options: { signal?: AbortSignal | undefined } = {}): Promise<number> {
     checkKeys("backup()", options, ["signal"]);

@@ -1,4 +1,10 @@
-// The entry `windlass-queue/worker`, for Node.
+/**
+ * The worker, which fetches jobs and calls their handlers. It needs Node or Bun. Create the handlers with `handle` or
+ * `handleMany` of a job type, and pass them to {@link work}. The manual's page "The TypeScript worker" explains timeouts,
+ * uncaught errors, isolated jobs and stopping.
+ *
+ * @module windlass-queue/worker
+ */
 
 import { noMoreOptions } from "./check.js";
 import type { Handler } from "./handler.js";
@@ -12,9 +18,24 @@ import { Worker } from "./worker/worker.js";
 export type { WorkOptions };
 
 /**
- * Stores the declarations of `windlass`, then runs jobs until SIGTERM, SIGINT or `options.signal`. Resolves once the
- * running jobs have ended or were released. Waits while the server is unreachable, and rejects if it refuses the worker.
- * In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
+ * Stores the declarations of `windlass`, then runs jobs until SIGTERM, SIGINT or `options.signal`. Resolves once the running jobs
+ * have ended or were released. Waits while the server is unreachable, and rejects if the server refuses the worker, for example
+ * because of its token. In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
+ *
+ * The worker logs its start, each failure with its stack, each timeout, and the loss and return of the server.
+ *
+ * While the server is unreachable, the worker keeps the outcomes of its jobs and retries. Once it has reached a server, it treats
+ * a proxy's own responses, such as 403 or 404, in the same way. If a proxy refuses a report with 413, or for 15 s while it passes
+ * heartbeats, the worker sends the outcome without its result or error text.
+ *
+ * @example
+ * ```ts
+ * // worker.ts
+ * import { work } from "windlass-queue/worker";
+ * import { jobs, sendReceipt } from "./jobs.ts";
+ *
+ * await work(jobs, [sendReceipt.handle(async ({ order }) => ({ id: `receipt-${order}` }))], { concurrency: 50 });
+ * ```
  */
 export function work(windlass: Windlass, handlers: readonly Handler[], options?: WorkOptions): Promise<void>;
 export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}, extra?: unknown): Promise<void> {

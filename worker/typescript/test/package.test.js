@@ -1,7 +1,9 @@
 // Tests of the package as a user's project sees it: types, module formats, bundlers, the manual and the example.
 
 import assert from "node:assert/strict";
-import { cpSync, readFileSync } from "node:fs";
+import { once } from "node:events";
+import { cpSync, readdirSync, readFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { runInNewContext } from "node:vm";
@@ -12,10 +14,19 @@ import { launch, server, startWorker, temporaryFolder, until } from "./support/s
 
 const STRICT = "--strict --module nodenext --target es2023 --lib esnext --types node --rewriteRelativeImportExtensions".split(" ");
 
-/** Returns the TypeScript blocks of a document by file name. A block is named in its first line, or else numbered. */
-function codeOf(document, prefix) {
-  const blocks = [...readFileSync(join(REPOSITORY, document), "utf8").matchAll(/^```ts\n([^]*?)^```/gm)];
+/** Returns the TypeScript blocks of a text by file name. A block is named in its first line, or else numbered. */
+function codeIn(markdown, prefix) {
+  const blocks = [...markdown.matchAll(/^```ts\n([^]*?)^```/gm)];
   return Object.fromEntries(blocks.map(([, code], index) => [/^\/\/ (\S+\.ts)/.exec(code)?.[1] ?? `${prefix}${index}.ts`, code]));
+}
+
+const codeOf = (document, prefix) => codeIn(readFileSync(join(REPOSITORY, document), "utf8"), prefix);
+
+/** Returns the examples in the doc comments, from which TypeDoc generates the reference. */
+function codeOfComments() {
+  const sources = readdirSync(join(PACKAGE, "src"), { recursive: true }).filter((file) => file.endsWith(".ts"));
+  const text = sources.map((file) => readFileSync(join(PACKAGE, "src", file), "utf8")).join("");
+  return codeIn(text.replace(/^ +\* ?/gm, ""), "comment");
 }
 
 describe("package", { concurrency: 2 }, () => {
@@ -66,8 +77,11 @@ describe("package", { concurrency: 2 }, () => {
     assert.equal(await handle.result(), "attempt 1");
   });
 
-  it("runs the code of the manual and the README", async (t) => {
-    const files = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("worker/typescript/README.md", "readme"), ...codeOf("docs/tracing.md", "tracing") };
+  it("runs the code of the manual, the doc comments and the README", async (t) => {
+    const manual = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("docs/typescript-worker.md", "worker") };
+    const comments = codeOfComments();
+    for (const name of Object.keys(comments)) assert.equal(comments[name], manual[name] ?? comments[name], `${name} differs from the manual`);
+    const files = { ...manual, ...comments, ...codeOf("worker/typescript/README.md", "readme"), ...codeOf("docs/tracing.md", "tracing") };
     const folder = project(t, files);
     await tsc(t, folder, ...STRICT, "--skipLibCheck", ...Object.keys(files));
     const database = await postgres(t);
@@ -80,6 +94,16 @@ describe("package", { concurrency: 2 }, () => {
     await until(() => readme.lines.includes("sent receipt 7"));
     readme.kill("SIGINT");
     assert.deepEqual(await readme.ended, [0, null]);
+
+    const mail = createServer((request, response) => response.writeHead(request.url === "/receipts/1" ? 200 : 404).end("mail-1"));
+    t.after(() => mail.close());
+    await once(mail.listen(0, "127.0.0.1"), "listening");
+    const mailer = launch(t, process.execPath, ["mailer.js"], { cwd: folder, env: { ...env, MAIL_URL: `http://127.0.0.1:${mail.address().port}` } });
+    const sendReceipt = site.client().define("send_receipt", { queue: "mail" });
+    assert.deepEqual(await (await sendReceipt.enqueue({ order: 1 })).result({ timeout: "1m" }), { id: "mail-1" });
+    await assert.rejects((await sendReceipt.enqueue({ order: 2 })).result({ timeout: "1m" }), { state: "dead", reason: /no such order/ });
+    mailer.kill("SIGINT");
+    assert.deepEqual(await mailer.ended, [0, null]);
 
     start("worker.js");
     assert.deepEqual(await node(t, folder, ["app.js"], env), ["receipt-7"]);
@@ -107,6 +131,7 @@ describe("package", { concurrency: 2 }, () => {
     await node(t, folder, ["newsletter.js"], env);
     assert.equal((await shop.getWorkflow("newsletter-12").result("mails")).succeeded, 2_500);
     await node(t, folder, ["jobs.test.js"]);
+    await node(t, folder, ["onboarding.test.js"]);
   });
 
   it("runs the examples of workflows", async (t) => {

@@ -31,6 +31,7 @@ const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
 
 /** A job or message with its options, after the hook `beforeEnqueue`. Its payload has passed through JSON. */
 export interface Recorded extends OutgoingJob {
+  /** The id of the job or message. */
   readonly id: string;
 }
 
@@ -226,10 +227,20 @@ class MemoryBackend implements Backend {
   }
 }
 
-/** Records jobs and messages instead of sending them. It applies no delays, backoff, unique keys, limits or routing. */
+/**
+ * Records jobs and messages instead of sending them. {@link fake} returns it.
+ *
+ * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated `idempotencyKey`
+ *   records no second job.
+ * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
+ * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
+ * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
+ * - It also records a job whose unique key is held. `find` returns the newest such job, and ignores `for`.
+ * - Streams, backups, filters and `work` throw an error. `result()` throws if its job is still waiting.
+ */
 export class Fake {
   readonly #backend = new MemoryBackend();
-  /** Ends the redirection. */
+  /** Ends the redirection. Call it after each test unless the fake is declared with `using`. */
   readonly restore: () => void = redirect(this.#backend);
 
   /** All jobs and messages with their options, in order. */
@@ -248,8 +259,11 @@ export class Fake {
   }
 
   /**
-   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Rejects with the first
-   * error of a handler, even a `Snooze`. Jobs of other kinds and suspended jobs keep waiting.
+   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Messages, jobs of other kinds
+   * and suspended jobs keep waiting. It ignores `isolate`, and throws after 100,000 jobs.
+   *
+   * Rejects with the first error of a handler, even a `Snooze`, and that job is then dead. Call it again to run the nodes behind
+   * `end` and `death` edges.
    */
   runAll(handlers: readonly Handler[]): Promise<void>;
   async runAll(handlers: readonly Handler[], extra?: unknown): Promise<void> {
@@ -273,7 +287,32 @@ export class Fake {
     }
   }
 
-  /** Moves the clock of sleeps, waits and deadlines forward. The jobs whose time has come run at the next `runAll`. */
+  /**
+   * Moves the clock of sleeps, waits, deadlines and the backoff of `tryStep` forward. The jobs whose time has come run at the
+   * next {@link runAll}.
+   *
+   * @example
+   * This tests the example of `StepMethods`, and works in the same way with a real server.
+   *
+   * ```ts
+   * // onboarding.test.ts
+   * import assert from "node:assert/strict";
+   * import { test } from "node:test";
+   * import { fake } from "windlass-queue/testing";
+   * import { onboard, onboarding } from "./onboarding.ts";
+   *
+   * test("a week without a confirmation", async () => {
+   *   using queue = fake();
+   *   const job = await onboard.enqueue({ email: "ada@example.org" });
+   *   await queue.runAll([onboarding]); // until the job is suspended
+   *   for (const time of ["3d", "4d"]) {
+   *     await queue.advance(time);
+   *     await queue.runAll([onboarding]);
+   *   }
+   *   assert.equal(await job.result(), "never confirmed");
+   * });
+   * ```
+   */
   async advance(duration: Duration): Promise<void> {
     this.#backend.now += milliseconds("the duration", duration);
     for (const { steps } of this.#backend.entries.values()) steps?.wakeIfDue(this.#backend.now);
@@ -287,6 +326,7 @@ export class Fake {
     this.#backend.pausedQueues.clear();
   }
 
+  /** Calls {@link restore} at the end of a `using` block. */
   [Symbol.dispose](): void {
     this.restore();
   }

@@ -23,6 +23,7 @@ const TIMEOUT_MS = 60_000;
 const LOG_LENGTH_MAX = 4_000;
 const ARGUMENTS = "--json server --test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn";
 
+/** The options of {@link startServer}. */
 export interface ServerOptions {
   /** The path of `windlass`. Defaults to `WINDLASS_BINARY`, then to the package `windlass-server`, then to the `PATH`. */
   binary?: string | undefined;
@@ -30,9 +31,12 @@ export interface ServerOptions {
   args?: readonly string[] | undefined;
 }
 
-/** A server with an empty store in memory. Its clock stands still, except for leases, timeouts and rate limits. */
+/**
+ * A server with an empty store in memory. {@link startServer} returns it. Delays, backoff, sleeps and schedules move only with
+ * {@link advance}, while leases, timeouts and rate limits follow the real time.
+ */
 export class TestServer {
-  /** For `WINDLASS_URL` of other processes. It also serves the dashboard. */
+  /** The server's URL, for `WINDLASS_URL` of other processes. It also serves the dashboard. */
   readonly url: string;
   readonly #child: ChildProcess;
   readonly #backend: ServerBackend;
@@ -52,7 +56,12 @@ export class TestServer {
     await this.#backend.call("POST", "/test/advance", body);
   }
 
-  /** Runs jobs one at a time until none is ready. As in production, an error of a handler is logged and fails the attempt. */
+  /**
+   * Runs jobs until none is ready, by default one at a time. As in production, an error of a handler is logged and fails the
+   * attempt. It does not wait for jobs that a rate limit holds back, and ignores `isolate`.
+   *
+   * It stores no declarations, so call `jobs.apply()` first if the test needs subscriptions, schedules or limits.
+   */
   async runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
     const windlass = new Windlass({ logger: handlers?.[0]?.source?.hooks.logger });
     const settings = readSettings(handlers, { concurrency: 1, ...options, untilEmpty: true });
@@ -61,7 +70,7 @@ export class TestServer {
     await new Worker(windlass, handlers, { ...settings, isolation: undefined, settle: () => this.advance(0) }).run();
   }
 
-  /** Ends the redirection and the server. */
+  /** Ends the redirection and the server. Call it after each test unless the server is declared with `await using`. */
   async stop(): Promise<void> {
     this.#restore();
     if (this.#child.exitCode !== null || this.#child.signalCode !== null) return;
@@ -70,12 +79,20 @@ export class TestServer {
     await once(this.#child, "exit");
   }
 
+  /** Calls {@link stop} at the end of an `await using` block. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
   }
 }
 
-/** Starts a server on free ports, and redirects every `Windlass` of the process to it until `stop()`. */
+/**
+ * Starts a server on free ports, and redirects every `Windlass` of the process to it until `stop()`. Rejects with the server's
+ * log if it cannot start, or is not ready after 60 s.
+ *
+ * The server ignores the `WINDLASS_` variables of the environment, including `WINDLASS_OUTBOX`. For jobs with `tx`, pass
+ * `args: ["--outbox", databaseUrl]`, and await the handle's `status()` after the commit, so that the job has arrived before
+ * `runAll`.
+ */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
   checkKeys("startServer()", options, ["binary", "args"]);
   const [command, ...prefix] = findCommand(options.binary ?? process.env.WINDLASS_BINARY?.trim());

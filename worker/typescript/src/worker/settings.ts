@@ -7,24 +7,32 @@ import { type Duration, milliseconds } from "../duration.js";
 import { Handler } from "../handler.js";
 import { bytes, type Size } from "../size.js";
 
+/** The options of `work`. */
 export interface WorkOptions {
-  /** The number of jobs that run at once. Defaults to 10. */
+  /**
+   * The number of jobs that run at once; the worker fetches no more than that. Defaults to 10. Each handler from `handleMany` has
+   * its own concurrency in addition.
+   */
   concurrency?: number | undefined;
   /** The queues to serve, optionally with weights: `{ urgent: 10, mail: 1 }`. Defaults to those of the handlers. */
   queues?: string | readonly string[] | Readonly<Record<string, number>> | undefined;
-  /** Serves a queue only while all queues before it are empty. */
+  /** Serves a queue only while all queues before it are empty. It excludes weights. Defaults to `false`. */
   strict?: boolean | undefined;
-  /** The worker also gets the jobs that need these labels. */
+  /** The worker also gets the jobs that need these labels. It may have up to 8, and by default has none. */
   labels?: string | readonly string[] | undefined;
   /** The name in the list of workers. Defaults to `"typescript"`. */
   name?: string | undefined;
-  /** How long running jobs may continue after a stop before they are interrupted. Defaults to 25 s; `"never"` sets no limit. */
+  /**
+   * How long running jobs may continue after a stop before they are interrupted. Keep it 5 s below the limit of your process
+   * manager. Defaults to 25 s; `"never"` sets no limit.
+   */
   stopTimeout?: Duration | undefined;
   /** Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts twice. */
   releaseOnStop?: boolean | undefined;
   /**
-   * Interrupts a job whose lease the server has not renewed for half of its time, so that it does not run beside its retry
-   * when only this worker is cut off. It then also interrupts jobs in an outage of the server. Defaults to `false`.
+   * Interrupts a job, as at a stop, if the server has not renewed its lease for half of the lease's time, usually about 4 s. The
+   * job then does not run beside its retry when only this worker is cut off. The worker cannot tell that from an outage of the
+   * server, and so interrupts its jobs then too. Defaults to `false`: the worker logs a warning and continues.
    */
   stopUnconfirmed?: boolean | undefined;
   /**
@@ -32,17 +40,31 @@ export interface WorkOptions {
    * Defaults to 30 s, and to 2 s for isolated jobs.
    */
   stuckTimeout?: Duration | undefined;
-  /** Runs each job in a process that runs no other job meanwhile. A handler's own option `isolate` takes precedence. */
+  /**
+   * Runs each job in a process that runs no other job meanwhile. A call of `handleMany` runs in one process. A handler's own
+   * option `isolate` takes precedence. Defaults to `false`.
+   */
   isolate?: boolean | undefined;
-  /** The file that these processes run. It must call `work` with the same handlers. Defaults to the main file of this process. */
+  /**
+   * The path or URL of the file that the processes for isolated jobs run. It must call `work` with the same handlers, and `work`
+   * rejects if the first process ends before that call. Defaults to the main file of this process. It is a `TypeError` if no
+   * handler is isolated.
+   */
   isolateProgram?: string | URL | undefined;
-  /** The resident memory at which the process of an isolated job is killed. By default there is no limit. */
+  /**
+   * The resident memory at which the process of an isolated job is killed. It is checked every 100 ms, and leaves out
+   * subprocesses. Memory that earlier jobs have left does not count; a process is replaced when that exceeds a tenth of the
+   * limit. By default there is no limit. It is a `TypeError` if no handler is isolated.
+   */
   maxMemory?: Size | undefined;
-  /** Stops the worker gracefully. */
+  /** Stops the worker gracefully when it is aborted. */
   signal?: AbortSignal | undefined;
-  /** With `false`, the worker installs no listeners for SIGTERM and SIGINT. */
+  /** Whether the worker stops at SIGTERM and SIGINT. With `false`, it installs no listeners for them. Defaults to `true`. */
   handleSignals?: boolean | undefined;
-  /** Stops as soon as no job is ready or running. */
+  /**
+   * Stops as soon as no job that this worker can run is ready or running. It waits for jobs that a rate limit holds back only if
+   * its token may read queues, which the role `worker` may not. Defaults to `false`.
+   */
   untilEmpty?: boolean | undefined;
 }
 

@@ -8,6 +8,7 @@ import { lacksRoute } from "../versions.js";
 import type { Addition, NodeJob, WorkflowBackend } from "./backend.js";
 import { canonicalJson } from "./canonical-json.js";
 
+/** The jobs for a batch: any iterable, also an asynchronous one, of the values that {@link JobType.job} returns. */
 export type JobSource<Result = unknown> = Iterable<JobRequest<Result>> | AsyncIterable<JobRequest<Result>>;
 
 /** `oldKey` is the idempotency key that versions before 0.1.2 give the request. It is also used with their servers. */

@@ -18,6 +18,7 @@ import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode, 
 const NODES_MAX = 1_000;
 const NODE_KEYS = ["name", ...JOB_KEYS.filter((key) => key !== "idempotencyKey")];
 
+/** The options of {@link Windlass.workflow}. */
 export interface WorkflowOptions {
   /** How long the workflow and its results are kept after it has succeeded or was cancelled. Defaults to a day. */
   retention?: Duration | undefined;
@@ -54,9 +55,43 @@ export type LastNode<Result, Returned, Rest> = Rest extends readonly []
 
 export type AnyLinks = readonly Link[];
 
-/** A graph of jobs that has not been started yet. `Final` is the result of its last job if it is a chain. */
+/**
+ * A graph of up to 1,000 nodes that has not been started yet. {@link Windlass.workflow} returns it. A node in a payload is a
+ * dependency: the job starts when that node has succeeded, and gets its result in that place. tsc checks that the result fits.
+ * Changing a workflow after `start` or `schedule` is a `TypeError`.
+ *
+ * @typeParam Final The result of the last job, if the workflow is from {@link Windlass.chain}.
+ *
+ * @example
+ * ```ts
+ * // shop.ts
+ * import { jobs } from "./jobs.ts";
+ *
+ * export const charge = jobs.define<{ order: number }, { receipt: string }>("charge");
+ * export const pack = jobs.define<{ order: number }, number>("pack");
+ * export const ship = jobs.define<{ payment: { receipt: string }; parcel: number }, string>("ship");
+ * export const refund = jobs.define<{ order: number }>("refund");
+ * export const notify = jobs.define<string>("notify");
+ * ```
+ *
+ * ```ts
+ * // order.ts
+ * import { jobs } from "./jobs.ts";
+ * import { charge, pack, refund, ship } from "./shop.ts";
+ *
+ * const flow = jobs.workflow("order-42", { deadline: "2d" }); // the same name again starts nothing
+ * const payment = flow.add(charge, { order: 42 });
+ * const parcel = flow.add(pack, { order: 42 });
+ * const label = flow.add(ship, { payment, parcel }, { maxAttempts: 3 });
+ * flow.onFailure(refund, { order: 42 });
+ *
+ * const run = await flow.start(); // stores all of it or nothing
+ * console.log(await run.result(label, { timeout: "1m" }));
+ * ```
+ */
 export class Workflow<Final = unknown> {
   static { brand(this, "Workflow"); }
+  /** The name that was given, or a random one. With `spread`, it decides the namespace of all jobs, whatever their groups. */
   readonly name: string;
   /** @internal The node whose result `result()` returns by default. */
   final: JobNode | undefined;
@@ -81,7 +116,12 @@ export class Workflow<Final = unknown> {
     this.#deadlineMs = options.deadline === undefined ? undefined : boundedDuration("deadline", options.deadline, 1);
   }
 
-  /** Adds a job. It waits for the nodes in its payload, and gets their results in their places. */
+  /**
+   * Adds a job and returns its node. The job waits for the nodes in its payload, and gets their results in their places.
+   *
+   * A node can be the whole payload or one of its top-level fields. Deeper in the payload it is a `TypeError`. `start` checks the
+   * other fields against the schema, and the worker checks the complete payload.
+   */
   add<Payload, Result, Parsed, Returned>(
     type: JobType<Payload, Result, Parsed, Returned>,
     ...rest: [undefined] extends [Payload]
@@ -102,7 +142,7 @@ export class Workflow<Final = unknown> {
   /**
    * Adds the one job that runs if the workflow fails, is cancelled or passes its deadline. The first dead or cancelled node
    * without an `end` or `death` edge fails it, even while other nodes run. The other jobs are cancelled first, and the workflow
-   * ends as `cancelled`. Without a payload, the job gets a `WorkflowFailure`.
+   * ends as `cancelled`. Without a payload, the job gets a {@link WorkflowFailure}.
    */
   onFailure<Payload, Result, Parsed, Returned>(
     type: JobType<Payload, Result, Parsed, Returned>,
@@ -132,9 +172,36 @@ export class Workflow<Final = unknown> {
     return rest.reduce<JobNode>((before, type) => this.add(type, before), this.#addJob(draftOf(first), undefined, true, []));
   }
 
-  /** Adds a batch, which `fill` of the started workflow fills. Its result is its counts, or with `results` a list. */
+  /**
+   * Adds a batch, which is a node with any number of jobs. Add them after the start, with {@link WorkflowHandle.fill}. The result
+   * of the batch is its counts.
+   *
+   * @example
+   * The example of {@link Workflow} has the file `shop.ts`.
+   *
+   * ```ts
+   * // newsletter.ts
+   * import type { BatchCounts } from "windlass-queue";
+   * import { jobs } from "./jobs.ts";
+   * import { notify } from "./shop.ts";
+   *
+   * const report = jobs.define<{ counts: BatchCounts }>("report");
+   *
+   * const flow = jobs.workflow("newsletter-12");
+   * const mails = flow.batch("mails");
+   * flow.add(report, { counts: mails.on("end") });
+   *
+   * async function* readers() {
+   *   for (let reader = 0; reader < 2_500; reader++) yield notify.job(`reader-${reader}@example.org`);
+   * }
+   * const run = await flow.start();
+   * await run.fill(mails, readers());
+   * ```
+   */
   batch(name: string, options?: { results?: false | undefined }): BatchNode<BatchCounts, BatchCounts, BatchCounts>;
+  /** With `results: true`, the result of the batch is the list of its jobs' results. */
   batch(name: string, options: { results: true }): BatchNode<unknown[], unknown[], unknown[]>;
+  /** With a job type as `results`, the list has that type's results, and `result()` checks them against its schema. */
   batch<Payload, Result, Parsed, Returned>(
     name: string,
     options: { results: JobType<Payload, Result, Parsed, Returned> },
@@ -146,7 +213,11 @@ export class Workflow<Final = unknown> {
     return this.#insert(new BatchNode(this, nodeName(text("the name of a batch", name)), kept));
   }
 
-  /** Stores the whole workflow or nothing. While the server keeps a workflow with this name, nothing is started. */
+  /**
+   * Stores the whole workflow or nothing, and returns its handle. While the server keeps a workflow with this name, nothing is
+   * started, and the handle has `duplicate`. It throws the errors of {@link JobType.enqueue}. It has no option `tx`; in a
+   * transaction, enqueue a job that starts the workflow.
+   */
   start(): Promise<WorkflowHandle<Final>>;
   async start(extra?: unknown): Promise<WorkflowHandle<Final>> {
     noOptions("start()", extra);

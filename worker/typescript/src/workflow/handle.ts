@@ -15,31 +15,42 @@ import { addAll, type JobSource, keysByContent } from "./additions.js";
 import type { NodeJson, WorkflowJson } from "./backend.js";
 import { type BatchCounts, BatchNode, JobNode, WorkflowNode } from "./nodes.js";
 
+/**
+ * The state of a workflow. It is `running` while one of its nodes runs. A `dead` workflow has a dead node and no running one, and
+ * continues if it is retried.
+ */
 export type WorkflowState = "running" | "succeeded" | "dead" | "cancelled";
 
+/** The state of one node of a workflow. */
 export interface NodeStatus {
+  /** A `held` node waits for earlier nodes. A `skipped` one never starts, as after a `death` edge from a node that has succeeded. */
   state: WorkflowState | "held" | "skipped";
   /** Why the node is in its state, for example its job's error or the nodes that it waits for. */
   reason: string;
   /** The id of the node's job, once the node has started. */
   job: string | undefined;
-  /** The progress of a batch. */
+  /** The counts of a batch, and whether it is still `open`. Undefined for a job. */
   batch: (BatchCounts & { open: boolean }) | undefined;
 }
 
+/** The state of a workflow and its nodes at one moment. */
 export interface WorkflowStatus {
+  /** The state of the whole workflow. */
   state: WorkflowState;
   /** The nodes by name, in the order of adding. */
   nodes: Record<string, NodeStatus>;
 }
 
+/** @inline */
 type BatchOf<Member> = BatchNode<unknown, unknown, unknown, Member> | string;
 
 /**
- * Refers to a started workflow. Methods take a node or its name. To keep it, store its `name` for `getWorkflow`. The handle
- * from `start` refers to that workflow only, and the one from `getWorkflow` to any workflow that has the name.
+ * Refers to a started workflow. Its methods take a node or the name of one. To keep it, store its `name` for
+ * {@link Windlass.getWorkflow}. If the name is used again, the handle from `start` still refers to its own workflow, and the one
+ * from `getWorkflow` to the new one.
  */
 export class WorkflowHandle<Final = unknown> {
+  /** The workflow's name. */
   readonly name: string;
   /** Whether a workflow with this name already existed, so that nothing was started. */
   readonly duplicate: boolean;
@@ -60,11 +71,15 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Waits until the workflow stops running, and returns the result of a node; for `jobs.chain`, by default of the last.
-   * Throws `WorkflowFailed` if that node has not succeeded, or `TimeoutError`.
+   * Waits until the workflow stops running, and returns the result of a node.
+   *
+   * @throws {@link WorkflowFailed} if that node has not succeeded. The error names the node that is the cause.
+   * @throws {@link TimeoutError} if the workflow still runs after the option `timeout`.
    */
   result<Result>(node: WorkflowNode<Result, unknown>, options?: ResultOptions): Promise<Result>;
+  /** With the name of a node, the result has no type, and no schema checks it. */
   result(node: string, options?: ResultOptions): Promise<unknown>;
+  /** Without a node, it returns the result of the last job of {@link Windlass.chain}. For any other workflow it throws a `TypeError`. */
   result(options?: ResultOptions): Promise<Final>;
   async result(first?: WorkflowNode | string | ResultOptions, second?: ResultOptions): Promise<unknown> {
     const hasNode = typeof first === "string" || Object.prototype.toString.call(first) === "[object WorkflowNode]";
@@ -91,7 +106,7 @@ export class WorkflowHandle<Final = unknown> {
     return counts ? results : results[0];
   }
 
-  /** Waits until the workflow stops running, and returns its status, also if it has failed. Throws `TimeoutError`. */
+  /** Waits until the workflow stops running, and returns its status, also if it has failed. Throws {@link TimeoutError}. */
   async wait(options: ResultOptions = {}): Promise<WorkflowStatus> {
     return statusOf(await this.#stopped("wait()", options));
   }
@@ -103,7 +118,10 @@ export class WorkflowHandle<Final = unknown> {
     return statusOf(await this.#backend.workflows.get(this.#address));
   }
 
-  /** Cancels the workflow, which cannot be undone. Throws an error with the code `conflict` if it has succeeded. */
+  /**
+   * Cancels the workflow, which cannot be undone. It needs an operator's token, and throws an error with the code `conflict` if
+   * the workflow has succeeded.
+   */
   cancel(): Promise<void>;
   async cancel(extra?: unknown): Promise<void> {
     noOptions("cancel()", extra);
@@ -117,14 +135,20 @@ export class WorkflowHandle<Final = unknown> {
     return this.#backend.workflows.terminate(this.#address);
   }
 
-  /** Deletes a workflow that has succeeded or was cancelled, so that its name is free. Otherwise the error has the code `conflict`. */
+  /**
+   * Deletes a workflow that has succeeded or was cancelled, so that its name is free. In any other state the error has the code
+   * `conflict`. It needs an operator's token. After {@link Unreachable}, the workflow may or may not have been deleted.
+   */
   delete(): Promise<void>;
   async delete(extra?: unknown): Promise<void> {
     noOptions("delete()", extra);
     return this.#backend.workflows.delete(this.#address);
   }
 
-  /** Retries the dead jobs, and returns their number. The nodes that wait for them then go on. */
+  /**
+   * Retries the dead jobs, and returns their number. The nodes that wait for them then go on. It needs an operator's token. After
+   * {@link Unreachable}, the retry may or may not have taken effect.
+   */
   retry(): Promise<number>;
   async retry(extra?: unknown): Promise<number> {
     noOptions("retry()", extra);
@@ -140,8 +164,11 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Adds the jobs to a batch in bounded memory, closes it, and returns their number. After an error the batch stays open,
-   * and another call with the same jobs in the same order adds only the missing ones.
+   * Adds the jobs of any iterable to a batch, closes it, and returns their number. It holds up to 1,000 jobs in memory.
+   *
+   * After an error, such as {@link QueueFull}, the batch stays open. Call it again with the same jobs in the same order, and it
+   * adds only those that are missing. Jobs are compared by queue, group, kind and payload, a whole request at a time. The order
+   * of a payload's keys does not matter. If the list has changed, some jobs may be added twice, but none is left out.
    */
   fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number>;
   async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, extra?: unknown): Promise<number> {
@@ -151,7 +178,10 @@ export class WorkflowHandle<Final = unknown> {
     return count;
   }
 
-  /** Like `fill`, but does not close the batch. A repeated call adds its jobs again, unless it has the same `idempotencyKey`. */
+  /**
+   * Like {@link fill}, but does not close the batch. A repeated call adds its jobs again. With the same `idempotencyKey`, it adds
+   * only those that are missing.
+   */
   async add<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, options: { idempotencyKey?: string | undefined } = {}): Promise<number> {
     checkKeys("add()", options, ["idempotencyKey"]);
     return this.#add(batch, jobs, `add ${trimmedName("idempotencyKey", options.idempotencyKey ?? crypto.randomUUID())}`);

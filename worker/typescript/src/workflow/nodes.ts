@@ -10,23 +10,31 @@ export type EdgeKind = "success" | "end" | "death";
 
 /** The result of a batch that keeps no results. */
 export interface BatchCounts {
+  /** The number of jobs that were added to the batch. */
   total: number;
+  /** The number of its jobs that have succeeded. */
   succeeded: number;
+  /** The number of its jobs that are dead. */
   dead: number;
+  /** The number of its jobs that were cancelled or deleted. */
   cancelled: number;
 }
 
-/** What a node gets from a dead job over a `death` edge. */
+/** The value that a node gets from a dead job through `on("death")`. */
 export interface DeadJob {
+  /** The id of the dead job. */
   id: string;
+  /** The text of its last error. */
   error: string;
 }
 
 /** The payload of the node of `onFailure`, unless it has its own. */
 export interface WorkflowFailure {
+  /** Whether a node has died, a node or the workflow was cancelled, or the deadline has passed. */
   cause: "dead" | "cancelled" | "deadline";
   /** The dead or cancelled node, or null if the cause concerns the whole workflow. */
   node: string | null;
+  /** The text that describes the failure. */
   error: string;
 }
 
@@ -39,7 +47,7 @@ export type Inputs<Payload> =
 /** A node, or the return value of its method `on`. In a payload it stands for a `Value`. */
 export class Dependency<Value = unknown> {
   static { brand(this, "Dependency"); }
-  /** This property exists only as a type. */
+  /** @hidden This property exists only as a type. */
   declare readonly "~value": { value: Value };
   /** @internal */
   readonly node: WorkflowNode;
@@ -52,20 +60,26 @@ export class Dependency<Value = unknown> {
     this.kind = kind;
   }
 
-  /** `toJson` recognises a misplaced node by this tag. */
+  /** @hidden `toJson` recognises a misplaced node by this tag. */
   get [Symbol.toStringTag](): string {
     return "WorkflowNode";
   }
 }
 
 /**
- * A job or a batch. `result()` gives a `Result`. Later nodes get a `Value`, which no schema has transformed, or an `Ended`
- * or a `Died` over the other kinds of edges.
+ * A job or a batch in a workflow. Pass it in the payload of a later job, to `after`, or to the methods of a
+ * {@link WorkflowHandle}.
+ *
+ * @typeParam Result The value of `result()`.
+ * @typeParam Value The value that later nodes get. No schema has transformed it.
+ * @typeParam Ended The value that later nodes get through `on("end")`.
+ * @typeParam Died The value that later nodes get through `on("death")`.
  */
 export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Died = unknown> extends Dependency<Value> {
   static { brand(this, "WorkflowNode"); }
-  /** This property exists only as a type. */
+  /** @hidden This property exists only as a type. */
   declare readonly "~result": Result;
+  /** The node's name, which is unique within its workflow. */
   readonly name: string;
   /** @internal */
   readonly workflow: Workflow;
@@ -77,9 +91,11 @@ export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Die
     this.name = name;
   }
 
-  /** For a payload or `after`: the later node starts after any end of this one, or only after its death. */
+  /** For a payload or `after`: the later node starts when this one has succeeded. This is the same as passing the node itself. */
   on(outcome: "success"): Dependency<Value>;
+  /** The later node starts however this one has ended. The value of a job is `null` unless it has succeeded. */
   on(outcome: "end"): Dependency<Ended>;
+  /** The later node starts only if this one is dead. The value is a {@link DeadJob}, or the counts of a batch. */
   on(outcome: "death"): Dependency<Died>;
   on(outcome: EdgeKind): Dependency {
     if (!["success", "end", "death"].includes(outcome)) throw new TypeError('on() takes "success", "end" or "death"');
@@ -87,7 +103,7 @@ export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Die
   }
 }
 
-/** A node with one job. */
+/** A node with one job. {@link Workflow.add} returns it. */
 export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Result, Value, Value | null, DeadJob> {
   static { brand(this, "JobNode"); }
   /** @internal Its payload lacks the fields that other nodes give. */
@@ -105,7 +121,10 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
     this.edges = edges;
   }
 
-  /** Makes the job also wait for these nodes, without taking their results. Returns this node. */
+  /**
+   * Makes the job also wait for these nodes, without taking their results. Returns this node. Throws a `TypeError` if another
+   * node gives the job's whole payload, or if this is the node of `onFailure`.
+   */
   after(...nodes: Dependency[]): this {
     this.workflow.checkNotStarted();
     if (this === this.workflow.failureNode) throw new TypeError(`${this.name} starts when the workflow fails, so it cannot wait for a node`);
@@ -121,10 +140,10 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
   }
 }
 
-/** A node with any number of jobs, each with a result of the type `Member`. */
+/** A node with any number of jobs, each with a result of the type `Member`. {@link Workflow.batch} returns it. */
 export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member = unknown> extends WorkflowNode<Result, Value, Ended, BatchCounts> {
   static { brand(this, "BatchNode"); }
-  /** This property exists only as a type. */
+  /** @hidden This property exists only as a type. */
   declare readonly "~member": Member;
   /** @internal Undefined unless the batch keeps results. */
   readonly results: Pick<Draft["type"], "resultSchema"> | undefined;
