@@ -33,6 +33,10 @@ dev *args:
 dist *args:
     deploy/dist {{args}}
 
+# Builds the manual with its search and references into target/site.
+site:
+    docs/site/build
+
 # Measures rates and latencies on this machine.
 bench *args:
     cargo run --release -p windlass-scheduler -- bench {{args}}

@@ -119,7 +119,7 @@ services:
     # own earlier run.
     command: ["server", "--name", "windlass-1", "--advertise", "windlass-1"]
     # Published on loopback only. To serve other machines, use one of this machine's addresses and enable TLS
-    # (docs/security.md).
+    # (docs/tls.md).
     ports: ["127.0.0.1:7419:7419", "127.0.0.1:7420:7420", "127.0.0.1:7421:7421"]
 
   windlass-2:

@@ -90,15 +90,15 @@
 //! # Running a worker next to a web server
 //!
 //! [`Worker::run`] handles SIGTERM and SIGINT, and is meant for a process that does nothing else. If the
-//! process also runs a web server, use [`Worker::start`]:
+//! process also runs a web server, stop both at the same signal with [`Worker::run_until`]:
 //!
 //! ```no_run
 //! # async fn serve_until(_: impl Future<Output = ()>) {}
 //! # use windlass_worker::{Client, Error, Worker};
 //! # async fn both(worker: Worker, client: Client) -> Result<(), Error> {
-//! let worker = worker.start()?;
-//! serve_until(windlass_worker::stop_signal()).await; // such as axum::serve(…).with_graceful_shutdown(…)
-//! worker.stop().await?; // running jobs finish or return to the queue
+//! let web = serve_until(windlass_worker::stop_signal()); // such as axum::serve(…).with_graceful_shutdown(…)
+//! let jobs = worker.run_until(windlass_worker::stop_signal()); // running jobs finish or return to the queue
+//! tokio::join!(web, jobs).1?;
 //! client.close().await;
 //! # Ok(()) }
 //! ```

@@ -1,4 +1,4 @@
-//! Defines the states of a job and all transitions between them. `docs/jobs.md` shows them as a diagram.
+//! Defines the states of a job and all transitions between them. `docs/states.md` lists them.
 //!
 //! ```text
 //!   enqueue ──► scheduled ──due──► ready ──lease──► running ──ack──► succeeded

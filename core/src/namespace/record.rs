@@ -45,7 +45,7 @@ named_enum! {
 pub struct NamespaceSettings {
     /// The memory for the namespace's jobs, in bytes. Defaults to the server's `--memory`.
     pub memory_bytes: Option<u64>,
-    /// The size of the waiting and retained jobs and the streams, in bytes, at which new jobs are refused.
+    /// The stored size of the queues, streams and workflows, in bytes, at which new work is refused.
     /// By default there is no limit.
     pub max_bytes: Option<u64>,
     /// The maximum number of native and AMQP connections together. By default only the server's limits apply.

@@ -23,7 +23,7 @@ pub struct NamespaceChange {
     /// The memory for the namespace's jobs, in bytes. At least 32 MiB. Defaults to the server's `--memory`.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub memory_bytes: Option<Option<u64>>,
-    /// The size of the waiting and retained jobs and the streams, in bytes, at which new jobs are refused.
+    /// The stored size of the queues, streams and workflows, in bytes, at which new work is refused.
     /// At least 1 MiB. By default there is no limit.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Option<u64>>,
@@ -135,8 +135,7 @@ pub struct NamespaceFigures {
     pub rate: f64,
     /// The number of open native and AMQP connections.
     pub connections: u32,
-    /// The size that `max_bytes` limits: the payloads of the waiting jobs, and the ended jobs that a
-    /// retention keeps.
+    /// The size that `max_bytes` limits: all that the queues, streams and workflows store, in bytes.
     pub bytes: u64,
     /// The memory limit that applies, in bytes: the namespace's own, or the `--memory` of its owner.
     pub memory_limit_bytes: u64,

@@ -137,11 +137,11 @@ pub(super) async fn act(
         if args.dry_run || counted.state != BulkState::Done {
             return print_outcome(&counted, out);
         }
-        let (matched, scanned) = (output::count(counted.matched), output::count(counted.scanned));
+        let (matched, scanned) = (output::jobs(counted.matched), output::count(counted.scanned));
         if act != BulkAct::Retry {
             note_workflows(server, &counted.filter).await;
         }
-        if !output::confirmed(format!("{} {matched} jobs (of {scanned} scanned)?", act.name()))? {
+        if !output::confirmed(format!("{} {matched} (of {scanned} scanned)?", act.name()))? {
             output::note("no jobs were changed");
             return Ok(());
         }

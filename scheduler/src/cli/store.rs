@@ -70,7 +70,7 @@ Examples:
   # Move from the embedded store to PostgreSQL
   windlass store copy /var/lib/windlass postgres://windlass@db/jobs
   # Restore a cluster, and keep the namespaces of the database eu there
-  windlass store copy /backup/monday postgres://windlass@db/jobs --database eu=postgres://windlass@eu/jobs
+  windlass store copy /backup/monday @main.url --database-file databases
   # Move back to the embedded store
   windlass store copy postgres://windlass@db/jobs ./windlass-data")]
     Copy {

@@ -193,15 +193,10 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
     server.show(Request::SubscribeToStream(Box::new(wanted)), out, |_: u64| out.line(line)).await
 }
 
-/// Says what lower limits would delete, and asks on a terminal whether to go on.
-async fn may_shorten(
-    server: &Server,
-    stream: &QueueName,
-    change: &StreamChange,
-    out: Output,
-) -> Result<bool, CliError> {
+/// Estimates how many messages a change of the limits deletes.
+async fn count_deleted(server: &Server, stream: &QueueName, change: &StreamChange) -> Result<u64, CliError> {
     let Ok(view) = server.get::<Box<StreamView>>(Request::GetStream { stream: stream.clone() }).await else {
-        return Ok(true);
+        return Ok(0);
     };
     let mut count = 0;
     if let Some(ms) = change.max_age_ms.flatten().filter(|ms| view.max_age_ms.is_none_or(|old| *ms < old)) {
@@ -218,9 +213,24 @@ async fn may_shorten(
         let share = u128::from(view.messages()) * u128::from(view.bytes - max) / u128::from(view.bytes);
         count = count.max(u64::try_from(share).unwrap_or(u64::MAX).max(1));
     }
+    Ok(count)
+}
+
+/// Says what lower limits would delete, and asks on a terminal whether to go on.
+async fn may_shorten(
+    server: &Server,
+    stream: &QueueName,
+    change: &StreamChange,
+    out: Output,
+) -> Result<bool, CliError> {
+    let count = count_deleted(server, stream, change).await?;
     let found = format!("this deletes about {} of stream {stream}", show::messages(count));
     if count > 0 && std::io::stdin().is_terminal() {
-        return super::output::confirmed(format!("{found}; go on?"));
+        if !super::output::confirmed(format!("{found}; go on?"))? {
+            return Ok(false);
+        }
+        return super::deletion::check_growth(count, count_deleted(server, stream, change).await?)
+            .map(|()| true);
     }
     if count > 0 && !out.json {
         note(found);

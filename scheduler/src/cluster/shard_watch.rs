@@ -85,8 +85,8 @@ pub struct ClusterView {
     pub rows: BTreeMap<ShardNo, ShardRow>,
     /// The shards for which this node has seen another node's heartbeat since it last owned them.
     pub live: BTreeSet<ShardNo>,
-    /// The shards of active namespaces that their database does not contain.
-    pub(crate) missing: BTreeSet<ShardNo>,
+    /// Why the leader rows of active namespaces could not be read.
+    pub(crate) problems: BTreeMap<ShardNo, &'static str>,
     /// The nodes that sent a heartbeat within the last minute or are in maintenance, by name. Empty while there is no catalog.
     pub nodes: Arc<[NodeRow]>,
     /// The catalog as it is stored.

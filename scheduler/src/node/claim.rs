@@ -29,8 +29,6 @@ use crate::store::writer::StoreWriter;
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 /// The longest such delay. It doubles each time that a namespace other than `default` fails to start.
 const AFTER_FAILURE_MAX: Duration = Duration::from_secs(60);
-/// A release that takes longer than this is shown as an error of the namespace.
-const SLOW_RELEASE: Duration = Duration::from_secs(5);
 /// Interval at which the owner checks whether its store has failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -172,19 +170,7 @@ impl SharedNode {
                 (NodeOrder::Kill, TermEnd::Lost)
             }
         };
-        let report_delay = async {
-            tokio::time::sleep(SLOW_RELEASE).await;
-            let cause = store.trouble().unwrap_or_else(|| "its last changes are not stored yet".to_owned());
-            let text = format!("node {} is still handing it over: {cause}", self.name);
-            self.host.table.set_error(claim.shard, Some(text));
-            std::future::pending().await
-        };
-        tokio::select! {
-            biased;
-            () = term.stop(order, self.roles.take_front_of_default()) => {}
-            () = report_delay => {}
-        }
-        self.host.table.set_error(claim.shard, None);
+        term.stop(order, self.roles.take_front_of_default()).await;
         end
     }
 }

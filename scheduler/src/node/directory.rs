@@ -28,10 +28,6 @@ const FRESH_ROUNDS: u64 = 3;
 /// How long to wait for such a report.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// The error of a namespace whose shard is not in its database.
-const LOST: &str = "its database does not contain it; check the database's URL, or delete the namespace with \
-                    --force and restore it from a backup";
-
 impl Directory for Table {
     fn names(&self) -> Vec<NamespaceName> {
         self.catalog.get().active().map(|record| record.name.clone()).collect()
@@ -200,6 +196,7 @@ impl Table {
                 places.errors.get(&view.shard).cloned(),
             )
         };
+        let problem = self.watch.get().and_then(|it| it.view().borrow().problems.get(&view.shard).copied());
         let reports = self.reports.borrow();
         let of_owner = owner.as_ref().and_then(|owner| reports.get(owner)?.namespaces.get(&view.shard));
         match of_owner {
@@ -211,14 +208,12 @@ impl Table {
                 view.figures = report.figures.unwrap_or_default();
             }
             // The owner has claimed the namespace since its last report.
-            None if owner.is_some() => view.owner = owner,
+            None if owner.is_some() && problem.is_none() => view.owner = owner,
             _ => {
                 let others = reports.iter().filter(|(node, _)| **node != self.node);
                 let mut errors =
                     others.filter_map(|(_, report)| report.namespaces.get(&view.shard)?.error.clone());
-                let is_lost =
-                    self.watch.get().is_some_and(|it| it.view().borrow().missing.contains(&view.shard));
-                view.error = is_lost.then(|| LOST.to_owned()).or(own_error).or_else(|| errors.next());
+                view.error = problem.map(str::to_owned).or(own_error).or_else(|| errors.next());
             }
         }
     }

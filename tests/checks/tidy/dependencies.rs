@@ -26,6 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "windlass-features",
         ],
     ),
+    ("tests/manual", &["windlass-features", "windlass-worker"]),
     ("tests/simulation", &["windlass-core"]),
     (
         "tests",

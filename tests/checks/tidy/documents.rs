@@ -25,6 +25,31 @@ fn links_in_documents_resolve() {
     report("links in documents must resolve", &findings);
 }
 
+/// Messages, the dashboard, comments and templates name pages as `docs/PAGE.md`, optionally followed by a heading in
+/// double quotes.
+#[test]
+fn pages_that_other_files_name_exist() {
+    let mut findings = Vec::new();
+    for file in files(&[".rs", ".toml", ".html", ".py", ".ts", ".yml", ".yaml", ".service", "Dockerfile"]) {
+        for rest in file.text.split("docs/").skip(1) {
+            let is_name =
+                |name: &&str| name.chars().all(|c| c.is_ascii_lowercase() || "-/0123456789".contains(c));
+            let Some((name, rest)) = rest.split_once(".md").filter(|(name, _)| is_name(name)) else {
+                continue;
+            };
+            let quoted = rest.strip_prefix(',').map(|rest| rest.trim_start_matches([' ', '\n', '#']));
+            let heading = quoted.and_then(|rest| rest.strip_prefix('"')?.split('"').next());
+            let anchor =
+                heading.filter(|it| it.starts_with(char::is_uppercase)).map(slug).unwrap_or_default();
+            let from = Source { path: "README.md".to_owned(), text: String::new() };
+            if let Err(problem) = check_link(&from, &format!("docs/{name}.md#{anchor}")) {
+                findings.push(format!("{}: docs/{name}.md {anchor}: {problem}", file.path));
+            }
+        }
+    }
+    report("pages that files name must exist", &findings);
+}
+
 /// Returns the targets of `[text](target)` and of `src`, `srcset` and `href` attributes, outside code.
 fn targets(text: &str) -> Vec<String> {
     let prose = without_code(text);
@@ -38,7 +63,8 @@ fn targets(text: &str) -> Vec<String> {
 fn without_code(text: &str) -> String {
     let mut fenced = false;
     let mut out = String::new();
-    for line in text.lines() {
+    // Only the site shows the links in comments, and its build checks them.
+    for line in text.lines().filter(|line| !line.starts_with("<!--")) {
         if line.trim_start().starts_with("```") {
             fenced = !fenced;
         } else if !fenced {
@@ -87,12 +113,12 @@ fn slug(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// The table in `docs/jobs.md` must list exactly the state transitions of `core::job`. The state `held` is
+/// The table in `docs/states.md` must list exactly the state transitions of `core::job`. The state `held` is
 /// left out, because no job can reach it.
 #[test]
 fn documented_job_state_transitions_match_the_code() {
-    let path = root().join("docs/jobs.md");
-    let text = std::fs::read_to_string(&path).expect("docs/jobs.md");
+    let path = root().join("docs/states.md");
+    let text = std::fs::read_to_string(&path).expect("docs/states.md");
     let code: BTreeSet<(String, String)> = TRANSITIONS
         .iter()
         .filter(|(from, to)| *from != JobState::Held && *to != JobState::Held)
@@ -107,9 +133,12 @@ fn documented_job_state_transitions_match_the_code() {
                 .then(|| (cells[1].to_owned(), cells[2].to_owned()))
         })
         .collect();
-    assert_eq!(listed, code, "the table of transitions in docs/jobs.md differs from the code");
+    assert_eq!(listed, code, "the table of transitions in docs/states.md differs from the code");
     for state in JobState::ALL {
-        assert!(text.contains(&format!("| `{state}` |")), "docs/jobs.md does not describe the state {state}");
+        assert!(
+            text.contains(&format!("| `{state}` |")),
+            "docs/states.md does not describe the state {state}"
+        );
     }
 }
 

@@ -72,3 +72,18 @@ async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shar
     assert_eq!(queues(&through(new.nodes["a"].native, "later").await?).await?, ["newer"]);
     assert_is_like_shop(&new, "shop").await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_says_why_the_database_of_a_namespace_does_not_serve_it() -> Result<()> {
+    let Some((mut fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
+    let says = async |fleet: &Fleet, text: &str| {
+        until(text, TIMEOUT, async || windlass(fleet, "namespace list").is_ok_and(|list| list.contains(text)))
+            .await
+    };
+    fleet.node("a").stop()?;
+    fleet.postgres.sql_in("eu", "DELETE FROM windlass.namespace WHERE shard = 1")?;
+    fleet.node("a").restart()?;
+    says(&fleet, "its database does not contain it").await?;
+    fleet.postgres.sql("DROP DATABASE eu WITH (FORCE)")?;
+    says(&fleet, "its database cannot be read").await.map(drop)
+}

@@ -2,14 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
-/// The manual's page about a single server.
-pub(crate) const MANUAL: &str = "docs/operations.md";
+/// The page with the commands for backups and restores.
+pub(crate) const MANUAL: &str = "docs/backups.md";
 /// The page that explains the alerts.
-pub(crate) const MONITORING: &str = "docs/monitoring.md";
+pub(crate) const MONITORING: &str = "docs/alerts.md";
 /// The page that explains error and log messages.
 pub(crate) const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
 /// The manual's pages for operators.
-const PAGES: [&str; 4] = [MANUAL, "docs/cluster.md", MONITORING, TROUBLESHOOTING];
+const PAGES: [&str; 10] = [
+    MANUAL,
+    MONITORING,
+    TROUBLESHOOTING,
+    "docs/operations.md",
+    "docs/upgrade.md",
+    "docs/failures.md",
+    "docs/monitoring.md",
+    "docs/cluster.md",
+    "docs/postgresql.md",
+    "docs/maintenance.md",
+];
 
 /// The files that build and test the packages. Their flags belong to other programs, and `deploy/check` runs
 /// them.

@@ -17,7 +17,7 @@ fn manual_documents_every_prometheus_alert() {
     assert!(alerts.len() > 10, "too few alerts were found");
     let manual = files::read(MONITORING).text;
     let explained: BTreeSet<&str> =
-        section(&manual, "## Alerts").lines().filter_map(|line| quoted(line).next()).collect();
+        section(&manual, "## Prometheus").lines().filter_map(|line| quoted(line).next()).collect();
     assert_eq!(explained, alerts);
 }
 

@@ -33,8 +33,6 @@ def write_apps(folder):
     (folder / "overview.py").write_text(code_of_docstrings(SOURCE / "__init__.py"))
     (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
     (folder / "traced.py").write_text(code_of(PACKAGE / "../../docs/tracing.md"))
-    for page in ("workflows", "steps"):
-        (folder / f"{page}.py").write_text(code_of(PACKAGE / f"../../docs/{page}.md"))
 
 
 def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
@@ -48,30 +46,6 @@ def test_mypy_reports_exactly_the_wrong_lines(tmp_path):
     assert found == {(USAGE.name, n, line.partition("# wrong: ")[2]) for n, line in lines if "# wrong: " in line}, (
         output
     )
-
-
-def test_examples_of_workflows_and_steps_run(server, start_worker, tmp_path, monkeypatch):
-    write_apps(tmp_path)
-    monkeypatch.setenv("WINDLASS_URL", server.url)
-    start_worker(server, "workflows:jobs", cwd=tmp_path)
-    script = """
-import steps, workflows
-from windlass_queue.testing import windlass_server
-assert workflows.fulfil(7) == "parcel-7 with receipt-7"
-assert workflows.publish("cat") == "https://example.org/small-cat"
-assert workflows.newsletter(1, ["ada", "bob"]) == "sent 2 of 2"
-with windlass_server() as server:
-    handles = steps.onboard.enqueue("ada"), steps.copy_all.enqueue(), steps.make_album.enqueue(["a", "b"])
-    handles += steps.fulfil.enqueue(1), steps.fulfil.enqueue(2), steps.review.enqueue()
-    steps.confirm(handles[0].id)
-    handles[3].signal("approved")
-    steps.comment(handles[5].id, "fine")
-    for _ in range(5):
-        server.run_all(steps.jobs)
-        server.advance("4d")
-    assert [handle.result() for handle in handles] == [7, 3, "small-a, small-b", "shipped", "refunded", ["fine"]]
-"""
-    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=2 * DEADLINE)
 
 
 def test_examples_run(server, start_worker, tmp_path, monkeypatch):

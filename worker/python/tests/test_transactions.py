@@ -563,10 +563,11 @@ def test_writes_are_recognised_among_other_words():
         b"SET LOCAL ROLE r; update t set a = 1",
         "WITH c AS (SELECT 1) UPDATE t SET a = 1 FROM c",
         'COPY "t" (a, b) FROM STDIN',
+        "DO $$ BEGIN INSERT INTO t VALUES (1); END $$",
         psycopg.sql.SQL("DELETE FROM {}").format(psycopg.sql.Identifier("t")),
     ]
     reads = ["SELECT '; delete from t'", "SELECT (replace(a, 'b', 'c')) FROM t FOR UPDATE", "COPY t TO STDOUT", "'", 7]
-    assert ([*map(is_write, writes)], [*map(is_write, reads)]) == ([True] * 5, [False] * 5)
+    assert ([*map(is_write, writes)], [*map(is_write, reads)]) == ([True] * 6, [False] * 5)
 
 
 @given(st.lists(st.sampled_from(["'", '"', "/*", "*/", "--", "\n", "(", ";", " ", "update ", "a"])).map("".join))

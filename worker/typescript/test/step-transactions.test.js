@@ -38,6 +38,17 @@ test("steps and transactions of pg", async (t) => {
       assert.equal(pool.idleCount, pool.totalCount);
     });
 
+    await t.test(`a lazy query and a turn of a loop are refused too in the ${helper}`, async (t) => {
+      const { runAll } = await start(t);
+      const handles = [await main.enqueue("step"), await main.enqueue("loop")];
+      const handler = main.handle((method, job) =>
+        transaction((client) => job[method]("a", () => ({ then: (resolve) => client.query("SELECT 1").then(() => resolve(null)) }), ...(method === "loop" ? [0] : []))),
+      );
+      await runAll([handler]);
+      await runAll([handler]);
+      for (const handle of handles) await assert.rejects(handle.result(WAIT), /\("a"\) is inside a database transaction/);
+    });
+
     await t.test(`a job is not blamed for a transaction that a limiter runs in its context in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
       const waiting = [];

@@ -22,6 +22,10 @@ use crate::store::postgres::leader_row::{self, ShardRow};
 /// Delay before the next claim if no thread could be started for a shard.
 const NO_THREAD_HOLD: Duration = Duration::from_secs(5);
 
+const LOST: &str = "its database does not contain it; check the database's URL, or delete the namespace with \
+                    --force and restore it from a backup";
+const UNREADABLE: &str = "its database cannot be read; the log has the cause";
+
 /// The leader rows of some shards.
 pub(super) type Rows = BTreeMap<ShardNo, ShardRow>;
 
@@ -112,8 +116,8 @@ impl Poller {
                 view.rows.extend(rows.clone());
                 view.live.retain(elsewhere);
                 view.live.extend(live);
-                view.missing.retain(elsewhere);
-                view.missing.extend(&self.missing);
+                view.problems.retain(|shard, _| elsewhere(shard));
+                view.problems.extend(self.missing.iter().map(|shard| (*shard, LOST)));
             });
             self.order_claims(asked, &rows).await;
             if let Some(main) = &mut main {
@@ -148,7 +152,10 @@ impl Poller {
     fn unreadable(&mut self, error: &DbError) {
         let mut planner = lock(&self.shared.planner);
         self.beats.keys().for_each(|shard| planner.unreadable(*shard));
+        drop(planner);
         if std::mem::replace(&mut self.readable, false) {
+            let problems = self.beats.keys().chain(&self.missing).map(|shard| (*shard, UNREADABLE));
+            self.shared.view.send_modify(|view| Arc::make_mut(view).problems.extend(problems));
             let database = self.name.as_deref();
             tracing::warn!(%error, database, "cannot read the current owner from the database; retrying");
         }

@@ -81,7 +81,7 @@ _unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
     *(
         ("psycopg", name, method, _execute)
         for name in ("Cursor", "AsyncCursor")
-        for method in ("execute", "executemany", "copy")
+        for method in ("execute", "executemany", "copy", "stream")
     ),
 ]
 

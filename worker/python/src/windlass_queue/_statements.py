@@ -8,7 +8,7 @@ import re
 _SKIPPED = re.compile(r"""'[^']*'?|"[^"]*"?|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
 #: A verb at the start of a statement, or inside or after a `WITH` clause. `replace(...)` is also a function.
 _WRITE = re.compile(
-    r"(?:^|;) ?(?:insert|update|delete|merge|replace|truncate|call|copy [^ (]+ ?(?:\([^)]*\) ?)?from)\b"
+    r"(?:^|;) ?(?:insert|update|delete|merge|replace|truncate|call|do|copy [^ (]+ ?(?:\([^)]*\) ?)?from)\b"
     r"|[()] ?(?:insert into|delete from|merge into|update [^;()]*?\bset)\b",
     re.IGNORECASE,
 )

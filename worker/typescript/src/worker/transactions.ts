@@ -4,7 +4,9 @@
 // An open transaction alone proves nothing: limiters and pools run the callbacks of one job in the context of another.
 
 import { createRequire } from "node:module";
+import { Dead } from "../outcomes.js";
 import { type CallContext, currentCall } from "./call-context.js";
+import type { Turn } from "./steps/names.js";
 import { currentPlace, type Operation } from "./steps/place.js";
 
 interface Client {
@@ -35,8 +37,8 @@ const SEARCH_EVERY_MS = 1_000;
 const sessions = new WeakMap<Client, Session>();
 /** The sessions whose transaction a handler has opened. */
 const open = new Set<Session>();
-/** Each running step with its number, and the older transactions that it has used. */
-const steps = new WeakMap<Operation, { number: number; used: Map<Session, Origin> }>();
+/** Each running step or turn of a loop with its number, and the older transactions that it has used. */
+const steps = new WeakMap<Operation | Turn, { number: number; used: Map<Session, Origin> }>();
 let begunSteps = 0;
 let searchedAt = -Infinity;
 let isWrapped = false;
@@ -65,10 +67,13 @@ function record(client: Client): void {
   session.last = origin;
   const { transaction } = session;
   if (!transaction || transaction.call !== origin.call) return;
-  for (let operation = currentPlace.getStore()?.inside; operation; operation = operation.inside) {
-    const step = steps.get(operation);
+  const note = (part: Operation | Turn): void => {
+    const step = steps.get(part);
     if (step && step.number > transaction.begunSteps) step.used.set(session, transaction);
-  }
+  };
+  const place = currentPlace.getStore();
+  for (let operation = place?.inside; operation; operation = operation.inside) note(operation);
+  for (let turn = place?.turn; turn; turn = turn.outer) note(turn);
 }
 
 function watch(client: Client, last: Origin): Session {
@@ -84,11 +89,18 @@ function watch(client: Client, last: Origin): Session {
   return session;
 }
 
-/** Call this before the function of a step. The result says whether that has used an older transaction, which is still open. */
-export function watchStep(operation: Operation): () => boolean {
+/**
+ * Call this before the function of a step or turn. The result throws if that has used an older transaction, which is still open.
+ * Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever.
+ */
+export function watchStep(operation: Operation, turn?: Turn): () => void {
   const used = new Map<Session, Origin>();
-  if (isWrapped) steps.set(operation, { number: ++begunSteps, used });
-  return () => [...used].some(([session, transaction]) => session.transaction === transaction);
+  if (isWrapped) steps.set(turn ?? operation, { number: ++begunSteps, used });
+  return () => {
+    if (![...used].some(([session, transaction]) => session.transaction === transaction)) return;
+    const cause = "a rollback would undo its work, but not the record that it is done";
+    throw new Dead(`${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each ${turn ? "turn" : "step"}`);
+  };
 }
 
 /** Returns whether a transaction is open that has begun in the context of this call. It may belong to another job. */

@@ -2,6 +2,7 @@
 
 import { stringifyExactly, withMember } from "../../json.js";
 import { errorIn } from "../../outcomes.js";
+import { watchStep } from "../transactions.js";
 import { isPosition, type SeriesPosition, Turn } from "./names.js";
 import type { Operation, StepRun } from "./run.js";
 import { encode, savedJson, store } from "./saving.js";
@@ -31,10 +32,12 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   const turn = new Turn(operation.turn, name, before.turn);
+  const checkTransactions = watchStep(operation, turn);
   let next: unknown;
   try {
-    next = await run.within(operation, { turn }, () => work(run.decode(name, before.state)));
+    next = await run.within(operation, { turn }, async () => work(run.decode(name, before.state)));
     if (errorIn(next)) throw errorIn(next);
+    checkTransactions();
   } catch (error) {
     // The handler may catch the error, and the enclosing turn must then delete these names.
     for (const table of ["steps", "waits"] as const) for (const used of turn.used[table]) run.checked(() => turn.outer?.add(table, used));

@@ -3,11 +3,10 @@
 import { hasCode } from "../../errors.js";
 import { byteLength } from "../../json.js";
 import { stepName, stepValue } from "../../limits.js";
-import { Dead } from "../../outcomes.js";
 import { unfinishedIn } from "../../unfinished.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import type { Forget } from "../step-backend.js";
-import { watchStep } from "../transactions.js";
+import { mayBeInTransaction, watchStep } from "../transactions.js";
 import { failureIn } from "./failure.js";
 import type { Operation, StepRun } from "./run.js";
 
@@ -31,6 +30,7 @@ export function save(run: StepRun, name: string, value: unknown): Promise<void> 
   return run.begin("save", name, async (operation) => {
     run.claim(operation, "steps", name);
     const json = encode(run, name, value);
+    if (mayBeInTransaction(run.job.context)) run.warn(`${operation.label} seems to be inside a database transaction, whose rollback would not undo it; save after the commit`);
     await run.exclusiveOfWaits(operation, async () => {
       await savedJson(run, name);
       await store(run, operation, name, json);
@@ -68,18 +68,15 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   let [value, json]: [unknown, string | undefined] = [undefined, undefined];
-  const isInTransaction = watchStep(operation);
+  const checkTransactions = watchStep(operation);
   try {
-    value = await run.within(operation, { inside: operation }, work);
+    // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
+    value = await run.within(operation, { inside: operation }, async () => work());
   } catch (error) {
     if (!onError) throw error;
     json = onError(error);
   }
-  // Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever.
-  if (json === undefined && isInTransaction()) {
-    const cause = "a rollback would undo its work, but not the record that it is done";
-    throw new Dead(`${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each step`);
-  }
+  if (json === undefined) checkTransactions();
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
   json ??= encode(run, name, value);
