@@ -379,8 +379,8 @@ pub const DRAIN_HOLD_MS_DEFAULT: u64 = 30_000;
 /// The longest time for which a drained node does not claim a shard, in milliseconds. The limit keeps one
 /// command from removing a node permanently.
 pub const DRAIN_HOLD_MS_MAX: u64 = 60 * 60 * 1000;
-/// A stored drain that lasts longer than this is a maintenance, which older versions thus take for a drain. It is
-/// a hundred years, so that a step of the database's clock cannot turn one into the other.
+/// A stored drain that lasts longer than this is a maintenance, which older versions thus take for a drain.
+/// It is a hundred years, so that a step of the database's clock cannot turn one into the other.
 pub const MAINTENANCE_MS_MIN: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 /// How long a transient auto-delete queue waits for its consumers after a change of its namespace's owner.
 pub const AUTO_DELETE_GRACE_MS: u64 = 5 * 60 * 1000;

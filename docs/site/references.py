@@ -79,7 +79,8 @@ def route(method: str, path: str, operation: Json) -> str:
     if "requestBody" in operation:
         text += f"Body: {body_of(operation['requestBody'])}\n\n"
     responses = [
-        [status, body_of(it), cell(it["description"])]
+        # The description of a success is only the name of its body's type.
+        [status, body_of(it), cell(it["description"]) if " " in it["description"] else ""]
         for status, it in operation["responses"].items()
         if status not in COMMON_STATUSES
     ]

@@ -1,5 +1,5 @@
 // Shows neighbouring code blocks in different languages as tabs, and remembers the reader's language.
-/* global document, localStorage */
+/* global document, localStorage, location */
 
 (() => {
   const NAMES = { python: "Python", ts: "TypeScript", rust: "Rust" };
@@ -42,5 +42,6 @@
     first.before(bar);
     groups.push(tabs);
   }
+  if (/\/(tutorial-)?typescript\b/.test(location.pathname.split("/docs").at(-1))) localStorage.setItem(STORED, "ts");
   show(localStorage.getItem(STORED));
 })();

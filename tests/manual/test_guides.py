@@ -53,7 +53,7 @@ def start_database(stack, shell):
 
 
 def count_jobs(shell, states):
-    return len(json.loads(shell.run(f"windlass job list --json state:{states}"))["jobs"])
+    return len(json.loads(shell.run(f"windlass job list --json 'state:{states}'"))["jobs"])
 
 
 def run_program(shell, page, block):

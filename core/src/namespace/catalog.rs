@@ -150,8 +150,8 @@ impl Catalog {
         Ok(change.applied_to(NamespaceRecord { database: change.database_name(), ..record }))
     }
 
-    /// Returns the first number above `taken` and above all shards of the catalog. A database can have shards of an
-    /// earlier installation.
+    /// Returns the first number above `taken` and above all shards of the catalog. A database can have shards
+    /// of an earlier installation.
     ///
     /// # Errors
     /// Returns `Invalid` if the numbers are used up.

@@ -21,7 +21,8 @@ pub struct NamespaceId(pub [u8; 16]);
 
 named_enum! {
     /// The stage of a namespace's life. A namespace only moves forward through this list. The target of a
-    /// restore or a move to another database is `Deleting` until it is complete, so that a partial copy is removed.
+    /// restore or a move to another database is `Deleting` until it is complete, so that a partial copy is
+    /// removed.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
     #[non_exhaustive]
     pub enum NamespaceState {

@@ -84,7 +84,8 @@ impl Queue {
         match verdict {
             Verdict::Done(result) => self.succeed(now, lease, result, fx),
             Verdict::Retry { error, retry_in_ms } => self.fail(now, lease, error, retry_in_ms, fx),
-            // An AMQP message that returns at once keeps its position, even if that does not count as a release.
+            // An AMQP message that returns at once keeps its position, even if that does not count as a
+            // release.
             Verdict::Throttle { ms } | Verdict::Snooze { ms }
                 if throttled_ms.is_some() || ms == 0 && !is_return && lease.worker.is_amqp() =>
             {

@@ -85,8 +85,8 @@ pub enum Change {
     DeclareQueueWith(Box<QueueDeclaration>),
     /// Replaces the [policies](Topology::policies).
     PutPolicies(Option<Arc<str>>),
-    /// Like [`FeedQueue`](Change::FeedQueue), for a restart at an offset that the subscription has not passed.
-    /// It is no replay, so the messages that a binding has delivered are still skipped.
+    /// Like [`FeedQueue`](Change::FeedQueue), for a restart at an offset that the subscription has not
+    /// passed. It is no replay, so the messages that a binding has delivered are still skipped.
     AdvanceFeed(Box<StreamSubscription>, (StreamNo, u64)),
 }
 

@@ -306,8 +306,8 @@ impl Topology {
         self.queues_where(|name, queue| queue.ends_with_restart() && !self.inherited.contains(name))
     }
 
-    /// Keeps the transient queues that are not exclusive, because the clients of a cluster reconnect to the next
-    /// owner. Each expires if it is not used for [`AUTO_DELETE_GRACE_MS`].
+    /// Keeps the transient queues that are not exclusive, because the clients of a cluster reconnect to the
+    /// next owner. Each expires if it is not used for [`AUTO_DELETE_GRACE_MS`].
     pub fn inherit_transient_queues(&mut self) {
         let kept = self.queues_where(|_, queue| queue.ends_with_restart() && !queue.settings.exclusive);
         self.inherited = kept.into_iter().collect();

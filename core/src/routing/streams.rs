@@ -206,7 +206,8 @@ impl Planner<'_> {
         }
         let (mut options, known) = (self.table.options(name), self.table.stream(name));
         if known.is_some_and(|known| known.declared.is_some()) {
-            // An operator also chooses a limit by confirming its present value. An application may only repeat it.
+            // An operator also chooses a limit by confirming its present value. An application may only
+            // repeat it.
             let is_operator = self.context.requester.check(Operation::LimitStream, Some(name)).is_ok();
             options.chosen_limits[0] |= is_operator && change.max_age_ms.is_some();
             options.chosen_limits[1] |= is_operator && change.max_bytes.is_some();

@@ -14,8 +14,8 @@ const HEADER: &str = "windlass-bound";
 /// The most that one subscription adds to the size of a message, in bytes.
 pub(super) const BYTES_PER_FEED: usize = 21;
 
-/// Identifies a subscription in the list. Messages are marked before the subscription is stored, so its number
-/// alone could pass to another queue after a crash.
+/// Identifies a subscription in the list. Messages are marked before the subscription is stored, so its
+/// number alone could pass to another queue after a crash.
 pub(super) fn tag(queue: &QueueName, no: u64) -> u64 {
     let digest = Sha256::new().chain_update(no.to_be_bytes()).chain_update(queue.as_str()).finalize();
     digest.first_chunk().copied().map_or(no, u64::from_be_bytes)

@@ -160,8 +160,8 @@ impl<T> Outgoing<T> {
         self.add_partly_refused(message, (copies, &[]), streams);
     }
 
-    /// Like [`add_with_streams`](Outgoing::add_with_streams), for a message that some queues have refused. Their
-    /// subscriptions skip it, because the publisher will send it again.
+    /// Like [`add_with_streams`](Outgoing::add_with_streams), for a message that some queues have refused.
+    /// Their subscriptions skip it, because the publisher will send it again.
     pub fn add_partly_refused(
         &mut self,
         message: JobSpec,

@@ -173,7 +173,8 @@ impl AmqpSession {
     }
 
     /// Unregisters a consumer from the router. This is skipped if its queue was deleted, because that removed
-    /// the consumer already and a new queue may have the same name. A stop must not delete auto-delete queues.
+    /// the consumer already and a new queue may have the same name. A stop must not delete auto-delete
+    /// queues.
     pub(super) async fn unregister_consumer(&self, consumer: &Consumer) {
         let is_stopping = self.state.consumers().table().keeps_leases();
         if !consumer.deleted.is_cancelled() && !is_stopping {

@@ -98,8 +98,8 @@ async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<S
     Ok(Status { view, names, maintenance })
 }
 
-/// Prints the response of each address, and returns the error for the exit code. Only an owner can check a token,
-/// so the other nodes reveal nothing else.
+/// Prints the response of each address, and returns the error for the exit code. Only an owner can check a
+/// token, so the other nodes reveal nothing else.
 async fn without_owner(
     client: &ClientArgs,
     error: CliError,

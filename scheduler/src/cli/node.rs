@@ -36,8 +36,8 @@ pub(crate) enum Verb {
         #[arg(long = "for", value_name = "DURATION", default_value = "30s", value_parser = value::duration)]
         hold: Duration,
     },
-    /// Take a node out of service, also across restarts, and wait until its namespaces have left; its readiness
-    /// probes fail
+    /// Take a node out of service, also across restarts, and wait until its namespaces have left; its
+    /// readiness probes fail
     Maintenance {
         /// Name of the node, as shown by `windlass cluster status`
         name: String,

@@ -89,7 +89,8 @@ Examples:
   windlass store move shop --to eu
   windlass store move shop --to main --database-file /etc/windlass/databases")]
     Move(move_namespace::MoveArgs),
-    /// List the shards in the PostgreSQL databases that no namespace uses, as after a restore, or adopt or delete one
+    /// List the shards in the PostgreSQL databases that no namespace uses, as after a restore, or adopt or
+    /// delete one
     #[command(before_help = "\
 Examples:
   windlass store orphans

@@ -87,7 +87,8 @@ pub struct ClusterView {
     pub live: BTreeSet<ShardNo>,
     /// Why the leader rows of active namespaces could not be read.
     pub(crate) problems: BTreeMap<ShardNo, &'static str>,
-    /// The nodes that sent a heartbeat within the last minute or are in maintenance, by name. Empty while there is no catalog.
+    /// The nodes that sent a heartbeat within the last minute or are in maintenance, by name. Empty while
+    /// there is no catalog.
     pub nodes: Arc<[NodeRow]>,
     /// The catalog as it is stored.
     pub catalog: Arc<StoredCatalog>,

@@ -159,6 +159,12 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::UpdateJob { id, queue, update } => {
             format!("{}: {}", describe(&JobAct::Get.on(*id, queue.clone())), describe_update(update))
         }
+        other => describe_queue_change(other),
+    }
+}
+
+fn describe_queue_change(request: &Request) -> String {
+    match request {
         Request::SetRetention { queue, finished_max } => {
             format!("queue {queue}: keep {finished_max} finished jobs")
         }

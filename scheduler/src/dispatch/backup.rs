@@ -54,7 +54,8 @@ impl DispatcherParts {
         writes.await.map_err(|error| ApiError::new(ErrorCode::StoreFailed, error.to_string()))
     }
 
-    /// Returns the write that adds the name and the settings to the backup of a namespace other than `default`.
+    /// Returns the write that adds the name and the settings to the backup of a namespace other than
+    /// `default`.
     async fn changed_own_record(&self) -> Option<Write> {
         let scope = self.access.scope();
         let record =

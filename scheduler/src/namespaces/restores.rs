@@ -34,8 +34,8 @@ type Order = (Step, oneshot::Sender<Result<(), ApiError>>);
 
 type Mailbox = Option<SyncSender<Order>>;
 
-/// The restores of a node. Each has a thread, and an entry until that thread has closed the store. The entry of a
-/// restore that has been ended has no sender.
+/// The restores of a node. Each has a thread, and an entry until that thread has closed the store. The entry
+/// of a restore that has been ended has no sender.
 #[derive(Default)]
 pub(crate) struct Restores(Arc<Mutex<BTreeMap<[u8; 16], Mailbox>>>);
 

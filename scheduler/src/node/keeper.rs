@@ -116,7 +116,8 @@ impl<S: CatalogStorage> Keeper<S> {
             join_all(closing.map(|record| self.delete_if_empty(record.shard, editor))).await;
             for record in catalog.namespaces().filter(|record| record.state != NamespaceState::Active) {
                 let step = (record.shard, record.state);
-                // A restore ends after it has changed the catalog, so the catalog must be read again afterwards.
+                // A restore ends after it has changed the catalog, so the catalog must be read again
+                // afterwards.
                 let is_current = !self.table.restores.is_running(record.id)
                     && self
                         .table

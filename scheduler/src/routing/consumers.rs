@@ -112,7 +112,8 @@ impl Router {
         }
     }
 
-    /// Unregisters a consumer and keeps its queue. Returns whether it was the last one of an auto-delete queue.
+    /// Unregisters a consumer and keeps its queue. Returns whether it was the last one of an auto-delete
+    /// queue.
     pub(crate) fn forget_consumer(&self, name: &QueueName) -> bool {
         let (now, mut state) = (self.now(), self.state());
         let was_last = state.table.remove_consumer(name, now);

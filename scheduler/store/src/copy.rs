@@ -81,8 +81,8 @@ pub fn copy(
     copy_into(from, (to, &BTreeMap::new()), progress).map(|(copied, _)| copied)
 }
 
-/// Like [`copy`], but a namespace stays in its own database if `databases` has that name. Also returns the namespaces
-/// whose database it lacks, which are now in `to`.
+/// Like [`copy`], but a namespace stays in its own database if `databases` has that name. Also returns the
+/// namespaces whose database it lacks, which are now in `to`.
 ///
 /// # Errors
 /// See [`copy`].
@@ -109,8 +109,8 @@ pub fn copy_into(
     close(source.store(), copied).map(|copied| (copied, merged))
 }
 
-/// Returns the catalog of the copy. A namespace in another database gets a new shard there, because that database
-/// may still have the original.
+/// Returns the catalog of the copy. A namespace in another database gets a new shard there, because that
+/// database may still have the original.
 fn placed(original: &Catalog, databases: &BTreeMap<String, DatabaseUrl>) -> Result<Catalog, CopyError> {
     let mut catalog = original.clone();
     for old in original.namespaces().filter(|record| record.database.is_some()) {

@@ -25,8 +25,8 @@ fn links_in_documents_resolve() {
     report("links in documents must resolve", &findings);
 }
 
-/// Messages, the dashboard, comments and templates name pages as `docs/PAGE.md`, optionally followed by a heading in
-/// double quotes.
+/// Messages, the dashboard, comments and templates name pages as `docs/PAGE.md`, optionally followed by a
+/// heading in double quotes.
 #[test]
 fn pages_that_other_files_name_exist() {
     let mut findings = Vec::new();
@@ -152,8 +152,8 @@ fn commands(text: &str) -> Vec<String> {
         } else if shell {
             let line = line.trim().trim_start_matches("$ ").replace("cargo run --release", "cargo run");
             let line = line.replace("cargo run --", "windlass");
-            let command = line.split(" #").next().unwrap_or_default();
-            found.extend(command.starts_with("windlass ").then(|| command.trim().to_owned()));
+            let pipeline = line.split(" #").next().unwrap_or_default().split(" | ");
+            found.extend(pipeline.filter(|it| it.starts_with("windlass ")).map(|it| it.trim().to_owned()));
         }
     }
     found

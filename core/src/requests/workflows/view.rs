@@ -132,6 +132,9 @@ pub struct BatchCounts {
     /// The number of jobs that were cancelled or deleted.
     pub cancelled: u64,
     /// Whether the batch has not been closed yet.
+    // The counts that a later node gets as its payload lack this field.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
     pub open: bool,
     /// When jobs were last added, or null if there are none.
     pub added_at: Option<Timestamp>,

@@ -20,8 +20,8 @@ pub(super) struct LineJob {
     pub(super) copy_of: Option<JobId>,
 }
 
-/// Parses a line of a batch file. If it has no id, one is generated here, so that resending the job does not create a
-/// duplicate.
+/// Parses a line of a batch file. If it has no id, one is generated here, so that resending the job does not
+/// create a duplicate.
 ///
 /// # Errors
 /// Returns the reason why the line is invalid. The caller adds the line number.

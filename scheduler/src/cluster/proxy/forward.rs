@@ -116,8 +116,8 @@ fn socket(stream: &PeerStream) -> &TcpStream {
     }
 }
 
-/// Makes the kernel reset an AMQP connection to the owner if this node stops or dies while it forwards. A client
-/// that leaves causes an orderly close, so the owner can tell the two apart.
+/// Makes the kernel reset an AMQP connection to the owner if this node stops or dies while it forwards. A
+/// client that leaves causes an orderly close, so the owner can tell the two apart.
 pub(super) fn set_reset_on_close(owner: &TcpStream, protocol: Protocol, is_on: bool) {
     if protocol == Protocol::Amqp {
         // Without the option, the owner only takes the client for gone.

@@ -177,7 +177,8 @@ impl ConsumerTable {
         self.held_bytes > 0
     }
 
-    /// Makes consumers end without an effect on their messages and queues, because their clients have not left.
+    /// Makes consumers end without an effect on their messages and queues, because their clients have not
+    /// left.
     pub(crate) fn keep_leases(&mut self) {
         self.keeps_leases = true;
     }

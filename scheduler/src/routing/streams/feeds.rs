@@ -139,8 +139,8 @@ impl Feeder {
 }
 
 impl Router {
-    /// Adjusts the start of a subscription so that it repeats no message that a binding of its queue delivers.
-    /// The caller must hold the lock for changes.
+    /// Adjusts the start of a subscription so that it repeats no message that a binding of its queue
+    /// delivers. The caller must hold the lock for changes.
     pub(in crate::routing) async fn with_exact_start(&self, change: Change) -> Result<Change, ApiError> {
         let Change::FeedQueue(wanted, (stream, mut start)) = change else { return Ok(change) };
         let first_marked = {

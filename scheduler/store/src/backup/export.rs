@@ -58,8 +58,8 @@ impl Backups {
         self.start_counted(now, false).await
     }
 
-    /// Like [`start`](Self::start), for the operators of the installation. Their backups are counted separately,
-    /// so that the users of a namespace cannot block them.
+    /// Like [`start`](Self::start), for the operators of the installation. Their backups are counted
+    /// separately, so that the users of a namespace cannot block them.
     pub async fn start_reserved(&self, now: Timestamp) -> Result<BackupView, ApiError> {
         self.start_counted(now, true).await
     }

@@ -13,7 +13,8 @@ use crate::postgres::database::{Database, DbConnection};
 use crate::postgres::shards;
 use crate::{StoreConfig, namespaces};
 
-/// Returns whether a record belongs to the content of a namespace, rather than to its place in an installation.
+/// Returns whether a record belongs to the content of a namespace, rather than to its place in an
+/// installation.
 #[must_use]
 pub fn is_restored(key: &[u8]) -> bool {
     key.first() != Some(&region::NAMESPACES) && *key != namespaces::id_key()

@@ -1,5 +1,5 @@
-//! Lists, adopts and deletes the shards that a database has but the catalog does not know. They remain when only
-//! the main database is restored, or a backup is restored beside its original.
+//! Lists, adopts and deletes the shards that a database has but the catalog does not know. They remain when
+//! only the main database is restored, or a backup is restored beside its original.
 
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{
@@ -16,8 +16,8 @@ use super::{Copied, CopyError, close, copy_namespace};
 use crate::postgres::database::{Database, DbConnection};
 use crate::postgres::{PgStore, catalog, open_shard_alone, shards};
 
-/// Returns a record for each shard that the catalog does not know. Only its number, id and database are real. Blocks
-/// the thread.
+/// Returns a record for each shard that the catalog does not know. Only its number, id and database are real.
+/// Blocks the thread.
 ///
 /// # Errors
 /// Fails if a database cannot be read.

@@ -39,7 +39,8 @@ const NODES_MAX: i64 = 256;
 pub struct Heartbeat {
     /// The node's name.
     pub name: NodeName,
-    /// See [`NodeRow::key`]. A new key means that the node has restarted, which ends its drain but not its maintenance.
+    /// See [`NodeRow::key`]. A new key means that the node has restarted, which ends its drain but not its
+    /// maintenance.
     pub key: Nonce,
     /// The node's addresses.
     pub presence: NodeAddresses,
@@ -108,7 +109,8 @@ pub async fn beat(session: &mut DbConnection, heartbeat: &Heartbeat) -> Result<(
     session.query(SQL, params).await.map(drop)
 }
 
-/// Returns the nodes that have sent a heartbeat within the last minute or are in maintenance, ordered by name.
+/// Returns the nodes that have sent a heartbeat within the last minute or are in maintenance, ordered by
+/// name.
 ///
 /// # Errors
 /// Returns [`DbError`] if the query fails.

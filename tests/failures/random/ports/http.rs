@@ -91,8 +91,8 @@ pub(crate) fn send(world: &mut World, call: &Call) -> Result<Outcome> {
     let start: String = call.body.chars().take(220).collect();
     let label = format!("{method} {} ({} bytes) {start}", call.target, call.body.len());
     world.note_outcome(&token, &label, &outcome);
-    // A request counts as covered if it was accepted. Requests about nodes always count, because a server without a
-    // standby refuses them all.
+    // A request counts as covered if it was accepted. Requests about nodes always count, because a server
+    // without a standby refuses them all.
     if outcome.as_ref().is_ok_and(Outcome::is_accepted)
         || ["node:", "/nodes/", "/maintenance/"].iter().any(|part| call.name().contains(part))
     {
