@@ -1,5 +1,5 @@
 // Shows neighbouring code blocks in different languages as tabs, and remembers the reader's language.
-/* global document, localStorage, location */
+/* global document, location */
 
 (() => {
   const NAMES = { python: "Python", ts: "TypeScript", rust: "Rust" };

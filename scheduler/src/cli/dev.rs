@@ -254,7 +254,7 @@ fn banner(nodes: &[RunningNode], config: &Config, native: SocketAddr, args: &Dev
     };
     lines.push(String::new());
     lines.push(format!("  {}", paint("2", "try in another terminal:")));
-    lines.push(format!("    {program} job enqueue shell --payload '\"sha256sum README.md\"' --wait{server}"));
+    lines.push(format!("    {program} job enqueue shell --payload '\"uname -a\"' --wait{server}"));
     lines.push(format!("    {program} top{server}"));
     if !args.demo {
         lines.push(format!(

@@ -116,9 +116,9 @@ async fn loss_of_a_forwarding_node_is_not_taken_for_a_failure_of_the_client() ->
         let mut session = open(&fleet)?;
         receive_messages(&mut session, round > 0)?;
         if round % 2 == 0 {
-            fleet.node(other).stop().map(drop)?
+            fleet.node(other).stop()?;
         } else {
-            fleet.node(other).kill()?
+            fleet.node(other).kill()?;
         }
         wait_for_messages(&api);
         if round == 1 {

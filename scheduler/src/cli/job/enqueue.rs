@@ -26,7 +26,7 @@ const CHUNK_BYTES: u64 = 1024 * 1024;
 #[derive(Debug, clap::Args)]
 #[command(before_help = "\
 Examples:
-  windlass job enqueue shell --payload '\"sha256sum README.md\"' --wait
+  windlass job enqueue shell --payload '\"uname -a\"' --wait
   windlass job enqueue send_email --queue mail --delay 5m \\
       --payload '{\"to\":\"ada@example.org\"}'
   windlass job enqueue resize --payload @photo.json --max-attempts 3 \\
