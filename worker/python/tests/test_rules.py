@@ -152,7 +152,7 @@ def test_timeout_of_result_has_the_reason(jobs):
 def test_result_of_a_duplicate_of_another_kind_is_refused_unless_it_is_an_alias(jobs, server):
     old = Windlass(server.url, timeout=DEADLINE).job(kind="old")(double)
     renamed, other = jobs.job(aliases=["old"])(double), jobs.job(kind="other")(double)
-    _, alias, foreign = (it.using(id="00000000-0000-4000-8000-000000000007").enqueue(1) for it in (old, renamed, other))
+    _, alias, foreign = (it.using(id="00000000-0000-7000-8000-000000000007").enqueue(1) for it in (old, renamed, other))
     with running_worker(jobs):
         assert alias.result(DEADLINE) == 2
     with pytest.raises(WindlassError, match="has the kind old, not other; .* idempotency key"):
