@@ -84,11 +84,21 @@ impl Payload {
         self.is_json().then(|| json.get())
     }
 
-    /// Whether the content type is JSON.
+    /// Whether the content type is JSON, such as `application/json; charset=utf-8` or
+    /// `application/cloudevents+json`.
     #[must_use]
     pub fn is_json(&self) -> bool {
-        self.content_type.is_empty() || self.content_type == JSON
+        self.content_type.is_empty() || self.content_type == JSON || is_json_type(&self.content_type)
     }
+}
+
+/// Whether a media type names JSON, whatever its case and parameters.
+#[must_use]
+pub fn is_json_type(media: &str) -> bool {
+    let essence = media.split(';').next().unwrap_or_default().trim_end().as_bytes();
+    essence
+        .last_chunk::<5>()
+        .is_some_and(|[sign, name @ ..]| b"/+".contains(sign) && name.eq_ignore_ascii_case(b"json"))
 }
 
 impl std::fmt::Debug for Payload {

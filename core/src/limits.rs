@@ -155,6 +155,8 @@ pub const BULK_IDS_MAX: usize = 8 << 20;
 pub const ID_PAGE: usize = 4_096;
 /// The maximum number of requests that may wait for the same job to end.
 pub const WATCHERS_PER_JOB_MAX: usize = 64;
+/// The maximum number of jobs that one request waits for. A queue registers them all in one turn.
+pub const WAIT_JOBS_MAX: usize = 1_000;
 /// The maximum number of requests that may wait for jobs of one queue to end.
 pub const WATCHERS_PER_QUEUE_MAX: usize = 100_000;
 /// The longest time that a request may wait for a result, in milliseconds.

@@ -249,6 +249,8 @@ pub enum Response {
     DeletionCount(DeletionCount),
     /// Names of nodes, sorted.
     NodeNames(Vec<String>),
+    /// Positions in [`Request::WaitJobs`], each with the ended job or the reason why it cannot be awaited.
+    EndedJobs(Vec<(u32, Result<Box<JobView>, ApiError>)>),
 }
 
 /// The result of enqueueing one job.

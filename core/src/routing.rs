@@ -43,7 +43,7 @@ pub use error::RoutingError;
 pub use feeds::BindingConflict;
 pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
-pub use options::{DeclaredOptions, DelayedRetry, QueueDeclaration, RetriedReturns};
+pub use options::{DeclaredOptions, DelayedRetry, OptionArguments, QueueDeclaration, RetriedReturns};
 pub use patterns::TopicSet;
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};

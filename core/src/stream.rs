@@ -29,12 +29,15 @@ mod retention;
 
 use bincode::{Decode, Encode};
 
+pub(crate) use append::Beside;
 pub use append::{Appends, request_id};
 pub use cache::ChunkCache;
 pub use feed::{FeedRoom, Hold, QueueLoad};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
-pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_page};
+pub use read::{
+    Entry, Page, PageSize, Selection, message_of_request, offset_at, read_cached_page, read_page,
+};
 pub use readers::{Readers, endangered_below};
 pub use retention::{Trim, expired, is_over_limits, leftovers};
 

@@ -16,6 +16,7 @@
 
 mod ancestors;
 mod census;
+mod digest;
 pub(crate) mod ends;
 mod failure;
 mod family;
@@ -31,6 +32,7 @@ mod view;
 
 pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
+pub use digest::{DIGEST_BYTES_MAX, digests_agree};
 pub use ends::EndRecord;
 pub use family::end_signal_name;
 pub use members::MemberPage;

@@ -245,7 +245,7 @@ impl Segment for JobId {
     }
 }
 
-/// Reverses [`queue_segment`](crate::format::queue_segment). Leading and trailing spaces are part of the
+/// Reverses [`name_in_path`](crate::format::name_in_path). Leading and trailing spaces are part of the
 /// name.
 impl Segment for QueueName {
     fn read(raw: &str) -> Result<QueueName, Problem> {

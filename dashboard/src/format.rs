@@ -118,18 +118,19 @@ pub(crate) fn encode(text: &str) -> String {
     utf8_percent_encode(text, ENCODED).to_string()
 }
 
-/// Encodes a queue name as a path segment. Browsers and curl resolve `.` and `..` even if they are
-/// percent-encoded, so these two names get the prefix `+`, which [`encode`] escapes in all other names.
-pub(crate) fn queue_segment(queue: &QueueName) -> String {
-    match queue.as_str() {
-        dots @ ("." | "..") => format!("+{dots}"),
-        name => encode(name),
+/// Encodes a name for a path. Browsers and curl resolve `.` and `..` even if they are percent-encoded, so
+/// these two names get the prefix `+`, which [`encode`] escapes in all other names. Proxies decode `%2F`.
+pub(crate) fn name_in_path(name: &str) -> String {
+    match name {
+        "." | ".." => format!("+{name}"),
+        _ if name.contains('/') => crate::gateway::base64_names::encode(name),
+        _ => encode(name),
     }
 }
 
 /// The URL of a queue's page.
 pub(crate) fn queue_address(queue: &QueueName) -> String {
-    format!("/queues/{}", queue_segment(queue))
+    format!("/queues/{}", name_in_path(queue.as_str()))
 }
 
 /// The URL of a job's page. It contains the queue, since the copies of a message share an id.

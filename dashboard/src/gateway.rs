@@ -9,7 +9,7 @@
 //!                 └─ unknown ───────────────► the owner of `default` authenticates it, and answers 404
 //! ```
 
-mod base64_names;
+pub(crate) mod base64_names;
 mod directory;
 mod hangup;
 mod node_backend;

@@ -133,6 +133,13 @@ pub trait Backend: Send + Sync + 'static {
         })
     }
 
+    /// Lists a caller that has read a stream up to `offset` among its readers, until the returned function is
+    /// dropped. That function takes the reader's later offsets. By default no reader is listed.
+    fn list_reader(&self, caller: &Caller, stream: &QueueName, offset: u64) -> Option<Box<dyn Fn(u64)>> {
+        let _ = (caller, stream, offset);
+        None
+    }
+
     /// Reports a request that the dashboard refused before it reached [`call`](Backend::call). By default it
     /// does nothing.
     fn refused(&self, attempt: &Attempt<'_>) {

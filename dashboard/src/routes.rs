@@ -175,6 +175,9 @@ pub const ROUTES: &[Route] = &[
     route!(Put Enqueue "/api/v1/subscriptions/{queue}" => messages::subscribe,
         doc("messages", "route.subscribe").body::<messages::Topics>().returns::<Count>()
             .errors(&[404, 409])),
+    route!(Post Enqueue "/api/v1/subscriptions/{queue}/topics" => messages::add_topics,
+        doc("messages", "route.add_topics").body::<messages::AddedTopics>().returns::<Count>()
+            .errors(&[404, 409])),
     route!(Get Read "/api/v1/route" => messages::route,
         doc("messages", "route.route").query(query::ROUTE).returns_list::<BindingView>().errors(&[404, 422])),
     route!(Get Read "/api/v1/exchanges" => messages::exchanges,
@@ -484,6 +487,9 @@ pub const ROUTES: &[Route] = &[
     route!(Get Read "/api/nodes" => api::rabbitmq_objects::nodes),
     route!(Get Read "/api/exchanges" => api::rabbitmq_objects::exchanges),
     route!(Get Read "/api/exchanges/{vhost}" => api::rabbitmq_objects::exchanges),
+    route!(Get Read "/api/channels" => api::rabbitmq_objects::channels),
+    route!(Get Read "/api/nodes/{rabbit_node}" => api::rabbitmq_objects::node),
+    route!(Get Read "/api/exchanges/{vhost}/{exchange}" => api::rabbitmq_objects::exchanges),
     route!(Get Read "/api/bindings" => api::rabbitmq_objects::bindings),
     route!(Get Read "/api/bindings/{vhost}" => api::rabbitmq_objects::bindings),
     route!(Get Read "/api/vhosts/{vhost}" => api::rabbitmq_objects::one_virtual_host),

@@ -35,6 +35,14 @@ tests:
       - { eval_time: 15m, alertname: WindlassNoWorkers, exp_alerts: [] }
       - { eval_time: 15m, alertname: WindlassProblems, exp_alerts: [] }
 
+  - name: a quota or a low disk is no outage of the store
+    interval: 15s
+    input_series:
+      - { series: 'windlass_store_available{job="windlass", instance="a"}', values: "0x60" }
+      - { series: 'windlass_delivering{job="windlass", instance="a"}', values: "1x60" }
+    alert_rule_test:
+      - { eval_time: 10m, alertname: WindlassStoreAway, exp_alerts: [] }
+
   - name: two of three nodes are gone, and the store is away
     interval: 15s
     input_series:

@@ -56,7 +56,7 @@ groups:
   - name: windlass-store
     rules:
       - alert: WindlassStoreAway
-        expr: min by (windlass_namespace) (windlass_store_available{job="windlass"}) == 0
+        expr: min by (windlass_namespace) (windlass_store_available{job="windlass"} unless windlass_delivering{job="windlass"} == 1) == 0
         for: 30s
         labels: { severity: critical }
         annotations:

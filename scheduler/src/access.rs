@@ -303,7 +303,8 @@ pub(crate) fn token_ended_error() -> ApiError {
     ApiError::new(ErrorCode::Denied, TOKEN_ENDED)
 }
 
-/// The message of [`token_ended_error`], which is the same on every port.
+/// The message of [`token_ended_error`], which is the same on every port. The Python and TypeScript
+/// libraries recognise it, and then read their token file again.
 pub(crate) const TOKEN_ENDED: &str = "the access token has expired or was revoked";
 
 /// The error for a token that is missing, or is not valid in `namespace`. It does not reveal whether the

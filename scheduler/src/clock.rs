@@ -3,6 +3,8 @@
 //! Actors read the clock once per message and pass [`Now`] to the pure core. Their timers use
 //! [`Clock::sleep_until`], so that advancing a manual clock wakes them.
 
+mod leap;
+
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -54,8 +56,8 @@ enum Source {
 }
 
 /// Tracks stalls of the process. Holds the time of the last update by [`Clock::keep_pace`] and the total time
-/// spent stalled. Both are behind one lock because they must be consistent. The lock is held only for two
-/// additions.
+/// spent stalled. Both are behind one lock because they must be consistent. The lock is held only while
+/// the clocks are read.
 #[derive(Debug, Clone, Copy, Default)]
 struct StallTracker {
     /// When the node last recorded that it was running, in milliseconds since the clock was created. `None`
@@ -66,6 +68,7 @@ struct StallTracker {
     woke: Option<Mono>,
     /// See [`Clock::hold_leases`].
     leases_held_until: Mono,
+    leaps: leap::Leaps,
 }
 
 impl StallTracker {
@@ -76,6 +79,14 @@ impl StallTracker {
 
     fn stalled(self, elapsed: u64) -> u64 {
         self.beat.map_or(0, |beat| elapsed.saturating_sub(beat.saturating_add(STALL_MS_MAX)))
+    }
+
+    /// Other tasks can run after a stall before [`note`](StallTracker::note) has recorded it.
+    fn awake_ms(self, elapsed: u64, now: Mono) -> u64 {
+        if self.stalled(elapsed) > 0 {
+            return 0;
+        }
+        self.woke.map_or(u64::MAX, |woke| now.0.saturating_sub(woke.0))
     }
 
     /// Records that the node is running. Returns the length of the stall since the last call, or 0.
@@ -188,9 +199,19 @@ impl Clock {
                 Now { wall: moved.wall, mono: Mono(elapsed().saturating_add(moved.mono_extra_ms)) }
             }
             Source::System => {
-                Now { wall: Timestamp(self.inner.floored(self.system_wall().0)), mono: Mono(elapsed()) }
+                let mut pace = lock(&self.inner.pace);
+                let elapsed = millis(self.inner.origin.elapsed());
+                let wall = pace.leaps.wall(self.system_wall().0, elapsed);
+                Now { wall: Timestamp(self.inner.floored(wall)), mono: Mono(pace.mono(elapsed)) }
             }
         }
+    }
+
+    /// Describes a jump of the system clock that this clock has not followed yet.
+    pub(crate) fn trouble(&self) -> Option<String> {
+        // Reading the time notices a jump, and its end.
+        let _ = self.now();
+        lock(&self.inner.pace).leaps.trouble()
     }
 
     /// Detects stalls of the process and subtracts them from the monotonic clock. Run this future on the
@@ -205,13 +226,29 @@ impl Clock {
         self.pace(false).await;
     }
 
+    /// Runs blocking work that counts as a stall although [`keep_pace`](Clock::keep_pace) has not run yet.
+    pub(crate) fn stall_during<T>(&self, work: impl FnOnce() -> T) -> T {
+        if matches!(self.inner.source, Source::Given(_)) {
+            return work();
+        }
+        self.note_running();
+        let result = work();
+        self.note_running();
+        result
+    }
+
+    /// Returns the length of the stall since the last call in milliseconds, or 0.
+    fn note_running(&self) -> u64 {
+        lock(&self.inner.pace).note(millis(self.inner.origin.elapsed()))
+    }
+
     async fn pace(self, logs: bool) {
         if matches!(self.inner.source, Source::Given(_)) {
             // A simulated clock does not advance during a stall, so there is nothing to subtract.
             return;
         }
         loop {
-            let stalled = lock(&self.inner.pace).note(millis(self.inner.origin.elapsed()));
+            let stalled = self.note_running();
             if stalled > 0 && logs {
                 tracing::warn!(
                     ms = stalled + STALL_MS_MAX,
@@ -222,10 +259,10 @@ impl Clock {
         }
     }
 
-    /// Returns the milliseconds since the last known stall ended, or `u64::MAX` if there was none.
+    /// Returns the milliseconds since the last stall ended, or `u64::MAX` if there was none.
     #[must_use]
     pub fn awake_ms(&self, now: Mono) -> u64 {
-        lock(&self.inner.pace).woke.map_or(u64::MAX, |woke| now.0.saturating_sub(woke.0))
+        lock(&self.inner.pace).awake_ms(millis(self.inner.origin.elapsed()), now)
     }
 
     /// Keeps silent workers from losing their leases for `ms` milliseconds.
@@ -377,6 +414,27 @@ impl ManualClock {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn blocking_work_at_the_start_does_not_count_against_leases() {
+        let clock = Clock::system();
+        let (before, after) = clock.stall_during(|| {
+            let before = clock.now().mono;
+            std::thread::sleep(Duration::from_millis(2 * STALL_MS_MAX));
+            (before, clock.now().mono)
+        });
+        assert!(after <= before.plus_ms(STALL_MS_MAX));
+    }
+
+    #[test]
+    fn stall_counts_before_it_is_recorded() {
+        let mut pace = StallTracker::default();
+        pace.note(100);
+        let awake = |pace: StallTracker, elapsed| pace.awake_ms(elapsed, Mono(pace.mono(elapsed)));
+        assert_eq!([awake(pace, 200), awake(pace, 12_000)], [u64::MAX, 0]);
+        pace.note(12_000);
+        assert_eq!(awake(pace, 12_050), 50);
+    }
 
     #[test]
     fn manual_clock_wakes_a_sleeper_exactly_at_its_deadline() {

@@ -268,6 +268,7 @@ impl DispatcherParts {
                 if matches!(
                     operation,
                     Operation::WaitJob
+                        | Operation::WaitJobs
                         | Operation::WaitWorkflow
                         | Operation::ReadStream
                         | Operation::ReadIncarnation

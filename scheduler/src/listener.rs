@@ -44,6 +44,7 @@ mod tls;
 mod validity;
 
 pub use accept::{Listener, Rejection, Serve};
+pub(crate) use certificate::{CertificateHash, certificate_hash, pinned_name};
 pub use certificate::{TlsError, TlsFiles};
 pub use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use port::{AcceptedStream, Listen, Port};

@@ -89,7 +89,8 @@ impl Outboxes {
         let mut relays = OutboxRelays::default();
         for (name, database) in &self.databases {
             let status = router.outboxes().add(name, database.place(), self.poll);
-            let relay = Relay::new(database.clone(), router.clone(), clock.clone(), self.poll, status);
+            let target = (router.clone(), namespace_of(name));
+            let relay = Relay::new(database.clone(), target, clock.clone(), self.poll, status);
             let (stop, guard) = (relays.stop.clone(), guards.hold(format!("outbox {name}")));
             let task = database.spawn(relays.running.track_future(async move {
                 let _guard = guard;

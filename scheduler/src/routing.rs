@@ -142,10 +142,6 @@ impl Targets {
     }
 }
 
-fn is_temporary(settings: &QueueSettings) -> bool {
-    settings.exclusive || settings.auto_delete || settings.expires_ms.is_some()
-}
-
 fn reserve_stream_names(registry: &QueueRegistry, table: &Topology) {
     let names = table.streams().map(|(name, _)| name.clone()).collect();
     *registry.notices().stream_names.write().unwrap_or_else(PoisonError::into_inner) = names;
@@ -292,7 +288,7 @@ impl Router {
     /// Whether the queue is deleted when its client goes away, so that its waiting messages are no cause for
     /// concern.
     pub(crate) fn is_temporary(&self, name: &QueueName) -> bool {
-        self.state().table.queue(name).is_some_and(|queue| is_temporary(&queue.settings))
+        self.state().table.queue(name).is_some_and(|queue| queue.settings.is_temporary())
     }
 
     /// Returns the names of the [temporary](Router::is_temporary) queues.
@@ -301,7 +297,7 @@ impl Router {
         state
             .table
             .queues()
-            .filter(|(_, queue)| is_temporary(&queue.settings))
+            .filter(|(_, queue)| queue.settings.is_temporary())
             .map(|(name, _)| name.clone())
             .collect()
     }

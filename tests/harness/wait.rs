@@ -39,3 +39,14 @@ pub fn until_blocking<T>(what: &str, timeout: Duration, mut query: impl FnMut() 
         std::thread::sleep(PAUSE);
     }
 }
+
+/// Like [`std::io::Read::read`], but repeats an interrupted read. A socket with a timeout is interrupted
+/// whenever a child process of another test ends at the wrong moment.
+pub fn read_some(source: &mut impl std::io::Read, buffer: &mut [u8]) -> std::io::Result<usize> {
+    loop {
+        match source.read(buffer) {
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            outcome => return outcome,
+        }
+    }
+}

@@ -14,6 +14,7 @@ mod lifecycle;
 mod messages;
 mod namespaces;
 mod operations;
+mod questions;
 mod queues;
 mod restore;
 mod retention;

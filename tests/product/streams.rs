@@ -136,14 +136,24 @@ fn repeated_request_is_recognised_for_a_day() {
 }
 
 #[test]
-fn request_that_only_starts_like_an_earlier_one_is_not_dropped() {
+fn chosen_id_is_recognised_in_another_batch() {
     let site = site();
     let message =
         |n: u64| json!({"topic": "a", "id": format!("00000000-0000-4000-8000-{n:012}"), "payload": {"n": n}});
     for numbers in [[1, 2], [1, 2], [1, 3]] {
         site.ok("POST /publish", &json!(numbers.map(message)));
     }
-    assert_eq!(read(&site, "from=first"), [1, 2, 1, 3]);
+    assert_eq!(read(&site, "from=first"), [1, 2, 3]);
+}
+
+#[test]
+fn idempotency_key_cannot_be_used_for_another_message() {
+    let site = site();
+    let send = |(key, n)| {
+        site.send("POST /publish/a", &[("Idempotency-Key", key)], &json!({"n": n})).unwrap().status
+    };
+    assert_eq!([("j", 0), ("k", 1), ("k", 1), ("k", 2)].map(send), [201, 201, 201, 422]);
+    assert_eq!(read(&site, "from=first"), [0, 1]);
 }
 
 #[test]

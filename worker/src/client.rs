@@ -15,6 +15,7 @@ mod duplicate;
 mod enqueue_many;
 mod hooks;
 mod job_handle;
+mod outbox_checks;
 mod pending_limit;
 mod rendezvous;
 mod retries;
@@ -41,7 +42,6 @@ use windlass_core::wire::Token;
 pub use admin::{IntoSchedule, Schedule};
 pub use backup::Backup;
 pub use batch_handle::BatchHandle;
-pub(crate) use batch_handle::hash_job;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
@@ -167,8 +167,11 @@ impl EventSink {
     /// Passes an event to the callback. The event is only built if a callback is set, because there is an
     /// event for every job.
     pub(crate) fn emit(&self, event: impl FnOnce() -> ConnectionEvent) {
-        if let Some(sink) = &self.0 {
-            sink(&event());
+        // The callback runs in the connection's task, which a panic would end.
+        if let Some(sink) = &self.0
+            && std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sink(&event()))).is_err()
+        {
+            tracing::error!("the callback of on_event has panicked");
         }
     }
 }
@@ -415,6 +418,7 @@ struct Shared {
     is_workers: bool,
     /// Whether an existing job is being fetched in order to compare it with a newly enqueued duplicate.
     is_comparing: AtomicBool,
+    outbox: outbox_checks::OutboxChecks,
 }
 
 impl Client {
@@ -425,8 +429,14 @@ impl Client {
     ) -> (Client, mpsc::Receiver<Submit>) {
         let (submit, submitted) = mpsc::channel(INBOX_CALLS);
         let connection = Arc::new(watch::Sender::new(begin));
-        let shared =
-            Shared { submit, pending_limit, connection, is_workers, is_comparing: AtomicBool::default() };
+        let shared = Shared {
+            submit,
+            pending_limit,
+            connection,
+            is_workers,
+            is_comparing: AtomicBool::default(),
+            outbox: outbox_checks::OutboxChecks::new(),
+        };
         (Client { shared: Arc::new(shared), spread: None, hooks: Hooks::default() }, submitted)
     }
 
@@ -598,7 +608,12 @@ impl Client {
             let jobs = if let Submit::Enqueue { jobs, .. } = back.0 { jobs } else { Vec::new() };
             return Err(ReturnedJobs { error: self.closed_error(), jobs });
         }
-        answer.await.unwrap_or_else(|_| Err(ReturnedJobs { error: self.closed_error(), jobs: Vec::new() }))
+        let closed = |_| Err(ReturnedJobs { error: self.closed_error(), jobs: Vec::new() });
+        let answers = answer.await.unwrap_or_else(closed)?;
+        if answers.iter().any(|answer| !answer.duplicate) {
+            crate::room::set_has_enqueued(true);
+        }
+        Ok(answers)
     }
 
     /// Returns the error that explains why the connection loop is no longer running.

@@ -473,3 +473,20 @@ fn view(id: JobId, state: JobState, result: Option<&'static [u8]>) -> JobView {
         headers: Vec::new(),
     }
 }
+
+#[tokio::test]
+async fn first_outbox_row_warns_if_the_server_reads_no_outbox() {
+    crate::log_test::listen();
+    let peer = MockServer::bind().await;
+    let server = windlass_core::wire::Welcome { protocol: 4, ..crate::peer_test::welcome() };
+    let (client, mut conn) = tokio::join!(Client::connect(peer.address()), peer.accept_with(server));
+    let _row = client.as_ref().unwrap().outbox_row(job(1)).unwrap();
+    let (request, _) = conn.call().await;
+    conn.reply(request, Ok(Response::Outboxes(Vec::new()))).await;
+    within(async {
+        while crate::log_test::lines("reads no outbox").is_empty() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}

@@ -117,7 +117,7 @@ fn connections_of(
         }
     }
     let client = Client::of_members(&settings.targets, members).with_hooks(&settings.hooks);
-    let parts = WorkerParts { settings: Arc::clone(&settings), app, client, slots: settings.slots() };
+    let parts = WorkerParts { settings: Arc::clone(&settings), slots: settings.slots(&app), app, client };
     let mut shares =
         (count > 1).then(|| CreditShare::pool(settings.concurrency, count)).into_iter().flatten();
     let mut connections = Vec::with_capacity(count);

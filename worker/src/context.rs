@@ -41,7 +41,7 @@ pub(crate) struct RunningJob {
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
-    /// The worker's slots, if it has several namespaces or handlers for many jobs.
+    /// The worker's slots, if jobs may have to wait for them.
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) steps: Steps,
 }
@@ -210,6 +210,16 @@ impl JobCtx {
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, crate::Error> {
         let _waiting = self.0.stop.outages.begin_request();
         self.client().enqueue_while(job, || self.0.stop.reason().is_none()).await
+    }
+
+    /// Publishes a message like [`Client::publish_message`], but waits through an outage like
+    /// [`enqueue`](JobCtx::enqueue).
+    ///
+    /// # Errors
+    /// Returns the errors of [`Client::publish_message`].
+    pub async fn publish(&self, message: crate::Message) -> Result<crate::Published, crate::Error> {
+        let _waiting = self.0.stop.outages.begin_request();
+        self.client().publish_while(message, || self.0.stop.reason().is_none()).await
     }
 
     /// Returns a client that uses the worker's connection and has the permissions of its access token. The

@@ -41,9 +41,6 @@ const NO_HANDLER_WAIT_MIN: Duration = Duration::from_secs(5);
 const NO_HANDLER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Delay before a job is delivered again if it timed out while waiting for a blocking thread or a slot.
 const NOT_STARTED_WAIT: Duration = Duration::from_secs(1);
-/// The verdict for a job that has waited too long for a slot. [`classify`] releases such a job, so that it
-/// keeps its position in the queue.
-pub(crate) const NO_SLOT: Verdict = Verdict::Snooze(Duration::ZERO);
 /// The worker keeps track of at most this many job kinds for which it has no handler.
 const UNKNOWN_KINDS_MAX: usize = 1_000;
 
@@ -70,10 +67,15 @@ pub(crate) struct Unknown {
 
 impl HandlerRegistry {
     pub(crate) fn resolve(&self, kind: &str) -> Option<&JobService> {
-        self.handlers.get(kind).or_else(|| {
+        self.entry(kind).map(|(_, service)| service)
+    }
+
+    /// Returns the handler for a kind, and the kind or pattern under which it is registered.
+    pub(crate) fn entry(&self, kind: &str) -> Option<(&String, &JobService)> {
+        self.handlers.get_key_value(kind).or_else(|| {
             // If several topic patterns match, prefer the longest as the most specific.
             let matching = self.handlers.iter().filter(|(topic, _)| topic_matches(topic, kind));
-            matching.max_by_key(|(topic, _)| (topic.len(), *topic)).map(|(_, service)| service)
+            matching.max_by_key(|(topic, _)| (topic.len(), *topic))
         })
     }
 
@@ -179,7 +181,7 @@ impl Drop for WorkerSlot {
 pub(crate) fn spawn_all(settings: &WorkerSettings, slots: impl Iterator<Item = WorkerSlot>) {
     let registry = &settings.registry;
     for slot in slots {
-        if settings.many_kinds.iter().any(|kind| topic_matches(kind, slot.job.kind())) {
+        if settings.gathers(slot.job.kind()) {
             let mut task = Box::pin(execute(Arc::clone(registry), slot));
             if task.as_mut().now_or_never().is_none() {
                 tokio::spawn(task);
@@ -225,7 +227,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
-    let called = AssertUnwindSafe(async { service.call_once(job.clone()).await });
+    let called = AssertUnwindSafe(crate::room::watch(async { service.call_once(job.clone()).await }));
     let stop = &job.running().stop;
     let deadline = job.running().deadline();
     let passed_deadline = || job.running().deadline().filter(|deadline| *deadline <= Instant::now());
@@ -245,7 +247,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     let ending = tokio::select! {
         biased;
         result = called.catch_unwind() => Ending::Returned(match result {
-            Ok(Ok(verdict)) => job.running().steps.review(verdict),
+            Ok(Ok(verdict)) => job.running().steps.review(verdict).await,
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),
             Err(panic) => panicked(&*panic),
@@ -305,7 +307,6 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             }
             return None;
         }
-        Ending::Returned(Verdict::Snooze(_)) if stop.never_started() => return Some(wire::Verdict::Released),
         Ending::Returned(verdict) => verdict,
         Ending::TimedOut if stop.never_started() => {
             tracing::warn!(
@@ -384,6 +385,15 @@ fn timeout_text(job: &JobCtx) -> String {
 /// the job was cancelled; [`classify`] replaces it for every other reason.
 pub(crate) fn not_started() -> Verdict {
     Verdict::cancel("cancelled before its handler started")
+}
+
+/// Returns the verdict for a job that cannot get a thread, and logs why.
+pub(crate) fn without_thread() -> Verdict {
+    tracing::error!(
+        "all blocking threads run handlers that did not stop after a timeout or cancellation, so the job is \
+         returned to the queue without using an attempt; restart the worker"
+    );
+    Verdict::Snooze(NOT_STARTED_WAIT)
 }
 
 /// Returns the verdict for a handler that panicked.

@@ -332,8 +332,9 @@ async fn job_that_times_out_waiting_for_a_blocking_thread_does_not_use_an_attemp
         matches!(attempt(short).await, Verdict::Retry { error, .. } if error.contains("timeout of 30ms"))
     );
     assert_eq!(attempt(short).await, Verdict::Snooze(Duration::from_secs(1)), "no thread was free");
-    // Unblock the handler twice, for the first and the third attempt. The second attempt was abandoned before
-    // its handler started. It is ahead of the third in the thread pool's queue, but must not run.
+    let without_timeout = perform(&worker, job(())).await.expect("a good worker").verdict;
+    assert_eq!(without_timeout, Verdict::Snooze(Duration::from_secs(1)), "the thread may never be free");
+    // Unblock the handler twice, for the first and the last attempt. The others must not start now.
     release.send(()).expect("the first run waits");
     release.send(()).expect("the first run is released");
     assert_eq!(attempt(TIMEOUT).await, Verdict::done());

@@ -43,7 +43,7 @@ use windlass_core::job::Payload;
 
 use crate::blocking::BlockingPool;
 use crate::context::{JobCtx, StateMap};
-use crate::executor::{NO_SLOT, not_started};
+use crate::executor::{not_started, without_thread};
 use crate::job::JobKind;
 use crate::stop::StartGuard;
 use crate::verdict::{IntoVerdict, Verdict};
@@ -341,40 +341,33 @@ impl JobService {
         }))
     }
 
-    /// Makes this handler for single jobs occupy one of the worker's [`Slots`](crate::slots::Slots).
-    pub(crate) fn in_slot(self) -> JobService {
-        JobService::from_fn(move |job| {
-            let inner = self.clone();
-            async move {
-                let Some(slots) = &job.running().slots else { return inner.call_once(job).await };
-                let (guard, start) = StartGuard::new(job.clone());
-                let _slot = tokio::select! {
-                    biased;
-                    () = guard.stopped_before_start() => return Ok(not_started()),
-                    slot = slots.occupy() => slot,
-                    () = slots.wait_expired(job.running().delivery.timeout_ms) => return Ok(NO_SLOT),
-                };
-                start.claim_after_wait();
-                inner.call_once(job.clone()).await
-            }
-        })
-    }
-
     pub(crate) fn from_blocking<M: 'static, H: BlockingHandler<M>>(
         handler: H,
         pool: Arc<BlockingPool>,
     ) -> JobService {
         JobService(Arc::new(move |job| {
-            let handler = handler.clone();
+            let (handler, pool) = (handler.clone(), Arc::clone(&pool));
             let (guard, start) = StartGuard::new(job.clone());
-            let running = pool.run(move || {
+            let work = move || {
                 let _thread = crate::stop::ThreadGuard::new(job.clone());
                 job.running().stop.request_grace();
-                if start.claim_after_wait() { handler.run(&job) } else { not_started() }
-            });
+                if start.claim_after_wait() {
+                    crate::room::watch_blocking(|| handler.run(&job))
+                } else {
+                    not_started()
+                }
+            };
             Box::pin(async move {
-                let _guard = guard;
-                Ok(running.await)
+                let running = async {
+                    // Work cannot be taken back from the pool, so it would accumulate in a stuck one.
+                    pool.usable().await;
+                    pool.run(work).await
+                };
+                Ok(tokio::select! {
+                    biased;
+                    verdict = running => verdict,
+                    () = guard.revoke_after(pool.stuck()) => without_thread(),
+                })
             })
         }))
     }

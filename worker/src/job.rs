@@ -51,6 +51,28 @@ impl Job {
         Ok(Job::raw(kind, Payload::json(data)))
     }
 
+    /// Like [`new`](Job::new), but reads the JSON back to check that a handler would get an equal value.
+    ///
+    /// # Errors
+    /// Returns [`Error::Encode`] if the payload cannot be written, or would be unreadable or different.
+    pub fn strict<T>(kind: impl Into<String>, payload: &T) -> Result<Job, Error>
+    where
+        T: Serialize + DeserializeOwned + PartialEq,
+    {
+        let job = Job::new(kind, payload)?;
+        let problem = match serde_json::from_slice::<T>(&job.payload().data) {
+            Ok(arrived) if arrived == *payload => return Ok(job),
+            Ok(_) => {
+                "would arrive changed; look for Some(None), skipped fields and untagged enums".to_owned()
+            }
+            Err(error) => format!("cannot be read from its own JSON: {error}"),
+        };
+        Err(Error::Encode(serde::ser::Error::custom(format!(
+            "this {} {problem}",
+            std::any::type_name::<T>()
+        ))))
+    }
+
     /// Creates a job of `kind` with a payload of any content type.
     pub fn raw(kind: impl Into<String>, payload: Payload) -> Job {
         Job::from_parts(QueueName::default(), JobSpec::new(kind, payload))
@@ -314,9 +336,15 @@ pub trait JobKind: Serialize + DeserializeOwned {
         job
     }
 
+    /// Encodes the payload. `#[job(strict)]` replaces this method.
+    #[doc(hidden)]
+    fn job_without_defaults(&self) -> Result<Job, Error> {
+        Job::new(Self::KIND, self)
+    }
+
     /// Creates a job with this payload. A serialisation error is reported when the job is enqueued.
     fn job(&self) -> Job {
-        Self::with_defaults(Job::of(Job::new(Self::KIND, self)).queue(Self::QUEUE))
+        Self::with_defaults(Job::of(self.job_without_defaults()).queue(Self::QUEUE))
     }
 }
 

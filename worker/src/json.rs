@@ -1,6 +1,7 @@
 //! Converts the application's values to and from JSON, and finds those that would change on the way.
 
 mod inspector;
+mod sorted;
 
 use std::any::type_name;
 use std::collections::BTreeSet;
@@ -11,13 +12,14 @@ use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 
 use self::inspector::{Finding, Inspector};
+use self::sorted::Sorted;
 
 /// The maximum number of unused keys that a process warns about.
 const WARNED_KEYS_MAX: usize = 1_000;
 
-/// Like `serde_json::to_vec`, but refuses NaN and infinity, which would arrive as `null`.
+/// Like `serde_json::to_vec`, but sorts hash tables, and refuses NaN and infinity, which would be `null`.
 pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
-    let json = serde_json::to_vec(value)?;
+    let json = serde_json::to_vec(&Sorted(value))?;
     if contains(&json, b"null") {
         match Inspector::numbers(value) {
             Err(finding @ Finding::NotFinite(_)) => return Err(serde_json::Error::custom(finding)),
@@ -124,9 +126,23 @@ mod tests {
     }
 
     #[test]
+    fn hash_tables_are_sorted_and_everything_else_keeps_its_order() {
+        use std::collections::{HashMap, HashSet};
+        let hashed: HashMap<_, HashSet<_>> = (0..9).map(|n| (n, (0..n).collect())).collect();
+        let sorted: BTreeMap<_, Vec<_>> = (0..9).map(|n| (n, (0..n).collect())).collect();
+        let raw = serde_json::value::RawValue::from_string(r#"{"b":1,"a":2}"#.to_owned()).unwrap();
+        let rest = (vec![2, 1], BTreeSet::from([9, 10]), u128::MAX, 0.1_f32, raw);
+        assert_eq!(
+            to_vec(&Report { value: (Some(vec![hashed]), &rest) }).unwrap(),
+            serde_json::to_vec(&Report { value: (Some(vec![sorted]), &rest) }).unwrap()
+        );
+    }
+
+    #[test]
     fn only_none_directly_inside_some_is_reported() {
         assert!(Inspector::numbers(&Report { value: [Some(None::<u8>)] }).unwrap());
         assert!(!Inspector::numbers(&Some(Report { value: None::<u8> })).unwrap());
+        assert!(Inspector::numbers(&Some(serde_json::Value::Null)).unwrap());
         assert!(!Inspector::numbers(&Some([None::<u8>])).unwrap());
         assert!(to_vec(&(Some(None::<u8>), f64::NAN)).is_err());
     }

@@ -190,9 +190,9 @@ mod outage_clock;
 pub mod outbox;
 #[doc(hidden)]
 pub mod platform;
-mod prefetched;
 mod redirect;
 mod renamed;
+mod room;
 mod slots;
 mod spans;
 mod steps;
@@ -263,6 +263,7 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// | `backoff = Backoff::fixed(WAIT)`, `unique = Unique::by(["to"])` | as in [`Job`](struct@Job) |
 /// | `delay`, `expires_in`, `timeout`, `retention`: `"90s"`, `"1h 30m"` or a `Duration` | none |
 /// | `tags("a", "b")`, `needs("gpu")` | none |
+/// | `strict`: [refuse](Job::strict) a payload that would not arrive equal; needs `PartialEq` | off |
 /// | `crate = "path"`: the path of this crate, if it is renamed | `::windlass_worker` |
 ///
 /// Names and numbers can be given as constants. Options that a caller sets on the result of

@@ -275,6 +275,7 @@ async fn single_job_does_not_start_while_a_call_occupies_the_only_slot() {
     // This uses the credit that the worker granted while it was gathering.
     let single = Delivery { timeout_ms: Some(50), ..delivery(2, "single", "null") };
     conn.send(ServerFrame::Deliver(vec![single])).await;
-    assert_eq!(outcomes(&mut conn, 1).await, [(2, wire::Verdict::Snooze { ms: 1_000 })]);
+    // Its timeout has not begun, so it keeps its position in the queue.
+    assert_eq!(outcomes(&mut conn, 1).await, [(2, wire::Verdict::Released)]);
     assert_eq!(conn.credit, 2, "a worker without a free slot must not request jobs");
 }

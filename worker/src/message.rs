@@ -117,12 +117,22 @@ impl Client {
     /// Returns the errors of [`Client::publish`]. Also returns [`Error::Server`] if the exchange does not
     /// exist, or if [`must_route`](Message::must_route) is set and no queue gets the message.
     pub async fn publish_message(&self, message: Message) -> Result<Published, Error> {
+        self.publish_while(message, || false).await
+    }
+
+    /// Repeats the request during an outage while `is_patient` holds. The id prevents duplicates.
+    pub(crate) async fn publish_while(
+        &self,
+        message: Message,
+        is_patient: impl Fn() -> bool,
+    ) -> Result<Published, Error> {
         let mut message = message.into_publish(self.hooks())?;
         message.job.id.get_or_insert_with(new_id);
         let span = Span::enqueue(&message.routing_key, &mut message.job);
-        let published = self.ask(Request::Publish(Box::new(message)), "publish").await;
+        let request = Request::Publish(Box::new(message));
+        let published = self.ask_while(request, "publish", is_patient).await;
         span.end(published.as_ref().err());
-        published
+        published.inspect(|_| crate::room::set_has_enqueued(true))
     }
 
     /// Publishes up to 10,000 messages of at most 16 MiB together. Either all of them are stored or none is.
@@ -157,7 +167,7 @@ impl Client {
         }
         let published = self.ask(Request::PublishMany(Box::new(many)), "publish_many").await;
         spans.into_iter().for_each(|span| span.end(published.as_ref().err()));
-        published
+        published.inspect(|_| crate::room::set_has_enqueued(true))
     }
 
     /// Sets the topics that a queue is subscribed to, and creates the queue if it does not exist. In a topic
@@ -189,6 +199,22 @@ impl Client {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
         let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
         self.ask::<u64>(Request::Subscribe(wanted), "subscribe").await.map(drop)
+    }
+
+    /// Like [`Client::subscribe_where`], but the queue keeps its other topics, whose number is returned. Use
+    /// it when a worker starts, so that an old release does not remove the topics of a new one.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Client::subscribe_where`], and [`Error::Server`] if there is no topic.
+    pub async fn add_topics<T: Into<String>>(
+        &self,
+        queue: &str,
+        topics: impl IntoIterator<Item = T>,
+        filter: &str,
+    ) -> Result<u64, Error> {
+        let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
+        let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
+        self.ask(Request::AddTopics(wanted), "add_topics").await
     }
 }
 

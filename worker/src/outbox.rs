@@ -66,8 +66,9 @@ pub fn row(job: impl IntoRow) -> Result<Row, Error> {
 }
 
 impl Client {
-    /// Like [`outbox::row`](row), but runs this client's [hooks](Client::before_enqueue) first. Nothing is
-    /// sent to the server.
+    /// Like [`outbox::row`](row), but runs this client's [hooks](Client::before_enqueue) first, and names
+    /// its namespace in the row. It does not wait for the server, but a warning is logged later if that reads
+    /// no outbox.
     ///
     /// # Errors
     /// Returns [`Error::Hook`] if a hook refuses the job, and the errors of [`outbox::row`](row).
@@ -85,6 +86,9 @@ pub trait IntoRow {
 impl<J: IntoJob> IntoRow for J {
     fn into_row(self, client: Option<&Client>) -> Result<Row, Error> {
         let (queue, mut spec) = client.map_or(&Hooks::default(), Client::hooks).apply(self)?.into_parts()?;
+        if let Some(client) = client {
+            client.prepare_row(&mut spec);
+        }
         traced_row(queue.as_str(), &mut spec, |spec| {
             Body { queue: Some(&queue), ..Body::of(spec)? }.to_json()
         })
@@ -96,6 +100,9 @@ impl IntoRow for Message {
         let mut message = self.into_publish(client.map_or(&Hooks::default(), Client::hooks))?;
         if message.must_route {
             return Err(inexpressible("must_route, because the message is routed after the commit"));
+        }
+        if let Some(client) = client {
+            client.prepare_row(&mut message.job);
         }
         let (publish, exchange) = (Some(message.routing_key.as_str()), message.exchange.as_deref());
         if publish.into_iter().chain(exchange).any(|name| name.len() > ROUTING_KEY_BYTES_MAX) {

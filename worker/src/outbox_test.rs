@@ -121,3 +121,11 @@ async fn rows_from_a_client_pass_through_its_hooks() {
         assert!(row.expect("a row").job.contains(r#""headers":{"tenant":"acme"}"#));
     }
 }
+
+#[tokio::test]
+async fn rows_name_the_namespace_of_their_client() {
+    let client = Client::builder("127.0.0.1:1/shop").lazy().connect().await.unwrap();
+    for row in [client.outbox_row(job()), client.outbox_row(Message::of("a", job()))] {
+        assert!(row.unwrap().job.contains(r#""windlass-namespace":"shop""#));
+    }
+}

@@ -1,25 +1,32 @@
-//! Shares a worker's slots between single jobs and calls of handlers for many jobs.
+//! Holds the jobs and calls that wait for one of a worker's slots, and starts them in order of arrival.
 //!
-//! A worker without such handlers needs none of this, because it requests one job for each free slot. With
-//! them, a call occupies one slot however many jobs it has, and jobs that are still being gathered occupy
-//! none. The server's credit cannot be revoked, so a job can arrive for a slot that a call has taken since.
-//! A semaphore makes that job wait. The same happens if a worker serves several namespaces, because it offers
-//! a slot to more than one of them.
+//! A plain worker needs none of this, because it requests one job for each free slot. Others can get a job
+//! while all slots are busy:
+//! - A worker that prefetches requests more jobs than it has slots.
+//! - A worker with several namespaces offers a slot to more than one of them.
+//! - A call of a handler for many jobs can take a slot for which a job is already on its way. It occupies one
+//!   slot however many jobs it has, and jobs that are still being gathered occupy none.
+//!
+//! Each busy slot is one task, which takes the next work when its own has ended. A task for each waiting job
+//! would not keep the order, because the runtime polls tasks in any order.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use futures_util::future::BoxFuture;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
-/// How long a job waits for a slot that a job of another namespace has taken. Then it is returned to its
-/// queue, because another worker may be idle.
-const SLOT_WAIT_MAX: Duration = Duration::from_secs(1);
+use crate::executor::{HandlerRegistry, WorkerSlot, execute};
+use crate::worker::WorkerSettings;
 
-/// Returns how long a job may wait for a slot. The wait counts towards the job's timeout, so it takes at most
-/// a tenth of it.
-pub(crate) fn wait_limit(wait_max: Duration, timeout_ms: Option<u64>) -> Duration {
-    timeout_ms.map_or(wait_max, |ms| wait_max.min(Duration::from_millis(ms / 10)))
-}
+/// How long a job waits for a slot. Then it is returned to its queue, because another worker may be idle.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// The same for a worker that prefetches. A job waits this long only if the worker has become several times
+/// slower since it requested the job.
+const PREFETCH_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// The current numbers of jobs and calls in the handlers for many jobs, and their demand for more jobs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,39 +39,115 @@ pub(crate) struct Usage {
     pub(crate) wanted: u32,
 }
 
-/// The slots of a worker that has handlers for many jobs or serves several namespaces.
-#[derive(Debug)]
+/// A job or a call that needs a slot.
+enum Work {
+    /// A single job, and the time by which it must start.
+    Job(WorkerSlot, Instant),
+    /// A call of a handler for many jobs. It has no deadline, because each of its jobs has a task that ends
+    /// the job if it is stopped.
+    Call(BoxFuture<'static, ()>),
+}
+
+struct State {
+    free: u32,
+    /// It is empty while a slot is free. The deadlines are in ascending order.
+    waiting: VecDeque<Work>,
+}
+
+impl State {
+    fn deadline(&self) -> Option<Instant> {
+        self.waiting.iter().find_map(|work| match work {
+            Work::Job(_, start_by) => Some(*start_by),
+            Work::Call(_) => None,
+        })
+    }
+
+    /// Releases all jobs if one is late, because the others would otherwise overtake it.
+    fn release_if_late(&mut self, now: Instant) {
+        if self.deadline().is_some_and(|start_by| start_by <= now) {
+            self.release_jobs();
+        }
+    }
+
+    fn release_jobs(&mut self) {
+        for work in std::mem::take(&mut self.waiting) {
+            match work {
+                Work::Job(job, _) => job.skip(),
+                Work::Call(_) => self.waiting.push_back(work),
+            }
+        }
+    }
+}
+
+/// The slots of a worker that prefetches, serves several namespaces or has handlers for many jobs.
 pub(crate) struct Slots {
-    free: Semaphore,
+    registry: Arc<HandlerRegistry>,
+    /// The runtime on which the handlers run.
+    app: Handle,
+    wait_max: Duration,
+    state: Mutex<State>,
     usage: watch::Sender<Usage>,
     is_flushing: watch::Sender<bool>,
-    /// How long a single job may wait for a slot, or `None` for no limit.
-    wait_max: Option<Duration>,
+}
+
+impl std::fmt::Debug for Slots {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Slots").finish_non_exhaustive()
+    }
 }
 
 impl Slots {
-    pub(crate) fn new(concurrency: u32) -> Arc<Slots> {
-        Slots::with_wait_max(concurrency, None)
+    pub(crate) fn new(settings: &WorkerSettings, app: Handle) -> Arc<Slots> {
+        Arc::new(Slots {
+            registry: Arc::clone(&settings.registry),
+            app,
+            wait_max: if settings.prefetch { PREFETCH_WAIT_MAX } else { WAIT_MAX },
+            state: Mutex::new(State { free: settings.concurrency, waiting: VecDeque::new() }),
+            usage: watch::Sender::default(),
+            is_flushing: watch::Sender::default(),
+        })
     }
 
-    pub(crate) fn for_namespaces(concurrency: u32) -> Arc<Slots> {
-        Slots::with_wait_max(concurrency, Some(SLOT_WAIT_MAX))
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn with_wait_max(concurrency: u32, wait_max: Option<Duration>) -> Arc<Slots> {
-        let (usage, is_flushing) = (watch::Sender::default(), watch::Sender::default());
-        Arc::new(Slots { free: Semaphore::new(concurrency as usize), usage, is_flushing, wait_max })
+    /// Runs each job as soon as it gets a slot.
+    pub(crate) fn add_jobs(self: &Arc<Slots>, jobs: Vec<WorkerSlot>) {
+        let start_by = Instant::now() + self.wait_max;
+        self.add(jobs.into_iter().map(|job| Work::Job(job, start_by)));
     }
 
-    /// Returns when a single job with this timeout has waited too long for a slot.
-    pub(crate) async fn wait_expired(&self, timeout_ms: Option<u64>) {
-        let Some(wait_max) = self.wait_max else { return std::future::pending().await };
-        tokio::time::sleep(wait_limit(wait_max, timeout_ms)).await;
+    /// Runs a call of a handler for many jobs as soon as it gets a slot.
+    pub(crate) fn add_call(self: &Arc<Slots>, call: BoxFuture<'static, ()>) {
+        self.add(std::iter::once(Work::Call(call)));
     }
 
-    /// Waits for a free slot, in order of arrival.
-    pub(crate) async fn occupy(&self) -> SemaphorePermit<'_> {
-        self.free.acquire().await.expect("the semaphore is never closed")
+    fn add(self: &Arc<Slots>, mut works: impl Iterator<Item = Work>) {
+        let mut state = self.state();
+        let starting: Vec<_> = works.by_ref().take(state.free as usize).collect();
+        state.free -= u32::try_from(starting.len()).expect("it is at most `free`");
+        state.waiting.extend(works);
+        // A runtime that has shut down drops the task at once, and that takes the lock.
+        drop(state);
+        for work in starting {
+            self.app.spawn(Runner { slots: Arc::clone(self), has_slot: true }.run(work));
+        }
+    }
+
+    /// Returns the time at which [`Slots::release_if_late`] must be called.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.state().deadline()
+    }
+
+    /// Returns the waiting jobs to their queues if one of them has waited too long.
+    pub(crate) fn release_if_late(&self, now: Instant) {
+        self.state().release_if_late(now);
+    }
+
+    /// Returns the waiting jobs to their queues.
+    pub(crate) fn release_jobs(&self) {
+        self.state().release_jobs();
     }
 
     /// Returns a receiver for the sum of all shares.
@@ -88,6 +171,57 @@ impl Slots {
     pub(crate) async fn flushing(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.is_flushing.subscribe().wait_for(|is_flushing| *is_flushing).await;
+    }
+}
+
+/// The task of a busy slot.
+struct Runner {
+    slots: Arc<Slots>,
+    has_slot: bool,
+}
+
+impl Runner {
+    async fn run(mut self, first: Work) {
+        let mut next = Some(first);
+        while let Some(work) = next {
+            match work {
+                Work::Job(job, _) if job.job().running().stop.reason().is_some() => job.skip(),
+                Work::Job(job, _) => execute(Arc::clone(&self.slots.registry), job).await,
+                Work::Call(call) => call.await,
+            }
+            // Handlers that never wait would otherwise keep the application's other tasks from running.
+            tokio::task::coop::consume_budget().await;
+            next = self.next();
+        }
+    }
+
+    /// Returns the next work, or frees the slot. One lock covers both, so nothing waits while a slot is free.
+    fn next(&mut self) -> Option<Work> {
+        let mut state = self.slots.state();
+        // After the process was suspended, this runs before the connection's timer does.
+        state.release_if_late(Instant::now());
+        let next = state.waiting.pop_front();
+        self.has_slot = next.is_some();
+        state.free += u32::from(next.is_none());
+        next
+    }
+}
+
+impl Drop for Runner {
+    /// Frees the slot if the task has panicked or was cancelled.
+    fn drop(&mut self) {
+        if !self.has_slot {
+            return;
+        }
+        let mut state = self.slots.state();
+        state.free += 1;
+        state.release_jobs();
+        let calls = std::mem::take(&mut state.waiting);
+        drop(state);
+        // Otherwise the runtime is shutting down.
+        if std::thread::panicking() {
+            self.slots.add(calls.into_iter());
+        }
     }
 }
 

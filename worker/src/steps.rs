@@ -2,9 +2,11 @@
 
 mod activity;
 mod children;
+mod digest;
 mod failures;
 mod loops;
 mod run_state;
+mod series;
 mod waits;
 
 use std::any::Any;
@@ -80,11 +82,13 @@ impl JobCtx {
     {
         let (state, name) = (self.run_state().await?, &*loops::name_of_step(name));
         let claim = state.claim(name, StepKind::Step)?;
+        loops::forget_if_older_than_turn(state, name);
         let value = match state.saved(name).filter(|value| failures::failure_in(value).is_none()) {
             Some(value) => value,
             None => {
                 self.run_step(state, name, async {
                     let value = call(state, name, work).await?;
+                    self.check_not_stopped_early()?;
                     self.store(state, name, value.clone(), None).await.map(|()| value)
                 })
                 .await?
@@ -169,8 +173,14 @@ impl JobCtx {
             None => Request::SaveStep { lease, name: own_name, value: own_value },
         };
         self.ask_under_lease(request, "save").await?;
+        if forgotten.is_some() || state.saved(name).is_none() {
+            crate::room::set_has_enqueued(false);
+        }
         forgotten.iter().for_each(|forgotten| state.forget(forgotten));
-        state.insert(name, Stored { state: StepState::Saved, value: Some(value), at: now() });
+        state.insert(
+            name,
+            Stored { state: StepState::Saved, value: Some(value), at: now(), is_loaded: false },
+        );
         Ok(())
     }
 
@@ -180,6 +190,13 @@ impl JobCtx {
             self.running().stop.raise(StopLevel::LeaseLost);
         }
         answer
+    }
+
+    /// Fails if the handler has seen a stop request. A step or turn that it ended for that reason may be
+    /// incomplete, and saving it would make the next run skip the rest.
+    fn check_not_stopped_early(&self) -> Result<(), Error> {
+        self.check_lease()?;
+        if self.running().stop.may_have_stopped_early() { Err(Error::Suspended) } else { Ok(()) }
     }
 
     /// Fails if another run of the job may have begun, so that this run starts no further step.

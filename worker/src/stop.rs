@@ -182,7 +182,12 @@ impl StartGuard {
 
     /// Waits until the job is asked to stop. Never returns if the handler has started by then.
     pub(crate) async fn stopped_before_start(&self) {
-        self.0.job.running().stop.raised(None).await;
+        self.revoke_after(self.0.job.running().stop.raised(None)).await;
+    }
+
+    /// Waits for an event, and then revokes the permission. Never returns if the handler has started by then.
+    pub(crate) async fn revoke_after(&self, event: impl Future) {
+        event.await;
         if !self.revoke() {
             std::future::pending::<()>().await;
         }

@@ -135,7 +135,7 @@ async fn perform_all(
     if let Some((_, spec)) = jobs.iter().find(|(_, spec)| settings.registry.resolve(&spec.kind).is_none()) {
         return Err(Error::Setup(format!("it has no handler for the kind {:?}", spec.kind)));
     }
-    let (slots, count) = (&Slots::new(settings.concurrency), jobs.len());
+    let (slots, count) = (&Slots::new(settings, tokio::runtime::Handle::current()), jobs.len());
     let runs = jobs.into_iter().map(|job| async move {
         let performed = run_to_end(settings, job, attempt, fake, slots).await;
         // Count a finished job like a gathered one, because no call needs to wait for it.

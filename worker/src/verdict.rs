@@ -221,7 +221,16 @@ pub(crate) fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
         }
         Some(Verdict::Dead { error }) if whole.contains(&error) => Verdict::Dead { error: whole },
         Some(verdict) => verdict,
-        None => Verdict::Retry { error: whole, retry_in: None },
+        None => match crate::room::delay_after(error, job) {
+            Some(delay) => {
+                tracing::warn!(
+                    error = whole,
+                    "the job is delayed without using an attempt until there is room"
+                );
+                Verdict::Snooze(delay)
+            }
+            None => Verdict::Retry { error: whole, retry_in: None },
+        },
     }
 }
 

@@ -67,12 +67,16 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
-    /// Creates the slots for one run of the worker, if it has several namespaces or handlers for many jobs.
-    pub(crate) fn slots(&self) -> Option<Arc<Slots>> {
-        if self.targets.len() > 1 {
-            return Some(Slots::for_namespaces(self.concurrency));
-        }
-        (!self.many_kinds.is_empty()).then(|| Slots::new(self.concurrency))
+    /// Creates the slots for one run of the worker, unless it never gets a job without a free slot.
+    pub(crate) fn slots(&self, app: &Handle) -> Option<Arc<Slots>> {
+        let jobs_may_wait = self.prefetch || self.targets.len() > 1 || !self.many_kinds.is_empty();
+        jobs_may_wait.then(|| Slots::new(self, app.clone()))
+    }
+
+    /// Whether the jobs of this kind go to a handler for many jobs.
+    pub(crate) fn gathers(&self, kind: &str) -> bool {
+        !self.many_kinds.is_empty()
+            && self.registry.entry(kind).is_some_and(|(name, _)| self.many_kinds.contains(name))
     }
 
     /// Builds the description of this worker for the handshake.

@@ -121,3 +121,23 @@ fn worker_uses_the_queues_of_its_handlers_by_default() {
     let text = asked(named);
     assert!(text.contains("queues: [(urgent, 1)]"), "{text}");
 }
+
+#[test]
+fn strict_type_refuses_a_payload_that_would_not_arrive_equal() {
+    #[derive(PartialEq, Serialize, Deserialize, Job)]
+    #[job(strict, queue = "bank")]
+    #[serde(untagged)]
+    enum Transfer {
+        Pay { id: u8 },
+        Refund { id: u8, sum: u8 },
+        Total(u128),
+    }
+    assert_eq!(Transfer::Pay { id: 1 }.job().into_parts().unwrap().0.as_str(), "bank");
+    for (payload, expected) in [
+        (Transfer::Refund { id: 1, sum: 2 }, "would arrive changed"),
+        (Transfer::Total(u128::MAX), "cannot be read"),
+    ] {
+        let error = payload.job().into_parts().unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}

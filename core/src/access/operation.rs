@@ -228,6 +228,8 @@ operations! {
     StartRestore "namespace.restore.start" Manage Repeat 5 "Begin to restore a backup as a new namespace.";
     WriteRestore "namespace.restore.write" Manage Repeat 5 "Add records to a restore.";
     EndRestore "namespace.restore.end" Manage Repeat 5 "Complete or cancel a restore.";
+    AddTopics "queue.topics.add" Enqueue Repeat 5 "Add topics to those that a queue subscribes to.";
+    WaitJobs "job.wait.many" Look Repeat 5 "Wait until one of several jobs ends.";
 }
 
 impl Request {
@@ -459,7 +461,7 @@ impl<'a> Target<'a> {
             Request::ReadStream(read) | Request::ReadIncarnation { read, .. } => Target::Stream(&read.stream),
             Request::SubscribeToStream(wanted) => Target::Stream(&wanted.stream),
             Request::RouteMessage { exchange, .. } => Target::exchange(exchange.as_deref()),
-            Request::Subscribe(wanted) => Target::Exchange(TOPIC_EXCHANGE, Some(&wanted.queue)),
+            Request::Subscribe(wanted) | Request::AddTopics(wanted) => Target::Exchange(TOPIC_EXCHANGE, Some(&wanted.queue)),
             Request::PutExchange { exchange, .. } | Request::DeleteExchange { exchange } => {
                 Target::Exchange(exchange, None)
             }
@@ -520,6 +522,7 @@ impl<'a> Target<'a> {
             | Request::ListStreams
             | Request::SetMaintenance { .. }
             | Request::ListMaintenance
+            | Request::WaitJobs { .. }
             | Request::StartRestore(_)
             | Request::WriteRestore { .. }
             | Request::EndRestore { .. }

@@ -8,6 +8,10 @@ const PATTERN_CHARS_MAX: usize = 200;
 const LINE_BYTES_MAX: usize = 1_024;
 /// A number of up to three digits is kept after these words, because status 404 is not status 503.
 const BEFORE_CODES: [&str; 7] = ["status", "code", "errno", "error", "http", "exit", "signal"];
+/// Counts follow these words too, so only an HTTP error status at the end of the text is kept after them.
+const BEFORE_STATUSES: [&str; 4] = [" returned ", " responded ", " responded with ", " failed with "];
+/// The members of a JSON error that contain its message.
+const MESSAGE_KEYS: [&str; 4] = ["error", "message", "detail", "reason"];
 /// Replaces a word that contains a digit, `@` or a path separator.
 const WORD: &str = "#";
 /// Replaces quoted text.
@@ -17,9 +21,25 @@ const QUOTE: &str = "'…'";
 /// place of quoted text. The error's type, status codes, quoted identifiers and a quoted message are kept.
 pub(super) fn pattern(error: &str) -> String {
     let line = headline(error);
+    let joined = message_below(error, line).map(|message| format!("{line} {message}"));
+    let line = joined.as_deref().unwrap_or(line);
     let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
     let (error_type, message) = split_type(&line[..end]);
     generalize(error_type, message).trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+}
+
+/// If `line` has only the error's type, returns the last line before the stack, where Prisma has the cause.
+fn message_below<'a>(error: &'a str, line: &str) -> Option<&'a str> {
+    let (_, below) = crate::attempt_log::without_log(error).split_once(line)?;
+    let lines = below.lines().map(str::trim).filter(|line| !line.is_empty());
+    split_type(line).1.is_empty().then(|| lines.take_while(|line| !line.starts_with("at ")).last())?
+}
+
+/// Whether quoted text after `before` is the message of a JSON error, or of an error that Rust has unwrapped.
+fn introduces_message(before: &str) -> bool {
+    let key = before.trim_end().strip_suffix(':').and_then(|key| key.strip_suffix(['"', '\'']));
+    key.is_some_and(|key| MESSAGE_KEYS.iter().any(|known| key.ends_with(known)))
+        || before.ends_with('(') && before.contains("`Err` value: ")
 }
 
 /// Whether quoted text is the cause rather than a value: a status with its phrase, or the whole message.
@@ -28,6 +48,7 @@ fn is_cause(text: &str, before: &str, expects_code: bool) -> bool {
         text.split_once(' ').is_some_and(|(code, _)| code.len() == 3 && code.parse::<u16>().is_ok());
     let words_min = if before.ends_with("#, ") { 2 } else { 4 };
     starts_with_code && expects_code
+        || introduces_message(before) && text.contains(' ')
         || !before.contains(char::is_alphabetic) && text.split(' ').count() >= words_min
 }
 
@@ -47,9 +68,11 @@ fn generalize(error_type: &str, mut rest: &str) -> String {
             length
         } else if let Some(word) = word(rest) {
             let is_code = expects_code && word.len() <= 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+            let is_status = rest.trim_end_matches('.').parse().is_ok_and(|it| (400_u16..600).contains(&it))
+                && BEFORE_STATUSES.iter().any(|verb| out.ends_with(verb));
             // At the start of a line, a small number is more often a count than a status.
             let is_kept = is_code && (!out.is_empty() || word.len() == 3) || !word.contains(is_variable);
-            push_part(&mut out, if is_kept { word } else { WORD });
+            push_part(&mut out, if is_kept || is_status { word } else { WORD });
             let name = word.split('/').next().unwrap_or(word);
             expects_code = BEFORE_CODES.iter().any(|known| ends_with_word(name, known));
             word.len()

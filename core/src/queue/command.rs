@@ -128,6 +128,12 @@ pub enum Command {
         /// The worker.
         worker: WorkerId,
     },
+    /// Reports that a worker may no longer report outcomes, because its token has ended. Its jobs with only
+    /// one attempt become dead, because they must not run twice. The caller releases the others.
+    Dismiss {
+        /// The worker.
+        worker: WorkerId,
+    },
     /// Reports that a worker is permanently lost. Its leases end immediately.
     Lost {
         /// The worker.
@@ -472,6 +478,7 @@ impl Command {
             | Command::Renew { .. }
             | Command::ResumeRecovered { .. }
             | Command::Away { .. }
+            | Command::Dismiss { .. }
             | Command::Lost { .. }
             | Command::Unwatch { .. }
             | Command::SetLabels { .. }

@@ -97,8 +97,9 @@ impl Queue {
         lease_batch: Token,
     ) -> LeasedJob {
         self.unwatch_expiry(&entry);
-        if self.reruns.started(&entry.job) {
-            // Otherwise a crash could lose the lease, and a second job with the same key could start.
+        if self.reruns.started(&entry.job) || entry.job.max_attempts() == 1 {
+            // Otherwise a crash or a full disk could lose the lease. A second job with the same key could
+            // then start, or a job that must not run twice could start again.
             self.commits.hold_deliveries();
         }
         let token = self.next_token();

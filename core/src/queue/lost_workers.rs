@@ -43,6 +43,14 @@ impl Queue {
         self.end_leases_of(now, worker, why, fx);
     }
 
+    pub(super) fn dismiss(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {
+        let held = self.leases.held_by(worker).into_iter().filter(|(_, lease)| lease.job.max_attempts() == 1);
+        for id in held.map(|(_, lease)| lease.job.id).collect::<Vec<_>>() {
+            self.split_batch(fx);
+            self.lose(now, &id, ("its access token has expired or was revoked", false), fx);
+        }
+    }
+
     fn stop_serving(&mut self, worker: &WorkerId) {
         self.waiting_workers.remove(worker);
         self.ready.groups.classes.remove_worker(*worker);
@@ -50,6 +58,9 @@ impl Queue {
 
     /// Ends the leases of workers whose deadline has passed. These workers stay registered for wake-ups,
     /// because a worker that was only late still has its session and would otherwise never fetch again.
+    ///
+    /// Only a tick calls this. During any other command, a renewal may still be waiting behind a slow read
+    /// from the store.
     pub(super) fn end_overdue_leases(&mut self, now: Now, fx: &mut EffectsBuilder) {
         for worker in self.leases.overdue(now.mono) {
             self.end_leases_of(now, &worker, "the lease expired because the worker sent no heartbeat", fx);

@@ -331,6 +331,7 @@ impl Queue {
             Command::ResumeRecovered { worker, leases } => self.resume_recovered(now, worker, &leases, fx),
             Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),
             Command::Away { worker } => self.away(now, &worker),
+            Command::Dismiss { worker } => self.dismiss(now, &worker, fx),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),
             Command::Cancel { reply, id, known } => self.cancel(now, (reply, id, known), None, fx)?,
             Command::End { reply, id, known, how } => self.cancel(now, (reply, id, known), Some(how), fx)?,
@@ -366,11 +367,7 @@ impl Queue {
             | Command::SetLimits { .. }
             | Command::SetLengthLimits { .. }
             | Command::SetEvents { .. }
-            | Command::SetGroupBy { .. }) => {
-                if let Some((reply, change)) = change.into_settings() {
-                    self.change_settings(now, reply, change, fx);
-                }
-            }
+            | Command::SetGroupBy { .. }) => self.apply_settings(now, change, fx),
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
             Command::SetShortage(shortage) => self.set_shortage(shortage),
@@ -380,10 +377,15 @@ impl Queue {
             Command::Trim(max) => self.trim(now, max, fx),
             Command::SetTrimToDead(to_dead) => self.admission.declared.has_dead_letters = to_dead,
             Command::Durable(ticket) => self.made_durable(ticket),
-            // During any other command, a renewal may still be waiting behind a slow read from the store.
             Command::Tick => self.end_overdue_leases(now, fx),
         }
         Ok(())
+    }
+
+    fn apply_settings(&mut self, now: Now, change: Command, fx: &mut EffectsBuilder) {
+        if let Some((reply, change)) = change.into_settings() {
+            self.change_settings(now, reply, change, fx);
+        }
     }
 
     /// Returns the latest time at which the caller must send [`Command::Tick`].

@@ -46,10 +46,16 @@ impl Queue {
         // because repeated requests would otherwise retry it endlessly without a pause.
         if (job.kind != old.kind || job.payload != old.payload) && job.past.take().is_some() {
             job.run_at = job.run_at.min(if is_timer { due } else { now });
+            // A new burst begins, or every further request would start the job at once. The children of a job
+            // with steps are named after this time.
+            if how == OnConflict::Debounce && !job.has_steps() {
+                job.enqueued_at = now;
+            }
         }
         if how == OnConflict::Debounce {
             let latest = job.enqueued_at.plus_ms(due.since_ms(now).saturating_mul(DEBOUNCE_DELAYS_MAX));
-            job.run_at = due.min(latest);
+            let backoff = Some(job.run_at).filter(|_| job.attempts() > 0);
+            job.run_at = due.min(latest).max(backoff.unwrap_or_default());
         } else if how == OnConflict::Reschedule {
             job.run_at = due;
         }

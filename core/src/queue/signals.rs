@@ -9,6 +9,7 @@ use super::machine::{EffectsBuilder, Queue};
 use super::step_records::Records;
 use crate::id::JobId;
 use crate::job::{AttemptOutcome, Job, JobState, Payload, signals_awaited_in, steps_in};
+use crate::limits;
 use crate::requests::{StepKind, StepState};
 use crate::step::{SERIES_ADVANCED, StepRecord, StoredSteps, first_signal, names};
 use crate::time::Now;
@@ -76,7 +77,8 @@ impl Queue {
         if wait == Some(name) && !signals.is_empty() {
             value = first_signal(name, &value);
         }
-        let ends_wait = wait.is_some_and(|wait| wait == name || signals.iter().any(|signal| signal == name));
+        let is_awaited = |signal: &String| signal == name || names::precedes(signal, name);
+        let ends_wait = wait.is_some_and(|wait| wait == name || signals.iter().any(is_awaited));
         if state == JobState::Running {
             self.mark_running(&id, fx);
         } else if ends_wait || !job.has_steps() {
@@ -100,6 +102,12 @@ impl Queue {
         let (counter, receipt) = (names::counter(series), key.map(|key| names::receipt(series, &key)));
         if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
             return Ok(0);
+        }
+        let (job, state) = self.job_anywhere(&records.owner.job, &known)?;
+        // Every run loads the signals that the job has not received yet.
+        if self.steps.sizes.of(job) + value.data.len() as u64 > limits::JOB_STEP_BYTES_MAX as u64 {
+            let advice = "its steps and unread signals would exceed 64 MiB; send again when it has caught up";
+            return Err(Refusal::WrongState { id: job.id, state, advice });
         }
         let (_, name) = names::next_in(series, self.step_record(records, &counter));
         let is_new = self.signal(now, known, (records, &name), value, fx)?;

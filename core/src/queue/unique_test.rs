@@ -395,6 +395,21 @@ fn debounce_does_not_postpone_a_job_for_ever() {
 }
 
 #[test]
+fn debounce_keeps_the_backoff_of_an_old_job_or_delays_its_new_payload() {
+    let (mut bench, unique) = (Bench::new(), Unique::key("a").or_debounce());
+    bench.one(job(1, &unique));
+    bench.end(Verdict::Retry { error: "no".to_owned(), retry_in_ms: Some(3_600_000) });
+    bench.pass(60_000);
+    bench.one(JobSpec { payload: Payload::json("1"), ..delayed(2, &unique, 1_000) });
+    assert_eq!(bench.view(1).run_at.since_ms(bench.now.wall), 3_540_000);
+    for n in 3..6 {
+        bench.one(delayed(n, &unique, 1_000));
+        assert_eq!(bench.view(1).run_at.since_ms(bench.now.wall), 1_000);
+        bench.pass(500);
+    }
+}
+
+#[test]
 fn jobs_with_the_same_unique_key_are_deduplicated_within_one_batch() {
     let mut bench = Bench::new();
     let (skip, replace) = (Unique::key("a"), Unique::key("b").or_replace());

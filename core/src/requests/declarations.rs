@@ -58,8 +58,11 @@ pub enum Declaration {
     /// The policies for the queues and exchanges that clients declare later. A dry run with this declaration
     /// [describes](Declared::Described) its changes.
     Policies {
-        /// The lists `policies` and `operator_policies` as JSON, or `None` to keep the stored ones.
+        /// The lists `policies` and `operator_policies` as JSON, or `None` to keep the stored ones, which a
+        /// dry run then [returns](Declared::Policies).
         json: Option<String>,
+        /// Whether to delete the stored policies whose names are not in `json`.
+        replace: bool,
     },
 }
 
@@ -81,5 +84,11 @@ pub enum Declared {
         is_changed: bool,
         /// Its old and new values, and those that stay because an operator has set them.
         text: String,
+        /// The streams whose limits change, with their new limits.
+        streams: Vec<(crate::id::QueueName, super::StreamLimits)>,
+        /// One sentence for each queue that would lose jobs, with their number.
+        deletions: Vec<String>,
     },
+    /// The stored policies as JSON. They are unchanged.
+    Policies(String),
 }

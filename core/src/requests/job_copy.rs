@@ -6,7 +6,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use super::body::{self, BodyError, JobBody};
-use super::{ApiError, Enqueued, ErrorCode, JobView};
+use super::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::id::{JobId, QueueName};
 use crate::job::{
     DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp, steps_in,
@@ -110,6 +110,21 @@ impl JobCopyRequest<'_> {
         }
     }
 
+    /// Checks that a `copy` in the same queue can replace the original without changing the order of a group.
+    ///
+    /// # Errors
+    /// `Conflict` if later jobs of the copy's group wait for the dead original.
+    pub fn check_order(&self, copy: &JobSpec, groups: &GroupsView) -> Result<(), ApiError> {
+        let group = copy.options.as_ref().and_then(|options| options.group());
+        let blocked = groups.groups.iter().find(|it| it.blocked_by == Some(self.id) && it.ready > 0);
+        if blocked.is_some_and(|blocked| group.is_none_or(|group| group == blocked.group)) {
+            let text =
+                "a copy would run after the later jobs of its ordered group; update the job and retry it";
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
+        Ok(())
+    }
+
     /// Checks the result of enqueueing the copy, before the original may be deleted. If the result is a
     /// duplicate, `earlier` must be the job with its id, if there is one.
     ///
@@ -123,6 +138,7 @@ impl JobCopyRequest<'_> {
             _ => job.has_details(),
         };
         let why = match entry.id {
+            id if id == self.id => format!("job {id} holds its unique key; update and retry it instead"),
             id if id != self.copy_id() => format!("job {id} holds its unique key"),
             id if entry.duplicate && !earlier.is_some_and(exists) => {
                 format!("the same copy {id} was made before and has been removed; use another key")

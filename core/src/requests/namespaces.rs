@@ -154,15 +154,17 @@ impl NamespaceFigures {
     /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
     #[must_use]
     pub fn content(&self) -> Option<String> {
-        Some(match *self {
-            NamespaceFigures { jobs, schedules, .. } if jobs > 0 || schedules > 0 => {
-                format!("is not empty (jobs: {jobs}, schedules: {schedules})")
-            }
-            NamespaceFigures { has_streams: true, .. } => "has a stream".to_owned(),
-            NamespaceFigures { has_workflows: true, .. } => "has an unfinished workflow".to_owned(),
-            _ if *self.stored_jobs > 0 => format!("is not empty (stored jobs: {})", *self.stored_jobs),
-            _ => return None,
-        })
+        let counts =
+            [("jobs", self.jobs), ("stored jobs", *self.stored_jobs), ("schedules", self.schedules.into())];
+        let counts: Vec<_> =
+            counts.iter().filter(|it| it.1 > 0).map(|(what, count)| format!("{what}: {count}")).collect();
+        let parts = [
+            (!counts.is_empty(), &*format!("is not empty ({})", counts.join(", "))),
+            (self.has_streams, "has a stream"),
+            (self.has_workflows, "has an unfinished workflow"),
+        ];
+        let parts: Vec<_> = parts.iter().filter(|it| it.0).map(|it| it.1).collect();
+        (!parts.is_empty()).then(|| parts.join(" and "))
     }
 }
 

@@ -751,6 +751,17 @@ pub enum Request {
         /// The number of records that were sent, or `None` to cancel.
         records: Option<u64>,
     },
+    /// Like [`Request::Subscribe`], but the queue also keeps its other topics. Answer: [`Response::Done`]
+    /// with their number.
+    AddTopics(Subscribe),
+    /// Wait until at least one of several jobs has ended. Answer: [`Response::EndedJobs`], which is empty
+    /// after the timeout.
+    WaitJobs {
+        /// 1 to [`WAIT_JOBS_MAX`](crate::limits::WAIT_JOBS_MAX) jobs, each with its queue if that is known.
+        jobs: Vec<(JobId, Option<QueueName>)>,
+        /// The longest wait, in milliseconds.
+        timeout_ms: u64,
+    },
 }
 
 impl Request {

@@ -54,6 +54,8 @@ pub enum Change {
     UnbindQueue(requests::Binding),
     /// Replaces the topics of a queue, which is created if necessary.
     Subscribe(Subscribe),
+    /// Like `Subscribe`, but keeps the other topics of the queue, and counts those.
+    AddTopics(Subscribe),
     /// Creates a queue with a policy, or replaces the policy of a queue that clients declare in the same way.
     ImportQueue {
         /// The queue.
@@ -136,7 +138,7 @@ impl Change {
                 Destination::Exchange(_) => None,
             },
             Change::BindQueue(binding) | Change::UnbindQueue(binding) => Some(&binding.queue),
-            Change::Subscribe(wanted) => Some(&wanted.queue),
+            Change::Subscribe(wanted) | Change::AddTopics(wanted) => Some(&wanted.queue),
             Change::DeclareExchange(..) | Change::ImportExchange(..) | Change::DeleteExchange { .. } => None,
         }
     }
@@ -150,9 +152,9 @@ impl Change {
                 !is_generated && settings.removal_setting().is_some()
             }
             Change::DeclareQueueWith(wanted) => {
-                !wanted.is_generated && !wanted.is_import && wanted.declared.removal_setting().is_some()
+                !wanted.is_generated && !wanted.is_import && wanted.settings.removal_setting().is_some()
             }
-            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
+            Change::Subscribe(wanted) | Change::AddTopics(wanted) => wanted.expires_ms.is_some(),
             Change::PutStream(..) | Change::DeclareStream { .. } => true,
             _ => false,
         }
@@ -164,7 +166,7 @@ impl Change {
     pub fn needs_job_counts(&self) -> bool {
         match self {
             Change::DeleteQueue(..) => true,
-            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
+            Change::Subscribe(wanted) | Change::AddTopics(wanted) => wanted.expires_ms.is_some(),
             _ => false,
         }
     }
@@ -312,6 +314,7 @@ impl Topology {
             Change::BindQueue(binding) => planner.bind_queue(binding)?,
             Change::UnbindQueue(binding) => planner.unbind_queue(binding)?,
             Change::Subscribe(wanted) => planner.subscribe(wanted)?,
+            Change::AddTopics(wanted) => planner.add_topics(wanted)?,
             Change::ImportQueue { name, settings, declared } => {
                 planner.import_queue(name, settings, declared)?;
             }

@@ -56,7 +56,7 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn put_exchange(&mut self, name: &str, record: ExchangeRecord) {
-        let writes = if record.durable { put_exchange_record(name, &record) } else { Vec::new() };
+        let writes = if self.table.stores(&record) { put_exchange_record(name, &record) } else { Vec::new() };
         self.plan.push(Edit::PutExchange(name.to_owned(), record), writes);
     }
 

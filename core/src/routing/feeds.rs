@@ -28,9 +28,10 @@ impl Topology {
         if bindings().next().is_none() || bindings().any(|binding| binding.exchange != TOPIC_EXCHANGE) {
             return None;
         }
-        // The default exchange routes by the stream's name.
-        let received = || bindings().map(|binding| binding.routing_key.as_str()).chain([stream.as_str()]);
-        topics.find(|topic| !received().any(|pattern| overlap(pattern, topic)))
+        // The default exchange routes by the stream's name. A pattern such as `orders.#` matches the name
+        // `orders` only by accident.
+        let received = || bindings().map(|binding| binding.routing_key.as_str());
+        topics.find(|topic| *topic != stream.as_str() && !received().any(|pattern| overlap(pattern, topic)))
     }
 
     /// Returns what a new binding would mean for a queue whose messages an operator has selected otherwise,

@@ -1,11 +1,11 @@
 //! The rules for imported queues and exchanges, whose policies can differ from what clients declare.
 
 use super::change::{Planner, check_length};
-use super::exchanges::is_reserved;
 use super::queues::check_dead_letter_names;
 use super::{DeclaredQueue, ExchangeRecord, QueueSettings, RoutingError};
 use crate::access::Operation;
 use crate::id::QueueName;
+use crate::requests::EVENTS_EXCHANGE;
 
 impl Planner<'_> {
     pub(super) fn import_queue(
@@ -53,7 +53,7 @@ impl Planner<'_> {
         if let Ok(known) = self.table.exchange(name)
             && known.alternate != record.alternate
         {
-            if is_reserved(name) {
+            if name == EVENTS_EXCHANGE {
                 return Err(RoutingError::Reserved(name.to_owned()));
             }
             check_length("alternate exchange", record.alternate.as_deref().unwrap_or_default())?;

@@ -28,6 +28,25 @@ pub struct DeclaredOptions {
     pub chosen_limits: [bool; 2],
     /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
     pub consumer_expiry_ms: Option<u64>,
+    /// The arguments of the queue itself, from which its options are derived again when its policy changes.
+    pub arguments: OptionArguments,
+}
+
+/// The arguments for [`DeclaredOptions`] that a client has sent. A policy can supply the absent ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct OptionArguments {
+    /// Whether `x-dead-letter-strategy` is `at-least-once`.
+    pub keeps_dead_letters: Option<bool>,
+    /// `x-delayed-retry-type`, unless it is `disabled`.
+    pub retry_type: Option<RetriedReturns>,
+    /// Whether `x-delayed-retry-type` is `disabled`.
+    pub is_retry_disabled: bool,
+    /// `x-delayed-retry-min`.
+    pub retry_min_ms: Option<i64>,
+    /// `x-delayed-retry-max`.
+    pub retry_max_ms: Option<i64>,
 }
 
 /// The arguments `x-delayed-retry-*`.
@@ -121,10 +140,17 @@ impl Planner<'_> {
         if *is_import {
             self.import_queue(name, settings, declared)?;
         } else if let Some(mut queue) = self.check_declaration(name, declared, *is_generated)? {
-            queue.without_policy = (declared != settings).then(|| Box::new(declared.clone()));
-            queue.settings = settings.clone();
+            if !self.context.queue.is_stored {
+                queue.settings = settings.clone();
+            } else if self.may_limit_deliveries(name) {
+                // A policy could remove the jobs of an existing queue, so only an import applies it there.
+                queue.settings.queue_type = settings.queue_type;
+            }
+            queue.without_policy = (*declared != queue.settings).then(|| Box::new(declared.clone()));
             self.put_queue(name, queue);
-        } else if self.table.options(name) != DeclaredOptions::default() {
+        } else if self.table.options(name).arguments != OptionArguments::default()
+            || options.arguments == OptionArguments::default()
+        {
             // Older versions ignored these arguments, so a queue without them takes them later.
             return Ok(());
         }

@@ -102,7 +102,7 @@ impl Planner<'_> {
 
     /// Whether the requester may turn the queue into a quorum queue, which discards messages that are
     /// returned too often. Consumers may, because they can discard any message anyway.
-    fn may_limit_deliveries(&self, name: &QueueName) -> bool {
+    pub(super) fn may_limit_deliveries(&self, name: &QueueName) -> bool {
         let may = |operation| self.table.check_queue(self.context.requester, operation, name).is_ok();
         may(Operation::Fetch) || may(Operation::DeleteQueue)
     }

@@ -133,11 +133,17 @@ pub struct Recovered {
 }
 
 impl Topology {
+    /// Whether an exchange is stored on disk. A move must not end the bindings of a transient exchange. One
+    /// with `auto_delete` is an exception, because it would outlive its exclusive queues for ever.
+    pub(super) fn stores(&self, exchange: &ExchangeRecord) -> bool {
+        exchange.durable || self.can_move && !exchange.auto_delete
+    }
+
     /// Whether a binding is stored on disk. That is the case only if its source and destination both survive
     /// a restart.
     #[must_use]
     pub fn is_durable(&self, binding: &Binding) -> bool {
-        let is_durable = |name: &str| self.exchange(name).is_ok_and(|exchange| exchange.durable);
+        let is_durable = |name: &str| self.exchange(name).is_ok_and(|exchange| self.stores(exchange));
         is_durable(&binding.exchange)
             && match &binding.to {
                 Destination::Queue(name) => self.queue(name).is_none_or(|queue| !queue.settings.exclusive),
@@ -158,6 +164,7 @@ impl Topology {
     ) -> Result<Recovered, RecoverError> {
         let mut table = Topology::default();
         table.streams = StreamTable::recover(store)?;
+        table.can_move = store.is_shared();
         let (mut bindings, mut skipped) = (Vec::new(), Vec::new());
         let mut cleanup = Plan::new(TopologyLimits::default());
         let mut skip = |key: Bytes, what: String| {

@@ -236,6 +236,19 @@ fn limited_token_can_only_use_exchanges_and_queues_that_match_its_patterns() {
 }
 
 #[test]
+fn added_topics_keep_and_count_the_others() {
+    let mut server = Server::default();
+    server.admin(subscribe("billing", &["paid", "refunded"], None)).unwrap();
+    let mut add = |topics: &[&str]| {
+        let Change::Subscribe(wanted) = subscribe("billing", topics, None) else { unreachable!() };
+        server.admin(Change::AddTopics(wanted)).map(|plan| plan.count).map_err(|error| error.code)
+    };
+    assert_eq!([add(&["paid", "paid"]), add(&["sent"]), add(&[])], [Ok(1), Ok(2), Err(ErrorCode::Invalid)]);
+    let bindings = server.table.bindings_to(Destination::Queue(name("billing")));
+    assert_eq!(Vec::from_iter(bindings.map(|it| it.routing_key.as_str())), ["paid", "refunded", "sent"]);
+}
+
+#[test]
 fn subscription_can_make_its_queue_permanent_but_not_temporary() {
     let mut server = Server::default();
     server.put_old("qold", r#"{"durable":false,"exclusive":false,"auto_delete":true,"expires_ms":5000}"#);

@@ -129,6 +129,26 @@ impl Planner<'_> {
         self.replace_topics(&wanted.queue, &wanted.topics, &filter)
     }
 
+    pub(super) fn add_topics(&mut self, wanted: &Subscribe) -> Result<(), RoutingError> {
+        if wanted.topics.is_empty() {
+            return Err(RoutingError::invalid("give at least one topic to add"));
+        }
+        let mut topics = match self.table.feed(&wanted.queue) {
+            Some(feed) => feed.topics.clone(),
+            None => {
+                let bindings = self.table.bindings_to(Destination::Queue(wanted.queue.clone()));
+                bindings.filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| it.routing_key.clone()).collect()
+            }
+        };
+        let mut seen = BTreeSet::new();
+        topics.extend(wanted.topics.iter().cloned());
+        topics.retain(|topic| seen.insert(topic.clone()));
+        let others = seen.len() - BTreeSet::from_iter(&wanted.topics).len();
+        self.subscribe(&Subscribe { topics, ..wanted.clone() })?;
+        self.plan.count = others as u64;
+        Ok(())
+    }
+
     /// Replaces the bindings from [`TOPIC_EXCHANGE`] to a queue or stream.
     pub(super) fn replace_topics(
         &mut self,

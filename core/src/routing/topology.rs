@@ -245,6 +245,8 @@ pub struct Topology {
     consumers: BTreeMap<QueueName, Consumers>,
     /// The transient auto-delete queues of the previous owner, which expire if no client returns to them.
     pub(super) inherited: BTreeSet<QueueName>,
+    /// Whether the namespace can move to another node, because its store is shared.
+    pub(super) can_move: bool,
 }
 
 impl Default for Topology {
@@ -259,6 +261,7 @@ impl Default for Topology {
             bindings: BTreeSet::new(),
             binding_bytes: 0,
             inherited: BTreeSet::new(),
+            can_move: false,
             consumers: BTreeMap::new(),
         };
         for (name, kind) in BUILT_IN {

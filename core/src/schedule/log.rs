@@ -17,6 +17,8 @@ use crate::time::Timestamp;
 /// The number of lines that a schedule keeps.
 pub const FIRINGS_MAX: u8 = 200;
 const LAYOUT: u8 = 1;
+/// A schedule counts as blocked if an earlier job has kept it from firing for this long.
+const BLOCKED_MS: u64 = 3_600_000;
 
 /// The job or workflow that a firing started.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -141,6 +143,21 @@ impl FiringLog {
     #[must_use]
     pub fn held(&self, record: &ScheduleRecord, now: Timestamp) -> Option<Timestamp> {
         self.note.held.filter(|at| record.paused_at.is_none() && !record.has_dealt_with(*at) && *at <= now)
+    }
+
+    /// Returns the first time that has not fired, and the job or workflow that prevents it, if the schedule
+    /// has been skipping its times or waiting for an hour or more.
+    #[must_use]
+    pub fn blockage(&self, record: &ScheduleRecord, now: Timestamp) -> Option<(Timestamp, Option<Run>)> {
+        if let Some(held) = self.held(record, now) {
+            return (now.since_ms(held) >= BLOCKED_MS).then(|| (held, self.last_run(record)));
+        }
+        let line = self.note.newest.as_ref().filter(|line| {
+            matches!(line.reason, Some(SkipReason::Overlap | SkipReason::Unique))
+                && line.last_nominal.since_ms(line.nominal) >= BLOCKED_MS
+        })?;
+        let job = line.job.map(|id| Run::Job { queue: record.spec.queue.clone(), id });
+        Some((line.nominal, job.or_else(|| line.workflow.clone().map(Run::Workflow))))
     }
 
     pub(super) fn hold(&mut self, nominal: Option<Timestamp>) {

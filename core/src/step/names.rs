@@ -51,6 +51,12 @@ pub(crate) fn place_in_series(signal: &str) -> Option<(String, u64)> {
     Some((counter(series), number.parse().ok()?))
 }
 
+/// Returns whether both signals are in one series, and `first` is the earlier one. A job that still waits for
+/// `first` has lost its position, for example by the reset of a loop, and finds it again when it is woken.
+pub(crate) fn precedes(first: &str, second: &str) -> bool {
+    place_in_series(first).zip(place_in_series(second)).is_some_and(|(a, b)| a.0 == b.0 && a.1 < b.1)
+}
+
 /// Returns the name that must be read too if the store has this record.
 pub(super) fn to_read_after(name: &str, record: &StepRecord) -> Option<String> {
     match name.strip_prefix(COUNTER) {

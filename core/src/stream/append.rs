@@ -18,7 +18,18 @@ pub(super) struct Run {
     pub(super) request: Option<JobId>,
     pub(super) messages: Vec<JobSpec>,
     /// The queues that also get a message, by its index.
-    pub(super) bound: Vec<(usize, Arc<[QueueName]>)>,
+    pub(super) bound: Vec<(usize, Beside)>,
+}
+
+/// The queues to which bindings route a message of a stream.
+#[derive(Debug, Clone)]
+pub(crate) struct Beside {
+    /// The queues that have a copy, followed by those that have refused the message.
+    pub(crate) queues: Arc<[QueueName]>,
+    /// The number of queues that have a copy.
+    pub(crate) copies: usize,
+    /// The index of the message among those that the batch has for queues.
+    pub(crate) message: usize,
 }
 
 /// The messages that one batch appends to streams.
@@ -75,12 +86,12 @@ impl Appends {
         &mut self,
         mut message: JobSpec,
         (streams, request): (&[StreamNo], Option<JobId>),
-        queues: Option<&Arc<[QueueName]>>,
+        queues: Option<&Beside>,
     ) {
         let Some((last, others)) = streams.split_last() else { return };
         message.remove_membership();
         bound::unmark(&mut message.options, None);
-        self.bytes += queues.map_or(0, |queues| queues.len() * bound::BYTES_PER_FEED);
+        self.bytes += queues.map_or(0, |beside| beside.queues.len() * bound::BYTES_PER_FEED);
         remove_usual_destination(&mut message);
         self.bytes += batch_bytes(&message) * streams.len();
         for stream in others {
@@ -92,13 +103,13 @@ impl Appends {
     fn push(
         &mut self,
         stream: StreamNo,
-        (message, queues): (JobSpec, Option<&Arc<[QueueName]>>),
+        (message, queues): (JobSpec, Option<&Beside>),
         request: Option<JobId>,
     ) {
         let runs = self.streams.entry(stream).or_default();
         // A message whose id is that of the request is a whole request, even if the same one came before it.
         let is_whole_request = request.is_some() && message.id == request;
-        let bound = |index| queues.map(|queues| (index, Arc::clone(queues)));
+        let bound = |index| queues.map(|queues| (index, queues.clone()));
         match runs.last_mut().filter(|run| run.request == request && !is_whole_request) {
             Some(run) => {
                 run.bound.extend(bound(run.messages.len()));

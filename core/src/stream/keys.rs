@@ -30,6 +30,13 @@ pub(super) const REQUESTS: [u8; 2] = [region::STREAMS, b'r'];
 /// The prefix of the records that hold messages.
 pub const CHUNKS: [u8; 2] = [region::STREAMS, b'c'];
 
+/// Returns the key of the random number that is added to a stream's number to give its incarnation. Backups
+/// omit this record, because a restored stream uses some offsets again.
+#[must_use]
+pub fn incarnation_base() -> Bytes {
+    crate::store::keys::meta_key("incarnations")
+}
+
 /// Returns the key or key prefix of a stream's records of one type.
 pub(super) fn of_stream(prefix: [u8; 2], stream: StreamNo) -> Bytes {
     [&prefix[..], &stream.to_be_bytes()].concat().into()

@@ -1,11 +1,11 @@
 //! Gives messages their offsets, and tracks the bounds and the readers of every stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::append::Run;
 use super::keys::{self, ChunkKey};
 use super::recent::{RecentRequests, RequestKey, RequestState};
-use super::{Appends, Bounds, Mark, Position, Reader, Readers, StreamNo, bound};
+use super::{Appends, Bounds, Mark, Position, Reader, Readers, Selection, StreamNo, bound};
 use crate::id::{JobId, QueueName};
 use crate::job::{Chunk, Job};
 use crate::limits::{CHUNK_BYTES_MAX, CHUNK_JOBS_MAX};
@@ -23,13 +23,24 @@ struct Log {
     readers: Readers,
 }
 
+/// A subscription, as far as it matters to the bindings of its queue.
+#[derive(Debug)]
+struct Subscriber {
+    stream: StreamNo,
+    tag: u64,
+    /// `None` until the subscription is stored.
+    selection: Option<Selection>,
+    /// Whether the queue drops its oldest jobs at a length limit.
+    drops_oldest: bool,
+}
+
 /// The state of all streams of a namespace.
 #[derive(Debug, Default)]
 pub struct Logs {
     logs: BTreeMap<StreamNo, Log>,
     recent: RecentRequests,
-    /// The stream and the tag of each queue's subscription.
-    feeds: BTreeMap<QueueName, (StreamNo, u64)>,
+    /// The subscription of each queue.
+    feeds: BTreeMap<QueueName, Subscriber>,
     /// The queue in `feeds` whose subscription is not stored yet.
     expected: Option<QueueName>,
 }
@@ -40,9 +51,36 @@ pub struct Logs {
 pub struct Appended {
     ends: Vec<(StreamNo, Mark)>,
     requests: Vec<(RequestKey, Timestamp)>,
+    /// For each queue, the [messages](super::Beside::message) that its bindings must not deliver.
+    pub(crate) left_to_feeds: BTreeMap<QueueName, BTreeSet<usize>>,
 }
 
 impl Appended {
+    /// Decides whether the binding or the subscription of a queue delivers each message. The subscription
+    /// does if the stream already has the message, or if a copy could push other messages out of the queue.
+    fn choose_deliveries(
+        &mut self,
+        feeds: &BTreeMap<QueueName, Subscriber>,
+        (stream, run): (StreamNo, &mut Run),
+        (is_repeated, now): (bool, Timestamp),
+    ) {
+        for (index, beside) in &run.bound {
+            let (message, mut tags) = (&mut run.messages[*index], Vec::new());
+            for (place, queue) in beside.queues.iter().enumerate() {
+                let Some(feed) = feeds.get(queue).filter(|feed| feed.stream == stream) else { continue };
+                if place < beside.copies
+                    && (is_repeated || feed.drops_oldest)
+                    && feed.selection.as_ref().is_some_and(|it| it.will_match(message, now))
+                {
+                    self.left_to_feeds.entry(queue.clone()).or_default().insert(beside.message);
+                } else {
+                    tags.push(feed.tag);
+                }
+            }
+            bound::mark(message, tags.into_iter());
+        }
+    }
+
     /// Returns the streams that get messages.
     pub fn streams(&self) -> impl Iterator<Item = StreamNo> {
         self.ends.iter().map(|(stream, _)| *stream)
@@ -102,10 +140,17 @@ impl Logs {
         self.logs.remove(&stream);
     }
 
-    /// Takes note of the subscriptions. It must be called whenever they change.
+    /// Takes note of the subscriptions. It must be called whenever they or their queues change.
     pub fn follow_feeds(&mut self, table: &Topology) {
-        let entry =
-            |(queue, feed): (&QueueName, &Feed)| (queue.clone(), (feed.stream, bound::tag(queue, feed.no)));
+        let entry = |(queue, feed): (&QueueName, &Feed)| {
+            let subscriber = Subscriber {
+                stream: feed.stream,
+                tag: bound::tag(queue, feed.no),
+                selection: Some(Selection::new(&feed.topics, feed.filter.clone())),
+                drops_oldest: table.queue(queue).is_some_and(|it| it.settings.ready_max().is_some()),
+            };
+            (queue.clone(), subscriber)
+        };
         (self.feeds, self.expected) = (table.feeds().map(entry).collect(), None);
     }
 
@@ -115,7 +160,8 @@ impl Logs {
         if let Some(refused) = self.expected.replace(queue.clone()) {
             self.feeds.remove(&refused);
         }
-        self.feeds.insert(queue.clone(), (stream, bound::tag(queue, table.last_stream_no() + 1)));
+        let tag = bound::tag(queue, table.last_stream_no() + 1);
+        self.feeds.insert(queue.clone(), Subscriber { stream, tag, selection: None, drops_oldest: false });
         self.logs.get(&stream).map_or(0, |log| log.head.offset)
     }
 
@@ -156,15 +202,13 @@ impl Logs {
             let Some(log) = self.logs.get_mut(&stream) else { continue };
             let before = log.head.offset;
             for mut run in runs {
-                if run.request.is_some_and(|id| !self.recent.begin((stream, id), now)) {
+                let is_repeated = run.request.is_some_and(|id| !self.recent.begin((stream, id), now));
+                appended.choose_deliveries(&self.feeds, (stream, &mut run), (is_repeated, now));
+                if is_repeated {
                     continue;
                 }
                 log.head.at = log.head.at.max(now);
                 appended.requests.extend(run.request.map(|id| ((stream, id), log.head.at)));
-                for (index, queues) in &run.bound {
-                    let feeds = queues.iter().filter_map(|queue| self.feeds.get(queue));
-                    bound::mark(&mut run.messages[*index], feeds.filter(|it| it.0 == stream).map(|it| it.1));
-                }
                 log.put_chunks(stream, run, (now, &mut new_id), writes);
             }
             if log.head.offset > before {
@@ -220,6 +264,12 @@ impl Logs {
         self.recent.take_forgotten()
     }
 
+    /// Returns when a request was stored, if a repetition would be recognised.
+    #[must_use]
+    pub fn request_time(&self, stream: StreamNo, request: JobId, now: Timestamp) -> Option<Timestamp> {
+        self.recent.stored_at(&(stream, request), now)
+    }
+
     /// Frees the memory of request ids that are too old to be recognised.
     pub fn expire_requests(&mut self, now: Timestamp) {
         self.recent.expire(now);
@@ -247,7 +297,7 @@ impl Logs {
         self.logs.get_mut(&stream).map(|log| &mut log.readers)
     }
 
-    /// Removes the consumers that have had unread messages for `expiry_ms` milliseconds without moving, and
+    /// Removes the consumers that have had unread messages for `expiry_ms` milliseconds without a use, and
     /// returns them. It must be called regularly, because it also notices when that begins.
     pub fn expire_consumers(
         &mut self,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::keys::{ChunkKey, chunks_from, each_chunk};
 use super::{Bounds, ChunkCache, StreamNo, bound};
-use crate::id::QueueName;
+use crate::id::{JobId, QueueName};
 use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
 use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
@@ -53,6 +53,14 @@ impl Selection {
         }
         TopicSet::check(topics)?;
         Ok(Selection::new(topics, MessageFilter::parse_new(filter)?))
+    }
+
+    /// Whether a message will be selected once it is stored.
+    pub(super) fn will_match(&self, message: &JobSpec, now: Timestamp) -> bool {
+        let JobSpec { id, kind, payload, priority, run_at, options } = message.clone();
+        let (id, run_at) = (id.unwrap_or(JobId([0; 16])), run_at.after(now));
+        let job = Job { id, kind, payload, priority, enqueued_at: now, run_at, options, past: None };
+        self.matches(&Entry { offset: 0, job })
     }
 
     fn matches(&self, entry: &Entry) -> bool {
@@ -276,4 +284,23 @@ pub fn offset_at(
         }
     }
     Ok(low)
+}
+
+/// Returns the first message of a request that was stored at the time `at`, unless it has been deleted.
+///
+/// # Errors
+/// [`ReadError`] if the store cannot be read.
+pub fn message_of_request(
+    store: &dyn Store,
+    (stream, bounds): (StreamNo, Bounds),
+    (request, at): (JobId, Timestamp),
+) -> Result<Option<Entry>, ReadError> {
+    let mut offsets = None;
+    each_chunk(store, stream, offset_at(store, stream, bounds, at)?..bounds.end.offset, |chunk| {
+        offsets = (chunk.request == Some(request)).then(|| chunk.first()..chunk.last + 1);
+        offsets.is_none() && chunk.at <= at
+    })?;
+    let Some(offsets) = offsets else { return Ok(None) };
+    let size = PageSize { messages: 1, bytes: 0 };
+    Ok(read_page(store, stream, offsets, (&Selection::default(), size))?.entries.pop())
 }

@@ -8,11 +8,14 @@ use crate::requests::StreamLimits;
 use crate::store::{ReadError, Store};
 use crate::time::Timestamp;
 
+/// The number of gaps that a stream remembers, so that repeated requests do not count them again.
+const GAPS_MAX: usize = 256;
+
 /// The state of a stream's readers since the server has started.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Readers {
-    /// The AMQP consumers with their names, by a number of the caller's choice.
+    /// The AMQP and event readers with their names, by a number of the caller's choice.
     pub connected: BTreeMap<u64, (String, Position)>,
     /// The messages that were missed by readers without a name, and by consumers that have disconnected.
     pub others: Position,
@@ -20,11 +23,30 @@ pub struct Readers {
     pub holds: BTreeMap<u64, (Hold, Timestamp)>,
     /// The offset of each consumer that has unread messages, and since when it has been there.
     pub(super) idle: BTreeMap<String, (u64, Timestamp)>,
+    /// The start and the end of the latest gaps that have been counted.
+    gaps: BTreeMap<u64, u64>,
     /// See [`endangered_below`].
     pub endangered_below: u64,
 }
 
 impl Readers {
+    /// Restarts the time after which a consumer expires.
+    pub fn note_use(&mut self, consumer: &str) {
+        self.idle.remove(consumer);
+    }
+
+    /// Counts the messages from `offset` up to `first` as missed, unless an earlier call for this offset has.
+    pub fn add_gap(&mut self, offset: u64, first: u64, now: Timestamp) {
+        let counted = self.gaps.get(&offset).copied().unwrap_or(offset);
+        if counted < first {
+            if self.gaps.len() >= GAPS_MAX {
+                self.gaps.pop_first();
+            }
+            self.gaps.insert(offset, first);
+            self.add_missed(first - counted, Some(now));
+        }
+    }
+
     /// Counts missed messages for a reader that is not listed by itself.
     pub fn add_missed(&mut self, missed: u64, at: Option<Timestamp>) {
         self.others.missed = self.others.missed.saturating_add(missed);

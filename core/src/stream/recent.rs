@@ -52,6 +52,10 @@ impl RecentRequests {
         self.states.get(request).map(|at| at.map_or(RequestState::InFlight, |_| RequestState::Durable))
     }
 
+    pub(super) fn stored_at(&self, request: &RequestKey, now: Timestamp) -> Option<Timestamp> {
+        self.states.get(request)?.filter(|at| is_recent((*at, request.1), self.chosen_ms, now))
+    }
+
     /// Records a request as in flight. Returns `false` if it is already known.
     pub(super) fn begin(&mut self, request: RequestKey, now: Timestamp) -> bool {
         let is_old =

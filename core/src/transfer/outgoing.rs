@@ -14,7 +14,7 @@ use crate::job::{JobOptions, JobSpec, Payload, RunAt};
 use crate::limits;
 use crate::queue::Length;
 use crate::store::{Epoch, Write};
-use crate::stream::{Appends, StreamNo};
+use crate::stream::{Appended, Appends, Beside, StreamNo};
 use crate::time::Timestamp;
 use crate::wire;
 
@@ -173,7 +173,8 @@ impl<T> Outgoing<T> {
         }
         if !streams.is_empty() {
             let queues = copies.iter().map(|(queue, ..)| queue).chain(refused_by).cloned().collect();
-            self.appends.add_beside(message.clone(), (streams, request), Some(&queues));
+            let beside = Beside { queues, copies: copies.len(), message: self.messages.len() };
+            self.appends.add_beside(message.clone(), (streams, request), Some(&beside));
         }
         if !copies.is_empty() {
             self.add(message, copies);
@@ -184,6 +185,16 @@ impl<T> Outgoing<T> {
     /// [`begin`](Outgoing::begin).
     pub fn take_appends(&mut self) -> Appends {
         std::mem::take(&mut self.appends)
+    }
+
+    /// Removes the copies that subscriptions deliver instead. Only [`begin`](Outgoing::begin) may follow.
+    pub fn leave_to_subscriptions(&mut self, appended: &Appended) {
+        self.queues.retain(|queue, to| {
+            if let Some(left) = appended.left_to_feeds.get(queue) {
+                to.copies.retain(|(message, _)| !left.contains(message));
+            }
+            !to.copies.is_empty()
+        });
     }
 
     /// Whether no queue or stream receives a message.

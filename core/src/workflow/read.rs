@@ -6,7 +6,7 @@ use std::ops::Range;
 
 pub use super::members::members;
 use super::record::{ParentSignal, Workflow};
-use super::round::children_prefix;
+use super::round::{CHORE_INTERVAL_MS, Chore, children_prefix};
 use super::{end_signal_name, input, keys};
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::Payload;
@@ -311,7 +311,57 @@ pub fn live_children(
     Ok(found)
 }
 
+/// Returns the cancellations that a restart may have interrupted, up to `max`. Their timers would repeat them
+/// only after several seconds, while the queues deliver their jobs.
+pub fn interrupted_cancellations(
+    store: &dyn Store,
+    now: Timestamp,
+    max: usize,
+) -> Result<Vec<Chore>, ReadError> {
+    let (mut ids, mut chores) = (Vec::new(), Vec::new());
+    let timers = [now, now.plus_ms(CHORE_INTERVAL_MS + 1)].map(keys::timers_from);
+    each_pair(store, (&timers[0], &timers[1]), |key, _| {
+        ids.push(keys::id_in(key)?);
+        Ok::<_, ReadError>(ids.len() < max)
+    })?;
+    for id in ids {
+        let workflow = by_id(store, id)?.filter(Workflow::has_jobs_to_cancel);
+        chores.extend(workflow.map(|workflow| Chore::CancelJobs(id, workflow.jobs_to_cancel())));
+    }
+    Ok(chores)
+}
+
 /// Counts the workflows in a store.
 pub fn census(store: &dyn Store) -> Result<super::Census, ReadError> {
     super::Census::of(store)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::JobSpec;
+    use crate::requests::{NodeSpec, NodeWork, WorkflowSpec};
+    use crate::store::Batch;
+    use crate::store::memory::MemoryStore;
+    use crate::workflow::{RoundInput, WorkflowCommand, plan_round};
+
+    #[test]
+    fn cancellation_whose_chore_was_lost_is_found_before_its_timer_is_due() {
+        let (store, now) = (MemoryStore::new(), Timestamp(1_000_000));
+        let run = |command| {
+            let input = RoundInput { now, commands: [command].into(), ..RoundInput::default() };
+            let plan = plan_round(&store, input, &mut || 7).unwrap();
+            assert_eq!(store.commit(vec![Batch { writes: plan.writes, ..Batch::default() }]), [Ok(())]);
+            (plan.jobs, plan.chores)
+        };
+        let job = JobSpec::new("mail", Payload::json("1"));
+        let work = NodeWork::Job { queue: QueueName::default(), job, has_payload: true };
+        let nodes = vec![NodeSpec { name: "a".to_owned(), work, after: Vec::new() }];
+        let spec = Box::new(WorkflowSpec { nodes, ..WorkflowSpec::default() });
+        let (jobs, _) = run(WorkflowCommand::Start { spec, parent_enqueued_at: now, alongside: Vec::new() });
+        assert_eq!(interrupted_cancellations(&store, now, 10).unwrap(), []);
+        let (_, chores) = run(WorkflowCommand::Cancel(jobs[0].membership.workflow));
+        assert_eq!(chores.len(), 1);
+        assert_eq!(interrupted_cancellations(&store, now.plus_ms(500), 10).unwrap(), chores);
+    }
 }

@@ -42,7 +42,7 @@ const JOB_BYTES: usize = 1024;
 /// The maximum number of timers that one round handles.
 const TIMERS_MAX: usize = 1_000;
 /// The interval at which chores are repeated, in milliseconds.
-const CHORE_INTERVAL_MS: u64 = 10_000;
+pub(super) const CHORE_INTERVAL_MS: u64 = 10_000;
 
 /// What a round starts from, besides the store.
 #[derive(Debug, Default)]

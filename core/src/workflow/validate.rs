@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::DIGEST_BYTES_MAX;
 use super::input::fields_of;
 use crate::id::check_name;
 use crate::job::{DEAD_LETTER, JobSpec, clip};
@@ -14,8 +15,6 @@ use crate::time::Timestamp;
 
 /// The shortest retention in milliseconds. A client needs time to read the results.
 const RETENTION_MS_MIN: u64 = 1_000;
-/// The maximum length of the digest of a parent's jobs, in bytes.
-const DIGEST_BYTES_MAX: usize = 128;
 /// The maximum number of nodes that the error about a cycle names.
 const CYCLE_NAMES_MAX: usize = 20;
 

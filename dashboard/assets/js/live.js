@@ -56,7 +56,8 @@ export function toggle() {
 function open() {
   if (source || paused || document.hidden) return;
   const page = document.body.dataset.live ?? "/";
-  source = new EventSource(url(`/live?page=${encodeURIComponent(page)}`));
+  const address = url(`/live?page=${encodeURIComponent(page)}`);
+  source = new EventSource(address);
   source.addEventListener("patch", (event) => patch(event.data));
   source.addEventListener("down", () => down("text"));
   source.addEventListener("gone", () => down("gone"));
@@ -70,9 +71,17 @@ function open() {
     // The browser does not retry a refused stream by itself.
     if (source?.readyState === EventSource.CLOSED) {
       close();
+      void checkGone(address);
       setTimeout(open, 4000 + Math.random() * 2000);
     }
   });
+}
+
+/** Shows that the page's object was deleted while no stream was open. An `EventSource` hides the status. @param {string} address */
+async function checkGone(address) {
+  const response = await fetch(address).catch(() => null);
+  if (response?.status === 404) down("gone");
+  await response?.body?.cancel();
 }
 
 function close() {

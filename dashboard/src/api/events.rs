@@ -155,7 +155,9 @@ fn structured(members: BTreeMap<Cow<'_, str>, &RawValue>) -> Result<Event, Probl
                 Problem::invalid(format!("data_base64 does not contain JSON, although its type is {media}"))
             })?
         }
-        (Some(data), None) if media.is_empty() || is_json(&media) => Payload::json(data.get().to_owned()),
+        (Some(data), None) if media.is_empty() || windlass_core::job::is_json_type(&media) => {
+            Payload::json(data.get().to_owned())
+        }
         (Some(data), None) => {
             // Data that is not JSON is sent as a JSON string.
             let text: String = serde_json::from_str(data.get()).map_err(|_| {
@@ -187,7 +189,7 @@ fn binary(req: &HttpRequest, media: &str, bytes: &Bytes) -> Result<Event, Proble
 /// be parsed without its parameters. Data without a type is treated as JSON if it parses as JSON (RFC 9110
 /// §8.3 allows guessing).
 pub(super) fn payload_of(media: &str, data: Bytes) -> Result<Payload, Problem> {
-    if is_json(media) {
+    if windlass_core::job::is_json_type(media) {
         body::read::<&RawValue>(&data)?;
         return Ok(Payload::json(data));
     }
@@ -201,13 +203,6 @@ pub(super) fn payload_of(media: &str, data: Bytes) -> Result<Payload, Problem> {
 /// Returns the content type without parameters, in lower case.
 fn essence(media: &str) -> String {
     media.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
-}
-
-/// Returns whether a media type is JSON as §3.1.1 of the JSON format defines it: the subtype is `json` or
-/// ends in `+json`, ignoring parameters and case.
-fn is_json(media: &str) -> bool {
-    let essence = essence(media);
-    essence.ends_with("/json") || essence.ends_with("+json")
 }
 
 /// Removes the double quotes from a header's value (RFC 9110 §5.6.4). An unpaired quote is an ordinary
@@ -294,10 +289,10 @@ mod tests {
             "text/json",
             "application/vnd.api+json;v=1",
         ] {
-            assert!(is_json(media), "{media}");
+            assert!(windlass_core::job::is_json_type(media), "{media}");
         }
         for media in ["", "json", "application/jsonl", "application/xml; a=b/json"] {
-            assert!(!is_json(media), "{media}");
+            assert!(!windlass_core::job::is_json_type(media), "{media}");
         }
     }
 

@@ -58,9 +58,13 @@ pub(crate) async fn execute(
         original => original?,
     };
     let (queue, mut job) = copy.apply(&original, deletes, dashboard.now())?;
-    if job.payload != original.payload {
+    let (is_changed, replaces) = (job.payload != original.payload, deletes && queue == original.queue);
+    if original.group().is_some() && (is_changed || replaces) {
         let groups: GroupsView = dashboard.ask(Request::ListGroups { queue: original.queue.clone() }).await?;
-        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref());
+        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
+        if replaces {
+            copy.check_order(&job, &groups)?;
+        }
     }
     let entry = submit(dashboard, queue.clone(), vec![job]).await?[0];
     let earlier: Option<Box<JobView>> = if entry.duplicate {

@@ -107,6 +107,10 @@ pub(crate) async fn publish_many(
             return Err(id_and_key());
         }
     }
+    if let Some(first) = messages.jobs.first_mut().filter(|_| key.is_some()) {
+        // Streams then remember the request as a whole.
+        first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+    }
     (messages.exchange, messages.must_route) = (exchange, must_route);
     Ok(json(StatusCode::CREATED, &dashboard.call(Request::PublishMany(Box::new(messages))).await?))
 }
@@ -200,6 +204,24 @@ pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
         }
     };
     forward(&dashboard, request).await
+}
+
+/// The topics to add to those of a queue.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AddedTopics {
+    /// The topic patterns.
+    #[schema(min_items = 1)]
+    topics: Vec<String>,
+    /// A filter that messages on all topics of the queue must match.
+    #[serde(default)]
+    filter: String,
+}
+
+pub(crate) async fn add_topics(request: Settings<AddedTopics>) -> HttpResult {
+    let JsonRequest { dashboard, req, body: AddedTopics { topics, filter } } = request;
+    let wanted = Subscribe { queue: path(&req, "queue")?, topics, filter, expires_ms: None };
+    forward(&dashboard, Request::AddTopics(wanted)).await
 }
 
 pub(crate) async fn exchanges(dashboard: Dashboard) -> HttpResult {

@@ -44,7 +44,8 @@ pub(crate) async fn readyz(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     }
     let is_addressed = req.extensions().contains::<Addressed>();
     // Load balancers add parameters of their own, so others are ignored.
-    let ignores_space = crate::layout::parameter(&req, "ignore_space").is_some_and(|value| value == "true");
+    let ignores_space = crate::layout::parameter(&req, "ignore_space")
+        .is_some_and(|value| matches!(&*value, "true" | "1" | ""));
     let check = |dashboard: &Dashboard| match ignores_space {
         true => dashboard.inner.backend.delivers(),
         false => dashboard.inner.backend.ready(),
@@ -88,6 +89,9 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     usage::usage_series(&mut text, &dashboard.inner.backend.usage(grant));
     streams::stream_series(&mut text, &dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await?);
     shard_series(&mut text, &cluster);
+    let help = "Whether accepted jobs are delivered, as they are at a quota or on a low disk.";
+    family(&mut text, "windlass_delivering", "gauge", help)
+        .line(&[], f64::from(u8::from(dashboard.inner.backend.delivers().is_ok())));
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();
     if sees_all {

@@ -10,19 +10,16 @@ use windlass_core::requests::{
     BindingView, ConnectionView, ExchangeView, NamespaceView, Overview, Request, WorkerView,
 };
 
-use super::json;
 use super::rabbitmq::{lengths, virtual_host};
+use super::{json, path};
 use crate::Dashboard;
-use crate::problem::HttpResult;
+use crate::problem::{HttpResult, Problem};
 
 fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
 }
 
-async fn own_virtual_host(
-    dashboard: &Dashboard,
-    req: &HttpRequest,
-) -> Result<Value, crate::problem::Problem> {
+async fn own_virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<Value, Problem> {
     let mut own = lengths(&dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.counts, 0);
     own["name"] = virtual_host(dashboard, req)?.into();
     Ok(own)
@@ -48,19 +45,38 @@ pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> Htt
     list([own].into_iter().chain(others.map(describe)))
 }
 
-pub(crate) async fn nodes(dashboard: Dashboard) -> HttpResult {
+async fn own_node(dashboard: &Dashboard) -> Result<Value, Problem> {
     let node = dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.node;
-    list([json!({
+    Ok(json!({
         "name": node.id, "type": "disc", "running": true, "partitions": [],
         "mem_used": node.rss_bytes, "sockets_used": node.connections,
         "mem_alarm": false, "disk_free_alarm": dashboard.inner.backend.ready().is_err(),
-    })])
+    }))
+}
+
+pub(crate) async fn nodes(dashboard: Dashboard) -> HttpResult {
+    list([own_node(&dashboard).await?])
+}
+
+pub(crate) async fn node(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let (node, name): (_, String) = (own_node(&dashboard).await?, path(&req, "rabbit_node")?);
+    // Monitoring tools derive `rabbit@HOST` from the address to which they connect.
+    if node["name"] != name && !name.starts_with("rabbit@") {
+        return Err(Problem::not_found(format!("there is no node {name:.100}; see /api/nodes")));
+    }
+    Ok(json(StatusCode::OK, &node))
 }
 
 pub(crate) async fn exchanges(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let host = virtual_host(&dashboard, &req)?;
     let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
-    list(all.iter().map(|exchange| json!({"name": exchange.name, "vhost": host, "type": exchange.kind})))
+    let describe = |it: &ExchangeView| json!({"name": it.name, "vhost": host, "type": it.kind});
+    if req.match_info().get("exchange").is_none() {
+        return list(all.iter().map(describe));
+    }
+    let name: String = path(&req, "exchange")?;
+    let found = all.iter().find(|it| it.name == name).map(|it| json(StatusCode::OK, &describe(it)));
+    found.ok_or_else(|| Problem::not_found(format!("there is no exchange {name:.100}")))
 }
 
 pub(crate) async fn bindings(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -87,6 +103,19 @@ pub(crate) async fn connections(dashboard: Dashboard, req: HttpRequest) -> HttpR
             "name": it.address, "vhost": host, "user": it.token, "state": "running", "connected_at": it.connected_at,
             "protocol": if it.protocol == "amqp" { "AMQP 0-9-1" } else { &it.protocol },
             "client_properties": {"product": it.client},
+            "recv_oct_details": {"rate": 0}, "send_oct_details": {"rate": 0},
+        })
+    }))
+}
+
+/// Lists one channel for each AMQP connection, because only a connection's own task knows its channels.
+pub(crate) async fn channels(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let host = virtual_host(&dashboard, &req)?;
+    let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    list(all.iter().filter(|it| it.protocol == "amqp").map(|it| {
+        json!({
+            "name": format!("{} (1)", it.address), "number": 1, "vhost": host, "user": it.token,
+            "state": "running", "connection_details": {"name": it.address},
         })
     }))
 }

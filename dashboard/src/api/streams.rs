@@ -152,12 +152,14 @@ async fn events(dashboard: Dashboard, (mut read, incarnation): Read) -> HttpResu
     let IncarnationPage { page: first, incarnation } = page(&dashboard, (read.clone(), incarnation)).await?;
     read.wait_ms = KEEP_ALIVE_MS;
     go_on_at(&mut read, first.next);
-    let later = stream::unfold(Some((dashboard, read)), move |state| async move {
-        let (dashboard, mut read) = state?;
+    let listed = dashboard.inner.backend.list_reader(dashboard.known()?, &read.stream, first.next);
+    let later = stream::unfold(Some((dashboard, read, listed)), move |state| async move {
+        let (dashboard, mut read, listed) = state?;
         Some(match page(&dashboard, (read.clone(), Some(incarnation))).await {
             Ok(IncarnationPage { page, .. }) => {
                 go_on_at(&mut read, page.next);
-                (PageBody::new(page_events(&page).into(), &page), Some((dashboard, read)))
+                listed.iter().for_each(|move_to| move_to(page.next));
+                (PageBody::new(page_events(&page).into(), &page), Some((dashboard, read, listed)))
             }
             Err(error) => (PageBody::new(error_event(&error).into(), &StreamPage::default()), None),
         })

@@ -8,14 +8,13 @@ use tokio::sync::Semaphore;
 use utoipa::ToSchema;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
+use windlass_core::limits::WAIT_JOBS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 
 use super::jobs::wait_timeout;
 use super::{JsonRequest, json};
 use crate::problem::{HttpResult, Problem};
 
-/// The maximum number of jobs in one request.
-const JOBS_MAX: u32 = 1_000;
 /// Has room for that many jobs with the longest queue names, in bytes.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
@@ -72,9 +71,10 @@ struct WaitError {
 pub(crate) async fn wait_for_jobs(request: JsonRequest<WaitForJobs, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: WaitForJobs { jobs, timeout_ms }, .. } = request;
     let timeout = Duration::from_millis(wait_timeout(timeout_ms)?);
-    let count = u32::try_from(jobs.len()).ok().filter(|count| (1..=JOBS_MAX).contains(count));
+    let count =
+        u32::try_from(jobs.len()).ok().filter(|count| (1..=WAIT_JOBS_MAX).contains(&(*count as usize)));
     let count = count.ok_or_else(|| {
-        Problem::invalid(format!("jobs must have 1 to {JOBS_MAX} entries, not {}", jobs.len()))
+        Problem::invalid(format!("jobs must have 1 to {WAIT_JOBS_MAX} entries, not {}", jobs.len()))
     })?;
     let _places = dashboard.inner.awaited_jobs.0.try_acquire_many(count).map_err(|_| {
         let max = limits::WATCHERS_PER_QUEUE_MAX;

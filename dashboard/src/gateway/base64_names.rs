@@ -1,4 +1,4 @@
-//! Reads the names that an API path gives as `+base64/NAME`. Proxies such as nginx decode `%2F` and remove
+//! Converts the names that a path gives as `+base64/NAME`. Proxies such as nginx decode `%2F` and remove
 //! `..`, so percent-encoding does not protect every name.
 
 use base64::Engine as _;
@@ -8,9 +8,14 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 /// The segment that precedes a name in Base64.
 const MARKER: &str = "+base64";
 
+/// Returns a name as the two segments that [`to_percent_encoding`] reads.
+pub(crate) fn encode(name: &str) -> String {
+    format!("{MARKER}/{}", URL_SAFE_NO_PAD.encode(name))
+}
+
 /// Returns `None` if the path has no such name, or an invalid one, for which no route matches.
 pub(super) fn to_percent_encoding(path: &str) -> Option<String> {
-    if !path.starts_with("/api/v1/") || !path.contains(MARKER) {
+    if !path.contains(MARKER) {
         return None;
     }
     let (mut segments, mut converted) = (path.split('/'), Vec::new());
@@ -33,9 +38,7 @@ mod tests {
     fn each_name_becomes_one_segment() {
         let converted = to_percent_encoding("/api/v1/streams/+base64/Y29weSBhL2I/consumers/+base64/Li4");
         assert_eq!(converted.as_deref(), Some("/api/v1/streams/copy%20a%2Fb/consumers/%2E%2E"));
-        for path in
-            ["/api/v1/queues/+base64", "/api/v1/queues/+base64/!", "/queues/+base64/YQ", "/api/v1/jobs"]
-        {
+        for path in ["/api/v1/queues/+base64", "/api/v1/queues/+base64/!", "/api/v1/jobs"] {
             assert_eq!(to_percent_encoding(path), None, "{path}");
         }
     }

@@ -128,7 +128,10 @@ const MOVING: &str = "the namespace is moving to another node; try again";
 /// Decides about the requests that every node answers itself, whichever namespaces it owns.
 fn for_node(gateway: &Gateway, req: &HttpRequest) -> Option<Decision> {
     let is_probe = base_path::split(req.path()).map_or(req.path(), |(_, path)| path) == "/readyz";
-    if is_probe && !proxy::is_forwarded(req) && gateway.is_in_maintenance() {
+    // A node in maintenance keeps the namespaces that no other node can open.
+    let is_served_here =
+        || req.path() != "/readyz" && namespace_of(req).is_ok_and(|name| gateway.local(&name).is_some());
+    if is_probe && !proxy::is_forwarded(req) && gateway.is_in_maintenance() && !is_served_here() {
         return Some(Decision::Unavailable("this node is in maintenance".to_owned()));
     }
     Some(match req.path() {

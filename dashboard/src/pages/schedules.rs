@@ -7,7 +7,7 @@ use windlass_core::schedule::{HEADER_ERROR, Overlap, When};
 use windlass_core::time::Timestamp;
 
 use super::listing::Listing;
-use crate::format::encode;
+use crate::format::{encode, name_in_path};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
@@ -47,7 +47,7 @@ impl ScheduleRow {
     }
 
     fn firings_link(&self) -> String {
-        format!("/schedules/{}/firings", encode(self.name()))
+        format!("/schedules/{}/firings", name_in_path(self.name()))
     }
 
     /// Returns the error that prevents the schedule from firing.

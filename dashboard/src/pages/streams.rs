@@ -19,7 +19,7 @@ super::fragments!(Page: "streams" as_list);
 
 /// Returns the URL of a stream's page.
 pub(super) fn address(stream: &StreamView) -> String {
-    format!("/streams/{}", format::queue_segment(&stream.name))
+    format!("/streams/{}", format::name_in_path(stream.name.as_str()))
 }
 
 /// Returns how many messages the listed readers of a stream have missed.

@@ -31,6 +31,9 @@ GET    /api/vhosts/{vhost}/connections       voa
 GET    /api/nodes                            voa
 GET    /api/exchanges                        voa
 GET    /api/exchanges/{vhost}                voa
+GET    /api/channels                         voa
+GET    /api/nodes/{rabbit_node}              voa
+GET    /api/exchanges/{vhost}/{exchange}     voa
 GET    /api/bindings                         voa
 GET    /api/connections                      voa
 GET    /api/consumers                        voa
@@ -138,6 +141,7 @@ POST   /api/v1/events                        pwoa
 POST   /api/v1/publish/{key}                 pwoa
 POST   /api/v1/messages/{key}                pwoa
 PUT    /api/v1/subscriptions/{queue}         pwoa
+POST   /api/v1/subscriptions/{queue}/topics  pwoa
 PUT    /api/v1/exchanges/{exchange}          pwoa
 POST   /api/v1/exchanges/{exchange}/bindings pwoa
 DELETE /api/v1/exchanges/{exchange}/bindings pwoa

@@ -341,6 +341,7 @@ impl World {
                 Ok(Response::Published(Published { id, queues: 2 }))
             }
             Request::Subscribe(_)
+            | Request::AddTopics(_)
             | Request::PutExchange { .. }
             | Request::DeleteExchange { .. }
             | Request::BindQueue(_)
@@ -452,6 +453,7 @@ impl World {
                 let view = self.cluster.clone().unwrap_or_else(alone);
                 Ok(Response::Cluster(Box::new(view)))
             }
+            Request::WaitJobs { .. } => Ok(Response::EndedJobs(Vec::new())),
             Request::ListMaintenance => Ok(Response::NodeNames(Vec::new())),
             Request::SetMaintenance { .. } => Ok(Response::Done { count: 1 }),
             Request::DrainNode { .. } if self.cluster.is_none() => {

@@ -18,6 +18,8 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{bulk}", "1")
         .replace("{vhost}", "%2F")
         .replace("{check}", "alarms")
+        .replace("{rabbit_node}", "rabbit@host")
+        .replace("{exchange}", "amq.topic")
         .replace("{workflow}", "order-42")
         .replace("{stream}", "orders")
         .replace("{node}", "mails")

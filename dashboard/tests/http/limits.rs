@@ -33,7 +33,7 @@ async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
 #[actix_web::test]
 async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
     let site = site(Fake::busy(), Options::default()).await;
-    assert!(site.page("/queues").await.text.contains("href=\"/queues/mail.eu%2Fhigh\""));
+    assert!(site.page("/queues").await.text.contains("href=\"/queues/+base64/bWFpbC5ldS9oaWdo\""));
     let page = site.page("/queues/images").await.text;
     assert_eq!(
         page.matches("<td class=\"queue\"><bdi>mailer-1</bdi>").count(),
@@ -85,7 +85,7 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
 async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
-    let form = site.page("/queues/mail.eu%2Fhigh/limits").await.text;
+    let form = site.page("/queues/+base64/bWFpbC5ldS9oaWdo/limits").await.text;
     assert!(
         form.contains("name=\"at_once\"") && form.contains("value=\"100\"") && form.contains("value=\"1m\"")
     );
@@ -113,7 +113,7 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
         let reply = site.form("/queues/mail.eu%2Fhigh/limits", &[&fields, more].concat()).await;
         assert_eq!(
             (reply.status, reply.header("location")),
-            (StatusCode::SEE_OTHER, "/queues/mail.eu%2Fhigh")
+            (StatusCode::SEE_OTHER, "/queues/+base64/bWFpbC5ldS9oaWdo")
         );
         assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
     }

@@ -56,7 +56,7 @@ fn body_of(operation: &str) -> Value {
         "publish_many" => json!({"messages": [{"topic": "orders.eu.created", "payload": 1}]}),
         "stream_put" => json!({"topics": ["orders.#"], "max_bytes": null}),
         "consumer_put" => json!({"offset": "first"}),
-        "subscribe" => json!({"topics": ["orders.*.created"]}),
+        "subscribe" | "add_topics" => json!({"topics": ["orders.*.created"]}),
         "exchange_put" => json!({"type": "fanout"}),
         "bind" => json!({"queue": "default", "routing_key": "a"}),
         "length_put" => json!({"max_length": 5, "max_bytes": null}),

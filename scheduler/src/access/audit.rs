@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use windlass_core::access::{AuditRecord, Caller, Operation, Principal, decode_audit, encode_audit};
 use windlass_core::job::clip;
@@ -17,6 +18,8 @@ use crate::store::writer::StoreWriter;
 
 /// Default number of entries per page.
 const PAGE_DEFAULT: u32 = 50;
+/// How long a failed operation waits for its entry. It may have failed because the store does not respond.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheap handle to the audit log, usable from any thread.
 #[derive(Clone)]
@@ -45,7 +48,8 @@ impl Audit {
     }
 
     /// Records an operation if it is of an audited kind, and returns when the entry is durable. If the entry
-    /// cannot be written, the failure is logged and the operation is not undone.
+    /// cannot be written, the failure is logged and the operation is not undone. A failed operation waits
+    /// for at most two seconds.
     pub async fn note(
         &self,
         caller: &Caller,
@@ -58,7 +62,12 @@ impl Audit {
             return;
         }
         let error = outcome.err().map(|error| error.message.clone());
-        self.append(caller, operation.name(), target, outcome.unwrap_or(0), error).await;
+        let written = self.append(caller, operation.name(), target, outcome.unwrap_or(0), error);
+        match outcome {
+            Ok(_) => written.await,
+            // A submitted entry is still stored after the timeout.
+            Err(_) => _ = tokio::time::timeout(FAILURE_TIMEOUT, written).await,
+        }
     }
 
     /// Records a change whose operation is audited only in some cases.

@@ -41,6 +41,8 @@ pub(super) struct Channel {
     pub(super) unacked_of_streams: BTreeMap<u64, ConsumerId>,
     /// The prefetch limit for each consumer that is started from now on.
     pub(super) consumer_prefetch: u16,
+    /// The same for consumers of streams. It is also set if the client's limits are treated as channel-wide.
+    pub(super) stream_prefetch: u16,
     /// The prefetch limit for all consumers of the channel together.
     pub(super) channel_prefetch: u16,
     pub(super) confirms: Option<Confirms>,

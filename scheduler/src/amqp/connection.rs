@@ -139,6 +139,12 @@ fn forced(text: &str) -> Option<AmqpError> {
     Some(AmqpError::connection(ReplyCode::CONNECTION_FORCED, text))
 }
 
+fn stalled(session: &AmqpSession) -> Option<AmqpError> {
+    let text = "the client has stopped reading a stream, and other readers need the memory";
+    tracing::warn!(from = session.caller.from, "closing an AMQP connection: {text}");
+    forced(text)
+}
+
 /// Encodes the `connection.close` frame that a rejected client receives.
 fn refusal(error: &AmqpError) -> Bytes {
     let mut out = BytesMut::new();
@@ -226,6 +232,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     return Some(error);
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
+                () = session.stream_reads.stalled(last_write, || session.state.router().stream_readers_are_starved()) => return stalled(session),
                 error = &mut session.revoked => return forced(&error.message),
                 () = broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(last_write + interval / 2), if is_idle && !interval.is_zero() => {

@@ -208,6 +208,9 @@ impl AmqpSession {
         // only a channel-wide limit applies to consumers that already exist.
         let is_shared = is_global || self.negotiated.shares_prefetch;
         let channel = self.channel(number)?;
+        if !is_global {
+            channel.stream_prefetch = prefetch;
+        }
         if is_shared {
             channel.channel_prefetch = prefetch;
             let opened = channel.opened;

@@ -25,6 +25,8 @@ use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient, Router};
 /// How often queues are polled for dead jobs that were enqueued through another protocol. The death of an
 /// AMQP message triggers a scan immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the dead letters of a queue with `at-least-once` are routed again if they have reached no queue.
+const REROUTE_INTERVAL_MS: u64 = 30_000;
 /// The failure reason of a message that exceeded its delivery limit.
 pub(super) const TOO_MANY_DELIVERIES: &str = "it was given back too often";
 /// RabbitMQ's dead-letter reason for a message that exceeded the length limit of its queue.
@@ -48,13 +50,21 @@ pub(crate) fn forward_dead_letters(router: &Router) {
         return;
     }
     // For each queue, the sequence number of the newest dead job at the last scan. Dead jobs that remain
-    // after a scan cannot be routed, so a queue is scanned again only when another job dies. The map is keyed
-    // by `keys_no`, which changes when a deletion of the queue restarts the sequence.
+    // after a scan cannot be routed, so a queue is scanned again only when another job dies, or to reroute
+    // them. The map is keyed by `keys_no`, which changes when a deletion of the queue restarts the sequence.
     let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
+    let mut reroute_at = router.clock().now().mono;
     router.repeat("publish dead letters", async move |router| {
-        let mut outcome = Ok(());
+        let (mut outcome, now) = (Ok(()), router.clock().now().mono);
+        let reroutes = now >= reroute_at;
+        if reroutes {
+            reroute_at = now.plus_ms(REROUTE_INTERVAL_MS);
+        }
         for (queue, target, last) in router.queues_with_dead_letters() {
             let no = queue.keys_no();
+            if reroutes && router.with_table(|table| table.options(queue.name()).keeps_dead_letters) {
+                seen.remove(&no);
+            }
             // A queue that cannot write would keep the other queues waiting.
             if seen.get(&no) == Some(&last) || queue.shortage() == Some(Shortage::Outcomes) {
                 continue;
@@ -79,11 +89,12 @@ async fn publish_from(
     queue: &QueueHandle,
     target: &DeadLetterTarget,
 ) -> Result<(), ApiError> {
-    let mut last = None;
+    let (mut last, mut unrouted) = (None, 0);
     loop {
         let page = router.dead_jobs(queue, last.as_ref()).await?;
         last = page.last().cloned();
         if last.is_none() {
+            queue.figures().unrouted_letters.store(unrouted, std::sync::atomic::Ordering::Relaxed);
             return Ok(());
         }
         // A job that blocks its group stays until an operator retries or deletes it, and so does a job
@@ -99,6 +110,8 @@ async fn publish_from(
         for stored in page {
             if add_letter(router, &stored.job, (queue.name(), target), &mut letters) {
                 gone.push(stored);
+            } else {
+                unrouted += 1;
             }
             if letters.is_full() {
                 router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;

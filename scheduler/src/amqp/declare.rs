@@ -9,7 +9,7 @@ use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode, ExchangeKind};
 use windlass_core::routing::{
     Binding, DeadLetterTarget, DeclaredOptions, DelayedRetry, Destination, ExchangeRecord, HeaderRule,
-    HeaderValue, QueueSettings, QueueType, RetriedReturns, RoutingError, Topology,
+    HeaderValue, OptionArguments, QueueSettings, QueueType, RetriedReturns, RoutingError, Topology,
 };
 
 use super::error::{AmqpError, ReplyCode};
@@ -63,7 +63,10 @@ impl From<RoutingError> for AmqpError {
                 (ReplyCode::ACCESS_REFUSED, text)
             }
             RoutingError::Locked(name) => {
-                let text = format!("cannot obtain exclusive access to locked queue '{name}' in vhost '/'");
+                let text = format!(
+                    "cannot obtain exclusive access to locked queue '{name}' in vhost '/'; another connection \
+                     owns it, or it exists as a permanent queue, which `windlass queue delete` removes"
+                );
                 (ReplyCode::RESOURCE_LOCKED, text)
             }
             RoutingError::QueueInUse(name) => {
@@ -236,6 +239,17 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Amqp
         options.delayed_retry = Some(DelayedRetry { returns, min_ms, max_ms });
     }
     Ok(options)
+}
+
+/// Extracts the arguments that [`options_of`] reads. They may be incomplete without the queue's policy.
+pub(super) fn option_arguments(arguments: &FieldTable) -> OptionArguments {
+    let number = |name| if let Some(FieldValue::Integer(ms)) = arguments.get(name) { Some(ms) } else { None };
+    let (mut own, retry_type) = (OptionArguments::default(), arguments.text("x-delayed-retry-type"));
+    own.keeps_dead_letters = arguments.text("x-dead-letter-strategy").map(|it| it == "at-least-once");
+    own.retry_type = retry_type.and_then(|name| serde_json::from_value(name.into()).ok());
+    own.is_retry_disabled = retry_type == Some("disabled");
+    (own.retry_min_ms, own.retry_max_ms) = (number("x-delayed-retry-min"), number("x-delayed-retry-max"));
+    own
 }
 
 fn queue_type(text: Option<&str>) -> Result<QueueType, AmqpError> {

@@ -9,7 +9,7 @@ use windlass_core::routing::{DeclaredOptions, DelayedRetry};
 
 use super::field_table::{FieldTable, FieldTableBuilder};
 use super::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
-use super::message::DeliveredJob;
+use super::message::{DeliveredJob, Properties, due};
 use super::method::put_deliver;
 use super::session::AmqpSession;
 use super::settle::{Settlement, Unacked};
@@ -136,15 +136,20 @@ impl AmqpSession {
         // here.
         let Some(consumer) = self.consumers.get(&id) else { return false };
         let (number, no_ack, rules) = (consumer.channel, consumer.no_ack, consumer.rules);
+        let delivered = DeliveredJob::new(&job, consumer.queue.name());
+        let postponement = self.postponement(&delivered.properties);
         let Some(channel) = self.channels.get_mut(&number) else { return false };
         let message = Unacked::new(id, consumer.queue.clone(), (&job, token), rules);
         if rules.is_over_limit(&job) {
             self.ended.push(message, Settlement::Requeued);
             return false;
         }
+        if let Some(ms) = postponement {
+            self.ended.push(message, Settlement::Postponed(ms));
+            return false;
+        }
         channel.deliveries += 1;
         let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
-        let delivered = DeliveredJob::new(&job, consumer.queue.name());
         self.state.remember_task(consumer.queue.name(), &job, &delivered.properties, id.worker());
         let names = (delivered.exchange, delivered.routing_key);
         put_deliver(&mut self.out, number, (&consumer.tag, delivery, was_delivered(&job)), names);
@@ -153,6 +158,17 @@ impl AmqpSession {
         put_content(&mut self.out, number, (&properties, delivered.body), self.negotiated.frame_bytes_max);
         self.hold((number, delivery), message, no_ack);
         is_limited
+    }
+
+    /// Returns the time until a Celery task is due, if it must wait on the server. Celery keeps such tasks
+    /// unacknowledged, and at the memory limit they would block the tasks that are due.
+    fn postponement(&self, properties: &Bytes) -> Option<u64> {
+        let is_celery = self.negotiated.shares_prefetch;
+        if !is_celery || !self.state.consumers().table().is_short_of_bytes(self.connection) {
+            return None;
+        }
+        let (now, headers) = (self.state.now().wall, Properties::read(properties).ok()?.headers);
+        Some(due(headers.text("eta")?, now)?.since_ms(now)).filter(|ms| *ms > 0)
     }
 
     /// Tracks a message that was just added to the output buffer. It is tracked until the client acknowledges

@@ -40,6 +40,12 @@ impl AmqpError {
         AmqpError { code, text: text.into(), ends_connection: true }
     }
 
+    /// Names the connection's virtual host in a text that was written for the default one.
+    pub(super) fn in_namespace(&self, name: &windlass_core::namespace::NamespaceName) -> AmqpError {
+        let host = if name.is_default() { "/" } else { name.as_str() };
+        AmqpError { text: self.text.replace("in vhost '/'", &format!("in vhost '{host}'")), ..*self }
+    }
+
     /// Returns the text that is sent to the client, truncated to the 255 bytes of a short string.
     pub(super) fn reply_text(&self) -> String {
         windlass_core::job::clip(format!("{} - {}", self.code.1, self.text), 255)

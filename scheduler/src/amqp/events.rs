@@ -70,7 +70,7 @@ impl AmqpSession {
             }
             SessionEvent::Stream(event) => self.stream_event(event).await,
             SessionEvent::Reply(reply) => self.reply(reply),
-            SessionEvent::SpaceChanged => self.notify_if_blocked(self.publishes.were_any()),
+            SessionEvent::SpaceChanged => self.notify_if_blocked(self.publishes.would_be_blocked()),
         }
     }
 }

@@ -3,15 +3,16 @@
 use bytes::BytesMut;
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
-use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError};
+use windlass_core::requests::Declared;
+use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError, Topology};
 
 use super::channel::Arriving;
 use super::consume::Consume;
 use super::declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, exchange_record, queue_name, ready};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
-use super::field_table::FieldTable;
-use super::import::{apply_policy, queue_change};
+use super::field_table::{FieldTable, FieldTableBuilder};
+use super::import::{apply_policy, queue_change, table};
 use super::message::Message;
 use super::method::Method;
 use super::policies::encode;
@@ -144,28 +145,24 @@ impl AmqpSession {
         Ok(match method {
             Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
                 let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
-                self.change(Change::Bind(binding), || format!("exchange {exchange}, queue {queue}")).await?;
+                self.change_binding(Change::Bind, binding).await?;
                 (!no_wait).then_some(Method::QueueBindOk {})
             }
             Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
                 let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
-                self.change(Change::Unbind(binding), String::new).await?;
+                self.change_binding(Change::Unbind, binding).await?;
                 Some(Method::QueueUnbindOk {})
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
-                let binding = self.binding(
-                    Destination::Exchange(destination.clone()),
-                    (&source, &routing_key),
-                    &arguments,
-                )?;
-                self.change(Change::Bind(binding), || format!("exchange {source}, exchange {destination}"))
-                    .await?;
+                let binding =
+                    self.binding(Destination::Exchange(destination), (&source, &routing_key), &arguments)?;
+                self.change_binding(Change::Bind, binding).await?;
                 (!no_wait).then_some(Method::ExchangeBindOk {})
             }
             Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
                 let binding =
                     self.binding(Destination::Exchange(destination), (&source, &routing_key), &arguments)?;
-                self.change(Change::Unbind(binding), String::new).await?;
+                self.change_binding(Change::Unbind, binding).await?;
                 (!no_wait).then_some(Method::ExchangeUnbindOk {})
             }
             _ => {
@@ -173,6 +170,21 @@ impl AmqpSession {
                 return Err(AmqpError::connection(ReplyCode::COMMAND_INVALID, text));
             }
         })
+    }
+
+    /// Adds or removes a binding, and names it if the change is audited.
+    async fn change_binding(&self, change: fn(Binding) -> Change, binding: Binding) -> Result<(), AmqpError> {
+        let target = || {
+            let to = match &binding.to {
+                Destination::Queue(name) if self.state.router().stream_bounds(name).is_some() => {
+                    format!("stream {name}")
+                }
+                Destination::Queue(name) => format!("queue {name}"),
+                Destination::Exchange(name) => format!("exchange {name}"),
+            };
+            format!("exchange {}, {to}, routing key {}", binding.exchange, binding.routing_key)
+        };
+        self.change(change(binding.clone()), target).await.map(drop)
     }
 
     async fn declare(&mut self, number: u16, method: Method) -> Result<Option<Method>, AmqpError> {
@@ -210,10 +222,23 @@ impl AmqpSession {
         if !passive {
             let (name, flags) = (queue_name(&name)?, (durable, exclusive, auto_delete));
             let target = format!("queue {name}");
-            let change = self.declaration(name, (flags, is_generated), &arguments)?;
+            let change = self.declaration(name.clone(), (flags, is_generated), &arguments)?;
             let is_stream = matches!(change, Change::DeclareStream { .. });
             let known = if is_stream { &STREAM_ARGUMENTS[..] } else { &QUEUE_ARGUMENTS[..] };
-            self.change(change, || target).await?;
+            let wanted =
+                if let Change::DeclareQueueWith(it) = &change { Some(it.settings.clone()) } else { None };
+            let lacks_policy = |table: &Topology| {
+                table.queue(&name).zip(wanted.as_ref()).is_some_and(|(queue, it)| queue.settings != *it)
+            };
+            if self.change(change, || target).await?.effect == Declared::Created
+                && self.state.router().with_table(lacks_policy)
+            {
+                tracing::warn!(
+                    queue = %name,
+                    "the policy was not applied, because it could remove jobs of this existing queue; to apply \
+                     it, import a file that lists the queue"
+                );
+            }
             self.note_ignored(&arguments, known);
         }
         self.declared(number, &name, no_wait).await
@@ -226,12 +251,29 @@ impl AmqpSession {
         (flags, is_generated): ((bool, bool, bool), bool),
         arguments: &FieldTable,
     ) -> Result<Change, AmqpError> {
-        let is_new = self.state.router().with_table(|table| {
-            table.stream(&name).is_none() && table.queue(&name).is_none_or(|queue| queue.is_implicit)
+        let (is_new, is_quorum) = self.state.router().with_table(|table| {
+            let known = table.queue(&name).filter(|queue| !queue.is_implicit);
+            (
+                table.stream(&name).is_none() && known.is_none(),
+                known.is_some_and(|it| it.settings.is_quorum()),
+            )
         });
-        let policy =
-            self.state.policies().filter(|_| is_new).map(|it| it.for_declaration(name.as_str(), arguments));
-        let mut change = queue_change(name, flags, (arguments, &policy.unwrap_or_default()))?;
+        let mut change = if let Some(policies) = self.state.policies() {
+            let mut default = FieldTableBuilder::default();
+            if policies.defaults_to_quorum(flags)
+                && arguments.get("x-queue-type").is_none()
+                && (is_new || is_quorum)
+            {
+                default = default.text("x-queue-type", "quorum");
+            }
+            let default = default.build();
+            let typed = table(&[&default.0, &arguments.0]);
+            // The arguments of an existing queue also need the policy, which can complete them.
+            let policy = table(&[&default.0, &policies.for_declaration(name.as_str(), &typed).0]);
+            queue_change(name, flags, (if is_new { arguments } else { &typed }, &policy))?
+        } else {
+            queue_change(name, flags, (arguments, &FieldTable::default()))?
+        };
         match &mut change {
             Change::DeclareStream { imported, .. } if !is_new => *imported = None,
             Change::DeclareQueueWith(wanted) => wanted.is_generated = is_generated,

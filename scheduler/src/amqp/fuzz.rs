@@ -85,7 +85,7 @@ pub fn arguments(bytes: &[u8]) {
     };
     let once = [exchange("headers"), exchange("x-delayed-message"), queue, binding];
     let (empty, twice) = ((Topology::default(), TopologyLimits::default()), [&once[..], &once].concat());
-    let outcomes = import::rehearse(empty, &Caller::process(), &twice, |_| false);
+    let outcomes = import::rehearse(empty, &Caller::process(), &twice, |_| None);
     for (first, second) in outcomes.iter().zip(&outcomes[once.len()..]) {
         assert!(matches!(first, Declared::Refused(_)) || *second == Declared::Unchanged, "{outcomes:?}");
     }

@@ -1,8 +1,11 @@
 //! Turns imported declarations into changes of the routing table, with the rules of the AMQP methods.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
+use windlass_core::queue::Length;
 use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{
     BindingConflict, Change, Context, Destination, ExchangeRecord, QueueDeclaration, QueueFacts, Requester,
@@ -10,16 +13,25 @@ use windlass_core::routing::{
 };
 use windlass_core::time::Mono;
 
-use super::declare::{ALTERNATE, binding, exchange_record, options_of, queue_name, settings_of};
+use super::declare::{
+    ALTERNATE, binding, exchange_record, option_arguments, options_of, queue_name, settings_of,
+};
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
-use super::import_diff::{describe, values};
-use super::policies::{Policies, STORED_POLICIES, encode};
-use super::policy_changes::affected_by;
+use super::import_diff::{deletions, describe, settings_in, values};
+use super::policies::Policies;
+use super::policy_changes::{affected_by, after_import};
 use super::streams::stream_limits;
 
+/// The jobs in a queue, from which a dry run counts those that it would lose.
+#[derive(Clone, Copy)]
+pub(crate) struct Contents {
+    pub(crate) jobs: u64,
+    pub(crate) ready: Length,
+}
+
 /// Joins encoded tables. If several have the same name, the first counts.
-fn table(parts: &[&[u8]]) -> FieldTable {
+pub(super) fn table(parts: &[&[u8]]) -> FieldTable {
     FieldTable(Bytes::from(parts.concat()))
 }
 
@@ -44,6 +56,7 @@ pub(super) fn queue_change(
     let mut wanted = Box::<QueueDeclaration>::default();
     (wanted.name, wanted.declared) = (name, settings_of(flags, arguments)?);
     (wanted.settings, wanted.options) = (settings_of(flags, &joined)?, options_of(&joined)?);
+    wanted.options.arguments = option_arguments(arguments);
     // If the type is the default of the virtual host, clients may name it or leave it out.
     wanted.declared.queue_type.take_if(|own| Some(*own) != wanted.settings.queue_type);
     Ok(Change::DeclareQueueWith(wanted))
@@ -69,16 +82,6 @@ fn noted_change_of(topology: &Topology, declaration: &Declaration) -> Result<(Ch
     })
 }
 
-/// Returns the policy of an imported object, with the entries of the stored policies if it asks for them.
-fn policy_of(topology: &Topology, policy: &[u8], select: impl Fn(&Policies) -> FieldTable) -> FieldTable {
-    let own = table(&[policy]);
-    let stored = topology.policies().filter(|_| own.text(STORED_POLICIES).is_some());
-    match stored.and_then(|json| Policies::parse(json).ok()) {
-        Some(stored) => table(&[policy, &select(&stored).0]),
-        None => own,
-    }
-}
-
 /// Returns a change that only checks the caller's right to import.
 fn no_change(topology: &Topology) -> Change {
     Change::PutPolicies(topology.policies().cloned())
@@ -89,22 +92,22 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
             let mut record =
                 exchange_record(kind, (*durable, *auto_delete, *internal), &table(&[arguments]))?;
-            apply_policy(&mut record, &policy_of(topology, policy, |it| encode(&it.for_exchange(name))));
+            apply_policy(&mut record, &table(&[policy]));
             Change::ImportExchange(name.clone(), record)
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
-            let select = |stored: &Policies| stored.for_declaration(name, &table(&[policy, arguments]));
-            let tables = (&table(&[arguments]), &policy_of(topology, policy, select));
+            let tables = (&table(&[arguments]), &table(&[policy]));
             let mut change = queue_change(queue_name(name)?, (*durable, false, *auto_delete), tables)?;
             if let Change::DeclareQueueWith(wanted) = &mut change {
                 wanted.is_import = true;
             }
             change
         }
-        Declaration::Policies { json: None } => no_change(topology),
-        Declaration::Policies { json: Some(json) } => {
-            let policies = Policies::parse(json)
-                .map_err(|why| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, why))?;
+        Declaration::Policies { json: None, .. } => no_change(topology),
+        Declaration::Policies { json: Some(json), replace } => {
+            let invalid = |why: String| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, why);
+            let json = after_import(topology, json, *replace).map_err(invalid)?;
+            let policies = Policies::parse(&json).map_err(invalid)?;
             Change::PutPolicies((!policies.is_empty()).then(|| json.as_str().into()))
         }
         Declaration::Binding { source, destination, to_exchange, routing_key, arguments } => {
@@ -117,12 +120,28 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
     })
 }
 
-/// Returns what the declarations would do to `topology`. `is_stored` says whether a queue has had jobs.
+fn queue_of(declaration: &Declaration) -> Option<QueueName> {
+    let Declaration::Queue { name, .. } = declaration else { return None };
+    QueueName::new(name).ok()
+}
+
+/// Returns the queues whose contents [`rehearse`] needs.
+pub(crate) fn queues_of(topology: &Topology, declarations: &[Declaration]) -> BTreeSet<QueueName> {
+    let affected =
+        declarations.iter().flat_map(|it| affected_by(topology, it)).filter_map(|it| queue_of(&it));
+    let named = declarations.iter().filter_map(|it| match it {
+        Declaration::Binding { destination, to_exchange: false, .. } => QueueName::new(destination).ok(),
+        _ => queue_of(it),
+    });
+    named.chain(affected).collect()
+}
+
+/// Returns what the declarations would do to `topology`. `contents` is `None` if a queue has never had jobs.
 pub(crate) fn rehearse(
     (mut topology, limits): (Topology, TopologyLimits),
     caller: &Caller,
     declarations: &[Declaration],
-    is_stored: impl Fn(&QueueName) -> bool,
+    contents: impl Fn(&QueueName) -> Option<Contents>,
 ) -> Vec<Declared> {
     // Older clients send no policies, and cannot read a description.
     let describes = declarations.iter().any(|it| matches!(it, Declaration::Policies { .. }));
@@ -130,10 +149,14 @@ pub(crate) fn rehearse(
                    declaration: &Declaration|
      -> Result<(Declared, String), String> {
         let (change, note) = noted_change_of(topology, declaration)?;
-        let queue = QueueFacts { is_stored: change.queue().is_some_and(&is_stored), ..QueueFacts::default() };
+        let is_stored = change.queue().and_then(&contents).is_some();
+        let queue = QueueFacts { is_stored, ..QueueFacts::default() };
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;
-        let effect = topology.effect_of(&plan);
+        let effect = match (topology.effect_of(&plan), &change) {
+            (Declared::Created, Change::DeclareQueueWith(_)) if describes && is_stored => Declared::Changed,
+            (effect, _) => effect,
+        };
         let before = (describes && effect != Declared::Created).then(|| values(topology, &change));
         topology.apply(plan);
         let text =
@@ -142,7 +165,15 @@ pub(crate) fn rehearse(
     };
     let mut rehearse = |declaration: &Declaration| {
         let affected = affected_by(&topology, declaration);
+        let state_of = |table: &Topology, name: &QueueName| {
+            (table.stream(name).map(|it| it.limits), settings_in(table, name))
+        };
+        let names = affected.iter().chain([declaration]).filter_map(queue_of);
+        let old: Vec<_> = names.map(|name| (state_of(&topology, &name), name)).collect();
         let (effect, mut text) = declare(&mut topology, declaration)?;
+        if let (Declaration::Policies { json: None, .. }, Some(json)) = (declaration, topology.policies()) {
+            return Ok(Declared::Policies(json.to_string()));
+        }
         for other in &affected {
             let (Declaration::Queue { name, .. } | Declaration::Exchange { name, .. }) = other else {
                 continue;
@@ -159,11 +190,17 @@ pub(crate) fn rehearse(
             };
             text.extend((!change.is_empty()).then(|| format!("\n{name:?}, by its policy: {change}")));
         }
-        Ok(if text.is_empty() {
-            effect
-        } else {
-            Declared::Described { is_changed: effect != Declared::Unchanged, text }
-        })
+        if text.is_empty() {
+            return Ok(effect);
+        }
+        let (mut streams, mut lost) = (Vec::new(), Vec::new());
+        for ((old_limits, old), name) in old {
+            let (limits, new) = state_of(&topology, &name);
+            lost.extend(contents(&name).into_iter().flat_map(|it| deletions(&name, [&old, &new], it)));
+            streams
+                .extend(limits.filter(|new| old_limits.is_some_and(|old| old != *new)).map(|it| (name, it)));
+        }
+        Ok(Declared::Described { is_changed: effect != Declared::Unchanged, text, streams, deletions: lost })
     };
     declarations.iter().map(|declaration| rehearse(declaration).unwrap_or_else(Declared::Refused)).collect()
 }

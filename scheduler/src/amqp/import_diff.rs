@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use windlass_core::id::QueueName;
 use windlass_core::quantity::{duration_text, size_text};
+use windlass_core::queue::Length;
 use windlass_core::requests::StreamLimits;
-use windlass_core::routing::{Change, Topology};
+use windlass_core::routing::{Change, QueueSettings, Topology};
 
+use super::import::Contents;
 use super::policies::PolicyLists;
 
 /// The settings of an object that have a value, by name.
@@ -26,20 +29,26 @@ fn flat(objects: impl IntoIterator<Item = Value>) -> Values {
 pub(super) fn values(table: &Topology, change: &Change) -> Values {
     match change {
         Change::DeclareStream { name, .. } => flat(table.stream(name).map(|stream| of_limits(stream.limits))),
-        Change::DeclareQueueWith(wanted) => flat([
-            json!(table.queue(&wanted.name).map(|queue| &queue.settings)),
-            json!(table.options(&wanted.name)),
-        ]),
+        Change::DeclareQueueWith(wanted) => {
+            let mut all = flat([json!(settings_in(table, &wanted.name)), json!(table.options(&wanted.name))]);
+            all.remove("arguments");
+            all
+        }
         Change::ImportExchange(name, _) => {
             flat(table.exchange(name).map(|record| json!({"alternate exchange": record.alternate})))
         }
         Change::PutPolicies(_) => {
             let lists = table.policies().and_then(|json| serde_json::from_str::<PolicyLists>(json).ok());
-            let PolicyLists { policies, operator_policies } = lists.unwrap_or_default();
+            let PolicyLists { policies, operator_policies, defaults_to_quorum } = lists.unwrap_or_default();
             let all = [("policy", policies), ("operator policy", operator_policies)];
-            flat(all.into_iter().flat_map(|(what, list)| {
-                list.into_iter().map(move |it| json!({format!("{what} {:?}", it.name): it}))
-            }))
+            let default = json!({"default queue type": defaults_to_quorum.map(|_| "quorum")});
+            flat(
+                all.into_iter()
+                    .flat_map(|(what, list)| {
+                        list.into_iter().map(move |it| json!({format!("{what} {:?}", it.name): it}))
+                    })
+                    .chain([default]),
+            )
         }
         _ => Values::new(),
     }
@@ -63,5 +72,37 @@ pub(super) fn describe(before: &Values, after: &Values, change: &Change) -> Stri
             () => None,
         }
     };
-    names.into_iter().filter_map(describe).collect::<Vec<_>>().join("; ")
+    let separator = if matches!(change, Change::PutPolicies(_)) { "\n" } else { "; " };
+    names.into_iter().filter_map(describe).collect::<Vec<_>>().join(separator)
+}
+
+/// Returns the settings that apply to a queue, which need not be declared.
+pub(super) fn settings_in(table: &Topology, name: &QueueName) -> QueueSettings {
+    let undeclared = || QueueSettings { durable: true, ..QueueSettings::default() };
+    table.queue(name).map_or_else(undeclared, |queue| queue.settings.clone())
+}
+
+/// Describes the jobs that a queue can lose because its settings change.
+pub(super) fn deletions(
+    name: &QueueName,
+    [old, new]: [&QueueSettings; 2],
+    contents: Contents,
+) -> Vec<String> {
+    let Contents { jobs, ready } = contents;
+    let counted = |count: u64| format!("{count} job{}", if count == 1 { "" } else { "s" });
+    let excess = |settings: &QueueSettings| {
+        let max = settings.ready_max().unwrap_or(Length::MAX);
+        let mean_bytes = ready.bytes.div_ceil(ready.jobs.max(1)).max(1);
+        ready.jobs.saturating_sub(max.jobs).max(ready.bytes.saturating_sub(max.bytes).div_ceil(mean_bytes))
+    };
+    let dropped = (excess(new) > excess(old))
+        .then(|| format!("this drops about {} of queue {name} at the next publish", counted(excess(new))));
+    let expiry = new.expires_ms.filter(|ms| old.expires_ms.is_none_or(|old| *ms < old));
+    let ending = expiry
+        .map(|ms| format!("it is unused for {}", duration_text(ms)))
+        .or_else(|| (new.auto_delete && !old.auto_delete).then(|| "its last consumer leaves".to_owned()));
+    let deleted = ending
+        .filter(|_| jobs > 0)
+        .map(|when| format!("this deletes queue {name} with its {} when {when}", counted(jobs)));
+    dropped.into_iter().chain(deleted).collect()
 }

@@ -148,7 +148,7 @@ impl Properties {
 /// Parses a Celery `eta`, which is an ISO 8601 time (UTC if it has no offset). Returns `None` if the time is
 /// invalid or beyond the maximum delay. The task is then delivered immediately, and the worker handles the
 /// `eta`.
-fn due(eta: &str, now: Timestamp) -> Option<Timestamp> {
+pub(super) fn due(eta: &str, now: Timestamp) -> Option<Timestamp> {
     let at = instant(eta).or_else(|_| instant(&format!("{eta}Z"))).ok()?;
     // Round up, because the `eta` has microseconds and a worker that got the task early would delay it again.
     Some(at.plus_ms(1)).filter(|at| at.since_ms(now) <= limits::DELAY_MS_MAX)

@@ -5,9 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fancy_regex::Regex;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
+use windlass_core::requests::ROUTING_KEY_BYTES_MAX;
+use windlass_core::routing::Topology;
 
+use super::declare::{options_of, settings_of};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use super::streams::age_ms;
+use super::streams::{age_ms, stream_limits};
 
 /// The arguments of an object, or the definition of a policy.
 pub(crate) type Arguments = Map<String, Value>;
@@ -58,11 +61,37 @@ pub(crate) struct Policy {
 pub(crate) struct PolicyLists {
     pub(crate) policies: Vec<Policy>,
     pub(crate) operator_policies: Vec<Policy>,
+    /// Whether a queue that is declared without a type is a quorum queue. `None` if a file does not say.
+    pub(crate) defaults_to_quorum: Option<bool>,
 }
 
-/// An entry of an imported object's policy which says that the file has no policies, so that the stored ones
-/// apply. Older servers ignore it.
-pub(crate) const STORED_POLICIES: &str = "windlass-stored-policies";
+impl PolicyLists {
+    pub(crate) fn parse(json: &str) -> Result<PolicyLists, String> {
+        if json.len() > POLICIES_BYTES_MAX {
+            return Err(format!("the policies may have at most {POLICIES_BYTES_MAX} bytes"));
+        }
+        serde_json::from_str(json).map_err(|error| error.to_string())
+    }
+
+    /// Adds imported policies, which replace those with the same names, or all if `replace` is set.
+    pub(crate) fn merged(self, imported: PolicyLists, replace: bool) -> PolicyLists {
+        let merge = |stored: Vec<Policy>, mut all: Vec<Policy>| {
+            if !replace {
+                let is_kept = |old: &&Policy| all.iter().all(|new| new.name != old.name);
+                let kept: Vec<_> = stored.iter().filter(is_kept).cloned().collect();
+                all.extend(kept);
+                // The order decides between equal priorities, so a repeated import must not change it.
+                all.sort_by_cached_key(|it| stored.iter().take_while(|old| old.name != it.name).count());
+            }
+            all
+        };
+        PolicyLists {
+            policies: merge(self.policies, imported.policies),
+            operator_policies: merge(self.operator_policies, imported.operator_policies),
+            defaults_to_quorum: imported.defaults_to_quorum.or(self.defaults_to_quorum).filter(|it| *it),
+        }
+    }
+}
 
 /// Erlang has no empty map in older versions, so arguments can also be a list of pairs.
 pub(crate) fn arguments<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arguments, D::Error> {
@@ -99,6 +128,7 @@ struct Prepared {
 pub(crate) struct Policies {
     ordinary: Vec<Prepared>,
     of_operator: Vec<Prepared>,
+    defaults_to_quorum: bool,
 }
 
 impl Policies {
@@ -113,25 +143,33 @@ impl Policies {
         Ok(Policies {
             ordinary: prepare(lists.policies, notes)?,
             of_operator: prepare(lists.operator_policies, notes)?,
+            defaults_to_quorum: lists.defaults_to_quorum == Some(true),
         })
     }
 
     /// Reads [`PolicyLists`] from JSON.
     pub(super) fn parse(json: &str) -> Result<Policies, String> {
-        if json.len() > POLICIES_BYTES_MAX {
-            return Err(format!("the policies may have at most {POLICIES_BYTES_MAX} bytes"));
-        }
-        Policies::of(serde_json::from_str(json).map_err(|error| error.to_string())?, &mut Vec::new())
+        Policies::of(PolicyLists::parse(json)?, &mut Vec::new())
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.ordinary.is_empty() && self.of_operator.is_empty()
+        self.ordinary.is_empty() && self.of_operator.is_empty() && !self.defaults_to_quorum
     }
 
-    /// Adds the notes about where the policies apply. Call it after all objects have been looked up.
-    pub(crate) fn note_use(&self, notes: &mut Vec<String>) {
-        let all = || self.ordinary.iter().chain(&self.of_operator);
-        for unused in all().filter(|it| !it.is_used.load(Ordering::Relaxed)) {
+    /// Whether a queue with these flags is a quorum queue if it is declared without a type.
+    pub(crate) fn defaults_to_quorum(&self, (durable, exclusive, auto_delete): (bool, bool, bool)) -> bool {
+        self.defaults_to_quorum && durable && !exclusive && !auto_delete
+    }
+
+    /// Adds a note for each unused policy of `imported`. Call it after all objects have been looked up.
+    pub(crate) fn note_use(&self, imported: &PolicyLists, notes: &mut Vec<String>) {
+        let is_imported = |it: &&Prepared| {
+            imported.policies.iter().chain(&imported.operator_policies).any(|new| new.name == it.policy.name)
+        };
+        let all = self.ordinary.iter().chain(&self.of_operator).filter(is_imported);
+        let predefined = Topology::default();
+        let all = all.filter(|it| !predefined.exchanges().any(|(name, _)| self.gives_alternate(it, name)));
+        for unused in all.filter(|it| !it.is_used.load(Ordering::Relaxed)) {
             notes.push(format!(
                 "policy {:?}: applies to no queue or exchange of the file",
                 unused.policy.name
@@ -143,6 +181,12 @@ impl Policies {
     pub(crate) fn for_exchange(&self, name: &str) -> Arguments {
         let alternate = find(&self.ordinary, name, EXCHANGE).and_then(|policy| policy.get(ALTERNATE));
         alternate.map(|name| (ALTERNATE.to_owned(), name.clone())).into_iter().collect()
+    }
+
+    /// Whether an exchange gets an alternate exchange from this policy.
+    fn gives_alternate(&self, policy: &Prepared, exchange: &str) -> bool {
+        policy.policy.definition.contains_key(ALTERNATE)
+            && matching(&self.ordinary, exchange, EXCHANGE).next().is_some_and(|it| std::ptr::eq(it, policy))
     }
 
     /// Like [`for_queue`](Policies::for_queue), for the arguments that a client has sent.
@@ -194,6 +238,11 @@ impl Policies {
         {
             changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
         }
+        if kind == "quorum" {
+            // As in RabbitMQ, the policy goes before this argument of a quorum queue.
+            changed
+                .extend(values("overflow").next_back().map(|value| ("x-overflow".to_owned(), value.clone())));
+        }
         if ![arguments, &changed].iter().any(|all| all.contains_key("x-dead-letter-exchange")) {
             changed.remove("x-dead-letter-routing-key");
         }
@@ -228,9 +277,34 @@ fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Pre
         if let Some(limit) = policy.definition.get_mut(DELIVERY_LIMIT).filter(|limit| !limit.is_u64()) {
             *limit = (-1).into();
         }
+        check_values(&policy.definition).map_err(about)?;
         prepared.push(Prepared { pattern, policy, is_used: AtomicBool::new(false) });
     }
     Ok(prepared)
+}
+
+/// Checks the values of a policy like arguments, so that it cannot make a client's declaration fail.
+fn check_values(definition: &Arguments) -> Result<(), String> {
+    let table = |keys: &[&str], (name, default): (&str, &str)| {
+        let given = keys.iter().filter_map(|key| Some((format!("x-{key}"), definition.get(*key)?.clone())));
+        encode(&[(name.to_owned(), default.into())].into_iter().chain(given).collect())
+    };
+    let text = |key: &str| definition.get(key).and_then(Value::as_str);
+    let is_too_long = |key: &&str| text(key).is_some_and(|text| text.len() > ROUTING_KEY_BYTES_MAX);
+    if let Some(key) = DEFAULTS.into_iter().chain([ALTERNATE]).find(is_too_long) {
+        return Err(format!("{key} may have at most {ROUTING_KEY_BYTES_MAX} bytes"));
+    }
+    if !matches!(text("dead-letter-strategy"), None | Some("at-most-once" | "at-least-once")) {
+        return Err("dead-letter-strategy must be at-most-once or at-least-once".to_owned());
+    }
+    // The exchange for a policy's dead-letter routing key can be an argument of the queue.
+    let of_queue = table(&[&LIMITS[..], &DEFAULTS, &DELAYS].concat(), ("x-dead-letter-exchange", ""));
+    let durable = (true, false, false);
+    settings_of(durable, &of_queue)
+        .and(options_of(&of_queue))
+        .and(stream_limits(durable, &table(&[MAX_AGE], ("x-queue-type", "stream"))))
+        .map(drop)
+        .map_err(|error| error.text.replace("arg 'x-", "'"))
 }
 
 /// Escapes a hyphen beside a class such as `\w`. RabbitMQ reads it as a literal, and not as a range.
@@ -327,6 +401,35 @@ mod tests {
             ["classic", "quorum"].map(|kind| policies.tie_for_queue("q", kind).is_some()),
             [true, false]
         );
+    }
+
+    #[test]
+    fn overflow_of_a_policy_goes_before_the_argument_only_in_a_quorum_queue() {
+        for list in ["policies", "operator_policies"] {
+            let definitions = json!({list: [{"pattern": "", "definition": {"overflow": "reject-publish"}}]});
+            let of = |kind| applied(&definitions, "q", kind, json!({"x-overflow": "drop-head"}));
+            assert_eq!([of("quorum"), of("classic")], [json!({"x-overflow": "reject-publish"}), json!({})]);
+        }
+    }
+
+    #[test]
+    fn policy_with_an_invalid_value_is_refused_by_name() {
+        let parse = |definition: Value| {
+            Policies::parse(
+                &json!({"policies": [{"name": "p", "pattern": "", "definition": definition}]}).to_string(),
+            )
+        };
+        for definition in [
+            json!({"overflow": "reject_publish"}),
+            json!({"message-ttl": -5}),
+            json!({"delayed-retry-type": "all"}),
+            json!({"max-age": "soon"}),
+            json!({"dead-letter-strategy": "once"}),
+            json!({"alternate-exchange": "x".repeat(256)}),
+        ] {
+            assert!(parse(definition.clone()).is_err_and(|why| why.contains("policy \"p\"")), "{definition}");
+        }
+        assert!(parse(json!({"dead-letter-routing-key": "k", "delivery-limit": -7})).is_ok());
     }
 
     #[test]

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Declaration, StreamLimits};
-use windlass_core::routing::{DeclaredOptions, DeclaredQueue, ExchangeRecord, QueueSettings, Topology};
+use windlass_core::routing::{DeclaredQueue, ExchangeRecord, OptionArguments, QueueSettings, Topology};
 
-use super::policies::{Arguments, Policies, encode};
+use super::policies::{Arguments, Policies, PolicyLists, encode};
 
 /// The stored policies and those that replace them.
 struct Versions([Policies; 2]);
@@ -32,13 +32,13 @@ fn arguments_of(settings: &QueueSettings) -> Arguments {
     }))
 }
 
-fn arguments_of_options(options: DeclaredOptions) -> Arguments {
-    let retry = options.delayed_retry;
+fn arguments_of_options(own: OptionArguments) -> Arguments {
+    let strategy = own.keeps_dead_letters.map(|keeps| if keeps { "at-least-once" } else { "at-most-once" });
     present(&json!({
-        "x-dead-letter-strategy": options.keeps_dead_letters.then_some("at-least-once"),
-        "x-delayed-retry-type": retry.map(|retry| retry.returns),
-        "x-delayed-retry-min": retry.map(|retry| retry.min_ms),
-        "x-delayed-retry-max": retry.map(|retry| retry.max_ms),
+        "x-dead-letter-strategy": strategy,
+        "x-delayed-retry-type": if own.is_retry_disabled { json!("disabled") } else { json!(own.retry_type) },
+        "x-delayed-retry-min": own.retry_min_ms,
+        "x-delayed-retry-max": own.retry_max_ms,
     }))
 }
 
@@ -69,16 +69,11 @@ impl Versions {
         &self,
         name: &QueueName,
         queue: &DeclaredQueue,
-        options: DeclaredOptions,
+        options: OptionArguments,
     ) -> Option<Declaration> {
         let kind = if queue.settings.is_quorum() { "quorum" } else { "classic" };
         let mut own = arguments_of(queue.without_policy.as_deref().unwrap_or(&queue.settings));
-        // The origin of an option is not stored. It is the queue's own unless the old policy has it.
-        let old = self.0[0].for_queue(name.as_str(), kind, &own);
-        let is_own = |key: &str| {
-            !old.contains_key(if key.starts_with("x-delayed") { "x-delayed-retry-type" } else { key })
-        };
-        own.extend(arguments_of_options(options).into_iter().filter(|(key, _)| is_own(key)));
+        own.extend(arguments_of_options(options));
         let mut policy = self.changed(|policies| policies.for_queue(name.as_str(), kind, &own))?;
         policy.insert("x-queue-type".to_owned(), kind.into());
         Some(declaration(name, (queue.settings.durable, queue.settings.auto_delete), &own, &policy))
@@ -95,7 +90,6 @@ impl Versions {
 
     fn exchange(&self, name: &str, record: &ExchangeRecord) -> Option<Declaration> {
         let is_open = (record.has_policy || record.alternate.is_none())
-            && !name.starts_with("amq.")
             && name != windlass_core::requests::EVENTS_EXCHANGE;
         let policy = self.changed(|policies| policies.for_exchange(name)).filter(|_| is_open)?;
         let own = present(&json!({"x-delayed-type": record.is_delayed.then_some(record.kind)}));
@@ -114,15 +108,23 @@ impl Versions {
     }
 }
 
-/// Returns the declarations for the objects whose policy changes, if `declaration` replaces the policies.
+/// Returns the JSON of the policies that are stored after the import of those in `json`.
+pub(super) fn after_import(table: &Topology, json: &str, replace: bool) -> Result<String, String> {
+    let stored = PolicyLists::parse(table.policies().map_or("{}", |stored| stored))?;
+    Ok(json!(stored.merged(PolicyLists::parse(json)?, replace)).to_string())
+}
+
+/// Returns the declarations for the objects whose policy changes, if `declaration` changes the policies.
 pub(crate) fn affected_by(table: &Topology, declaration: &Declaration) -> Vec<Declaration> {
-    let Declaration::Policies { json: Some(new) } = declaration else { return Vec::new() };
-    let [Ok(old), Ok(new)] = [table.policies().map_or("{}", |old| old), new].map(Policies::parse) else {
+    let Declaration::Policies { json: Some(json), replace } = declaration else { return Vec::new() };
+    let Ok(new) = after_import(table, json, *replace) else { return Vec::new() };
+    let [Ok(old), Ok(new)] = [table.policies().map_or("{}", |old| old), &new].map(Policies::parse) else {
         return Vec::new();
     };
     let versions = Versions([old, new]);
     let queues = table.queues().filter(|(_, queue)| !queue.is_implicit && !queue.settings.exclusive);
-    let queues = queues.filter_map(|(name, queue)| versions.queue(name, queue, table.options(name)));
+    let queues =
+        queues.filter_map(|(name, queue)| versions.queue(name, queue, table.options(name).arguments));
     let streams = table.streams().filter_map(|(name, stream)| versions.stream(name, stream.declared?));
     queues
         .chain(streams)

@@ -21,6 +21,7 @@ use super::channel::Arriving;
 use super::dead_letter::{Death, Letter, TOO_LONG, route};
 use super::error::{AmqpError, ReplyCode};
 use super::frame::put_content;
+use super::is_celery_control;
 use super::message::{Message, MessageJob, Properties};
 use super::method::Method;
 use super::session::AmqpSession;
@@ -76,6 +77,8 @@ struct OpenPublish {
 struct Gathered {
     messages: Outgoing,
     publishes: Vec<u64>,
+    /// Whether one of the messages is not a [reply](Routed::is_reply).
+    has_new_work: bool,
 }
 
 /// Tracks the messages that a connection has published and that have not been stored yet.
@@ -91,6 +94,7 @@ pub(super) struct Publishes {
     bytes: usize,
     open: BTreeMap<u64, OpenPublish>,
     count: u64,
+    had_new_work: bool,
     in_flight: Arc<AtomicUsize>,
     sender: mpsc::Sender<Stored>,
 }
@@ -110,6 +114,7 @@ impl Publishes {
             bytes: 0,
             open: BTreeMap::new(),
             count: 0,
+            had_new_work: false,
             in_flight,
             sender,
         };
@@ -129,14 +134,24 @@ impl Publishes {
         !self.shared.publishes.is_empty() || self.order.has_transfers()
     }
 
-    /// Returns whether this connection has published any message.
-    pub(super) fn were_any(&self) -> bool {
-        self.count > 0
+    /// Returns whether this connection has published messages of a sort that the lack of room blocks.
+    pub(super) fn would_be_blocked(&self) -> bool {
+        self.had_new_work || self.count > 0 && !self.admits_replies()
+    }
+
+    fn admits_replies(&self) -> bool {
+        self.router.room().admits(Origin::Transfer.rules().room)
     }
 
     /// Adds a message to a batch. The message must have at least one destination. `refused_by` names the
     /// queues that have refused it, or have refused the message that it is a dead letter of.
-    fn add(&mut self, publisher: Publisher, (job, copies, streams): Addressed, refused_by: &[QueueName]) {
+    fn add(
+        &mut self,
+        publisher: Publisher,
+        (job, copies, streams): Addressed,
+        refused_by: &[QueueName],
+        is_reply: bool,
+    ) {
         let is_shared = copies.len() > 1 || !streams.is_empty();
         // A conflict on a unique key fails the whole batch, so such a job is sent in a batch of its own.
         let needs_own_batch = job.unique().is_some_and(|unique| unique.on_conflict == OnConflict::Refuse);
@@ -152,6 +167,8 @@ impl Publishes {
         };
         gathered.messages.add_partly_refused(job, (copies, refused_by), (&streams, None));
         gathered.publishes.push(self.count);
+        gathered.has_new_work |= !is_reply;
+        self.had_new_work |= !is_reply;
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
         }
@@ -166,7 +183,8 @@ impl Publishes {
     pub(super) fn flush(&mut self) {
         self.bytes = 0;
         let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
-        for Gathered { messages, publishes } in std::mem::take(&mut self.gathered).into_values().chain(shared)
+        for Gathered { messages, publishes, has_new_work } in
+            std::mem::take(&mut self.gathered).into_values().chain(shared)
         {
             let (sender, in_flight) =
                 (self.sender.clone(), CountedBytes::new(&self.in_flight, messages.bytes()));
@@ -181,7 +199,8 @@ impl Publishes {
             });
             // If a queue is busy or the disk is full, the router waits instead of refusing the messages,
             // because most clients would not notice a refusal.
-            self.router.publish((Origin::Message, &self.order), messages, Vec::new(), then);
+            let origin = if has_new_work { Origin::Message } else { Origin::Transfer };
+            self.router.publish((origin, &self.order), messages, Vec::new(), then);
         }
     }
 
@@ -233,6 +252,9 @@ pub(super) struct Routed {
     refused_by: Vec<QueueName>,
     /// The dead letters from the queues that refused the message.
     letters: Vec<Letter>,
+    /// Whether it goes to a temporary queue by that queue's name, or as a control message of Celery. A
+    /// consumer finishes no request without these, so a quota that blocked them would never be freed.
+    is_reply: bool,
 }
 
 impl Routed {
@@ -245,6 +267,7 @@ impl Routed {
             streams: Vec::new(),
             refused_by: Vec::new(),
             letters: Vec::new(),
+            is_reply: false,
         }
     }
 
@@ -285,7 +308,6 @@ impl AmqpSession {
     /// Routes and publishes a fully received message.
     pub(super) fn publish(&mut self, number: u16, arrived: Arriving) -> Result<(), AmqpError> {
         let Arriving { mut message, mandatory, .. } = arrived;
-        self.notify_if_blocked(true);
         let now = self.state.now().wall;
         let (job, targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
             let reason =
@@ -297,6 +319,11 @@ impl AmqpSession {
             self.state.router().traffic().count(now, &message.exchange, None);
         }
         let Targets { queues, streams, .. } = targets;
+        let is_reply = (message.exchange.is_empty() || is_celery_control(&message.exchange))
+            && streams.is_empty()
+            && queues.iter().all(|(_, settings)| settings.is_temporary())
+            && self.publishes.admits_replies();
+        self.notify_if_blocked(!is_reply);
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
@@ -308,7 +335,7 @@ impl AmqpSession {
                 copies.push(Recipient::of(queue, job.copy_for(&settings, now)));
             }
         }
-        let mut routed = Routed { copies, streams, ..Routed::new(message, mandatory, job.job) };
+        let mut routed = Routed { copies, streams, is_reply, ..Routed::new(message, mandatory, job.job) };
         self.refuse_for_length(&mut routed, &full);
         let all_transactions = Arc::clone(&self.state.inner.transaction_bytes);
         let channel = self.channel(number)?;
@@ -325,6 +352,11 @@ impl AmqpSession {
             opened,
             publish,
         });
+        if publisher == Publisher::Unconfirmed && !routed.streams.is_empty() {
+            // This publisher will not send the message again, so a subscription must deliver it later.
+            let forwards = full.iter().filter(|(_, it)| it.dead_letters_refused && it.dead_letter.is_some());
+            routed.refused_by = forwards.map(|(queue, _)| queue.name().clone()).collect();
+        }
         self.send(number, routed, publisher);
         Ok(())
     }
@@ -418,7 +450,7 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters } = routed;
+        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters, is_reply } = routed;
         // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
         let last = if copies.is_empty() && streams.is_empty() {
             letters.pop().map(|last| (last.job, last.copies, last.streams))
@@ -427,10 +459,10 @@ impl AmqpSession {
         };
         let of_letters = if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed };
         for letter in letters {
-            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by);
+            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by, false);
         }
         if let Some(last) = last {
-            return self.publishes.add(publisher, last, &refused_by);
+            return self.publishes.add(publisher, last, &refused_by, is_reply);
         }
         if !refused_by.is_empty() {
             return self.notify_publishers(vec![(publisher, false)]);

@@ -309,7 +309,8 @@ impl AmqpSession {
         self.flush();
         self.close_channel(number).await;
         let (class, method) = self.method;
-        let close = Method::ChannelClose { code: error.code.0, text: error.reply_text(), class, method };
+        let text = error.in_namespace(&self.access.scope().record.name).reply_text();
+        let close = Method::ChannelClose { code: error.code.0, text, class, method };
         close.put(&mut self.out, number);
         self.channels.insert(number, Channel { is_closing: true, ..Channel::default() });
     }

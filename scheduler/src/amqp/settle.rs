@@ -31,6 +31,8 @@ pub(super) enum Settlement {
     Rejected,
     /// The connection was lost through no fault of the client, so the delivery does not count.
     Interrupted,
+    /// The message was not sent, and waits in its queue for this many milliseconds.
+    Postponed(u64),
 }
 
 /// A delivered message that has not been settled.
@@ -57,7 +59,8 @@ impl Unacked {
         (job, token): (&Job, Token),
         rules: DeliveryRules,
     ) -> Unacked {
-        let (is_kept, is_last) = (!is_message(job) || job.is_dead_lettered(), rules.is_last_delivery(job));
+        let is_kept = !is_message(job) || job.is_dead_lettered();
+        let is_last = rules.is_last_delivery(job);
         let retry = rules.delayed_retry.map(|retry| (retry, job.returns()));
         Unacked { consumer, queue, id: job.id, token, bytes: job.weight() as u64, is_kept, is_last, retry }
     }
@@ -67,6 +70,7 @@ impl Unacked {
         let why = match how {
             Settlement::Acknowledged => return Verdict::Done(None),
             Settlement::Interrupted => return Verdict::Snooze { ms: 0 },
+            Settlement::Postponed(ms) => return Verdict::Snooze { ms },
             Settlement::Rejected => "rejected by its consumer".to_owned(),
             _ if self.is_last && is_failure => TOO_MANY_DELIVERIES.to_owned(),
             _ => {
@@ -169,7 +173,12 @@ impl AmqpSession {
         let Some(channel) = self.channels.get_mut(&number) else { return Err(not_open(number)) };
         let mut ended = 0;
         for (tag, how) in settled {
-            if let Some(message) = channel.unacked.remove(&tag) {
+            if let Some(mut message) = channel.unacked.remove(&tag) {
+                if how != Settlement::Acknowledged && !message.is_kept {
+                    // The queue may have got its dead-letter exchange after the message had arrived.
+                    let settings = self.state.router().settings_of(message.queue.name());
+                    message.is_kept = settings.is_some_and(|settings| settings.dead_letter.is_some());
+                }
                 self.ended.push(message, how);
                 ended += 1;
             } else if let Some(id) = channel.unacked_of_streams.remove(&tag) {

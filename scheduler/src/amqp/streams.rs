@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use windlass_core::access::Operation;
@@ -31,6 +32,9 @@ const MAX_BYTES: &str = "x-max-length-bytes";
 pub(super) const OFFSET: &str = "x-stream-offset";
 /// The arguments of `queue.declare` that have an effect on a stream.
 pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
+/// How long a client may hold the memory of a page without taking a byte, while other readers need it.
+const STALL: Duration = Duration::from_secs(30);
+
 /// An event from a stream consumer to its connection.
 pub(super) enum StreamEvent {
     /// The stream has a message for it.
@@ -48,6 +52,21 @@ pub(super) struct StreamReads {
     last: Option<ConsumerId>,
     /// The memory of a large page in the output buffer, and the number of written bytes at which it ends.
     pub(super) unwritten: Option<(u64, PageMemory)>,
+    /// When that page was added to the buffer.
+    buffered_at: Option<Instant>,
+}
+
+impl StreamReads {
+    /// Resolves when the connection must be closed to free the memory of its page.
+    pub(super) async fn stalled(&self, last_write: Instant, others_wait: impl Fn() -> bool) {
+        let Some(buffered_at) = self.buffered_at.filter(|_| self.unwritten.is_some()) else {
+            return std::future::pending().await;
+        };
+        tokio::time::sleep_until(buffered_at.max(last_write) + STALL).await;
+        while !others_wait() {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
 }
 
 /// A consumer of a stream.
@@ -165,7 +184,7 @@ impl AmqpSession {
         request: &Consume,
     ) -> Result<(), AmqpError> {
         self.allow(Operation::ReadStream, Some(&name))?;
-        let credit = self.channel(number)?.consumer_prefetch;
+        let credit = self.channel(number)?.stream_prefetch;
         if credit == 0 {
             return Err(precondition(format!(
                 "consumer prefetch count is not set for stream queue '{name}' in vhost '/'"
@@ -198,7 +217,14 @@ impl AmqpSession {
             listed: router.connect_reader(stream, format!("amqp: {tag}"), offset),
             tag,
             name,
-            cursor: StreamCursor { stream, offset, selection: Arc::default(), size, lane: Lane::Clients },
+            cursor: StreamCursor {
+                stream,
+                offset,
+                selection: Arc::default(),
+                size,
+                lane: Lane::Clients,
+                times_out: false,
+            },
             credit,
             waiting: None,
             deleted,
@@ -234,7 +260,7 @@ impl AmqpSession {
 
     /// Starts the read of the next consumer that has messages and credit, if the output buffer has room.
     pub(super) fn deliver_streams(&mut self) {
-        let StreamReads { reading, last, unwritten } = &self.stream_reads;
+        let StreamReads { reading, last, unwritten, .. } = &self.stream_reads;
         if reading.is_some() || unwritten.is_some() || self.out.len() >= DELIVERY_BUFFER_BYTES {
             return;
         }
@@ -297,6 +323,7 @@ impl AmqpSession {
             put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
         }
         if memory.is_counted() {
+            self.stream_reads.buffered_at = Some(Instant::now());
             self.stream_reads.unwritten = Some((self.written + self.out.len() as u64, memory));
         }
         if next >= end {
@@ -332,6 +359,17 @@ impl AmqpSession {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_is_stalled_only_if_it_holds_memory_that_others_wait_for() {
+        for (holds, others_wait) in [(true, true), (true, false), (false, true)] {
+            let (unwritten, now) = (holds.then(Default::default), Instant::now());
+            let reads = StreamReads { unwritten, buffered_at: Some(now), ..StreamReads::default() };
+            let stalled = tokio::time::timeout(2 * STALL, reads.stalled(now, || others_wait)).await;
+            assert_eq!(stalled.is_ok(), holds && others_wait);
+            assert!(now.elapsed() >= STALL);
+        }
+    }
 
     #[test]
     fn age_has_digits_and_one_of_the_units_of_rabbitmq() {

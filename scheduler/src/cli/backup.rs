@@ -144,7 +144,12 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
             }
         }
     };
-    let first = copy_from(&args.client, staging).await?;
+    let first = match copy_from(&args.client, staging).await {
+        Err(error) if error.exit == Exit::Unreachable => {
+            return Err(explain(error, &args.client.named_namespace()?.unwrap_or_default()));
+        }
+        first => first?,
+    };
     let (catalog, mut all) = (first.catalog.clone(), vec![first]);
     if from.is_none() && args.client.named_namespace()?.is_none() {
         for record in catalog.active().filter(|record| !record.name.is_default()) {

@@ -24,6 +24,7 @@ use super::error::CliError;
 use super::output::{Output, one_line};
 use super::value;
 use crate::amqp::import::rehearse;
+use crate::amqp::policies::{Policies, PolicyLists};
 
 /// The maximum number of characters in a line of the report.
 const LINE_CHARS_MAX: usize = 2_000;
@@ -49,6 +50,9 @@ pub(crate) enum Verb {
         /// Print what would happen, and change nothing
         #[arg(long)]
         dry_run: bool,
+        /// Delete the stored policies of the file's virtual hosts that are not in the file
+        #[arg(long)]
+        replace_policies: bool,
     },
 }
 
@@ -79,7 +83,7 @@ struct Counts {
 
 /// Runs `windlass import`.
 pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
-    let Verb::Rabbitmq { file, dry_run } = args.verb;
+    let Verb::Rabbitmq { file, dry_run, replace_policies } = args.verb;
     let definitions =
         Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
     block_on(async move {
@@ -87,14 +91,18 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
         let namespaces = namespaces(&definitions, args.client.named_namespace()?.as_ref(), &mut report);
         let mut imports = Vec::new();
         for (host, namespace) in &namespaces {
-            match objects::of(&definitions, host, &mut report.notes) {
-                Ok(objects) => imports.push(Import::new(host, namespace, objects)),
+            match definitions.policies_of(host).and_then(|lists| Policies::of(lists, &mut Vec::new())) {
+                Ok(_) => imports.push(Import::new(host, namespace)),
                 Err(why) => {
                     report.refused.push(format!("virtual host {host:?}: {why}; correct it in the file"));
                 }
             }
         }
-        session::run(&args.client, &mut imports, dry_run).await?;
+        let source = (&definitions, replace_policies);
+        if !session::run(&args.client, source, &mut imports, dry_run, &mut report.notes).await? {
+            super::output::note("nothing was changed");
+            return Ok(());
+        }
         for Import { host, namespace, objects, is_new, outcomes } in imports {
             report.count(
                 Counts { virtual_host: host, namespace, is_new, ..Counts::default() },
@@ -160,9 +168,10 @@ pub fn fuzz_definitions(bytes: &[u8]) {
     let mut report = Report { notes: definitions.left_out(), ..Report::default() };
     let namespaces = namespaces(&definitions, None, &mut report);
     for host in namespaces.keys() {
-        let Ok(objects) = objects::of(&definitions, host, &mut report.notes) else { continue };
+        let stored = (PolicyLists::default(), false);
+        let Ok(objects) = objects::of(&definitions, host, stored, &mut report.notes) else { continue };
         let empty = (Topology::default(), TopologyLimits::default());
-        let outcomes = rehearse(empty, &Caller::process(), &objects, |_| false);
+        let outcomes = rehearse(empty, &Caller::process(), &objects, |_| None);
         assert_eq!(outcomes.len(), objects.len());
         report.count(Counts::default(), &objects, outcomes);
     }
@@ -175,7 +184,7 @@ impl Report {
     fn count(&mut self, mut counts: Counts, objects: &[Declaration], outcomes: Vec<Declared>) {
         for (object, outcome) in objects.iter().zip(outcomes) {
             match outcome {
-                Declared::Described { is_changed, text } => {
+                Declared::Described { is_changed, text, .. } => {
                     let (host, label) = (&counts.virtual_host, objects::label(object));
                     let lines = text.lines().filter(|line| !line.is_empty());
                     self.notes.extend(lines.map(|line| format!("in {host}, {label}: {line}")));
@@ -194,7 +203,7 @@ impl Report {
                         counts.virtual_host
                     ));
                 }
-                Declared::Unchanged => counts.unchanged += 1,
+                Declared::Unchanged | Declared::Policies(_) => counts.unchanged += 1,
                 Declared::Refused(why) => {
                     counts.refused += 1;
                     self.refused.push(format!(

@@ -163,30 +163,48 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             Verb::Restore(args) => restore::run(&server, &args, out).await,
             Verb::Unpin { name } => set(&server, name, pin(None), out).await,
             Verb::Delete { name, force, yes } => {
-                if force && !yes && std::io::stdin().is_terminal() && !may_delete(&server, &name).await? {
-                    output::note("nothing was deleted");
-                    return Ok(());
-                }
-                let done = format!("namespace {name} deleted");
-                server.show(Request::DeleteNamespace { name, force }, out, |_: u64| out.line(done)).await
+                delete(&server, &name, force, force && !yes && std::io::stdin().is_terminal(), out).await
             }
         }
     })
 }
 
+async fn delete(
+    server: &Server,
+    name: &NamespaceName,
+    force: bool,
+    asks: bool,
+    out: Output,
+) -> Result<(), CliError> {
+    let send = async |force| {
+        let print = |_: u64| out.line(format!("namespace {name} deleted"));
+        server.show(Request::DeleteNamespace { name: name.clone(), force }, out, print).await
+    };
+    // Only the refusal counts the stored jobs; the list of namespaces lacks them.
+    let refusal = match send(force && !asks).await {
+        Err(refusal) if asks => refusal,
+        done => return done,
+    };
+    let Some((content, _)) = refusal.text.split_once("; pass --force") else { return Err(refusal) };
+    if may_delete(server, name, content).await? {
+        return send(true).await;
+    }
+    output::note("nothing was deleted");
+    Ok(())
+}
+
 /// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.
-async fn may_delete(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
+async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Result<bool, CliError> {
     let read = async || {
         let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
         Ok::<_, CliError>(all.into_iter().find(|view| view.name == *name))
     };
     let Some(view) = read().await? else { return Ok(true) };
-    let content = match view.figures.content() {
-        _ if view.owner.is_none() || view.is_unknown() => "has no owner that could count its jobs".to_owned(),
-        Some(content) => format!("{content}, and stores {}", bytes(view.figures.bytes)),
-        None => return Ok(true),
+    let size = match view.figures.bytes {
+        0 => String::new(),
+        size => format!(" ({})", bytes(size)),
     };
-    if !output::confirmed(format!("namespace {name} {content}; delete it with all its data?"))? {
+    if !output::confirmed(format!("{content}; delete it with all its data{size}?"))? {
         return Ok(false);
     }
     let now = read().await?.map_or(0, |now| now.figures.jobs);

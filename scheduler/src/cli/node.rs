@@ -111,6 +111,7 @@ async fn wait_until_left(server: &Server, node: &str, timeout: Duration) -> Resu
     }
 }
 
+/// Returns the namespaces that have yet to move. If there are none, it warns about those that have failed.
 async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<String>, CliError> {
     // An operator of `default` may manage nodes without the right to list the namespaces.
     let Ok(all) = server.get::<Vec<NamespaceView>>(Request::ListNamespaces).await else {
@@ -122,7 +123,13 @@ async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<Strin
         Some(owner) => owner == node,
         None => view.state == NamespaceState::Active && view.error.is_none(),
     };
-    Ok(all.iter().filter(is_waiting).map(|view| view.name.to_string()).collect())
+    let waiting: Vec<_> = all.iter().filter(is_waiting).map(|view| view.name.to_string()).collect();
+    for view in all.iter().filter(|view| waiting.is_empty() && view.owner.is_none()) {
+        if let Some(error) = &view.error {
+            super::output::note(format!("windlass: no node serves namespace {}: {error}", view.name));
+        }
+    }
+    Ok(waiting)
 }
 
 /// Returns the name of the node that owns the queues, or of the responding node if there is no owner.

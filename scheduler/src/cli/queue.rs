@@ -168,6 +168,10 @@ async fn delete_one(
     let deleted = match server.call(request(!args.yes)).await {
         Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
             let counted = deletion::count_for(server, &request(false)).await?;
+            // No answer would allow the deletion of a queue that a workflow uses.
+            if counted.is_some_and(|counted| counted.workflows > 0) && std::io::stdin().is_terminal() {
+                return Err(refusal);
+            }
             if !may_delete(&refusal.text, "it anyway")? {
                 output::note(format!("queue {queue} was not deleted"));
                 return Ok(());

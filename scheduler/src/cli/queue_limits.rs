@@ -25,11 +25,11 @@ pub(crate) struct LimitsArgs {
     #[arg(long, value_name = "KIND", conflicts_with = "group")]
     kind: Option<String>,
     /// Maximum number of jobs that run concurrently, across all workers; 0 pauses a group or kind
-    #[arg(long, value_name = "JOBS")]
-    at_once: Option<u32>,
+    #[arg(long, value_name = "JOBS|none", value_parser = at_once)]
+    at_once: Option<Limit<u32>>,
     /// Rate limit: at most JOBS jobs start within any period of length TIME, such as 100/1m or 10/s
-    #[arg(long, value_name = "JOBS/TIME", value_parser = start_rate)]
-    rate: Option<StartRate>,
+    #[arg(long, value_name = "JOBS/TIME|none", value_parser = rate)]
+    rate: Option<Limit<StartRate>>,
     /// Number of jobs that may start at once after an idle period; set it to the job count of --rate to allow
     /// the whole quota at once [default: a tenth of the rate]
     #[arg(long, value_name = "JOBS", requires = "rate")]
@@ -62,6 +62,20 @@ pub(crate) struct LimitsArgs {
 
 fn limit(typed: &str, parse: fn(&str) -> Result<u64, String>) -> Result<Setting, String> {
     Setting::parse(typed, "none", parse).map_err(|why| format!("{why}; 'none' removes the limit"))
+}
+
+/// The value of a flag, which is `None` for `none`.
+type Limit<T> = Option<T>;
+
+fn at_once(typed: &str) -> Result<Limit<u32>, String> {
+    max_length(typed)?.0.map(u32::try_from).transpose().map_err(|_| format!("the maximum is {}", u32::MAX))
+}
+
+fn rate(typed: &str) -> Result<Limit<StartRate>, String> {
+    if typed.trim().eq_ignore_ascii_case("none") {
+        return Ok(None);
+    }
+    start_rate(typed).map(Some).map_err(|why| format!("{why}; 'none' removes the limit"))
 }
 
 fn max_length(typed: &str) -> Result<Setting, String> {
@@ -106,9 +120,13 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         off,
         ..
     } = args;
-    let rate = rate.map(|rate| StartRate { burst, ..rate });
-    let given = GroupLimits { at_once, rate, weight, in_order, dead_blocks };
-    let sets = off || !given.is_empty();
+    if burst.is_some() && rate == Some(None) {
+        return Err(CliError::usage("--burst cannot be combined with --rate none"));
+    }
+    let rate = rate.map(|rate| rate.map(|rate| StartRate { burst, ..rate }));
+    let given = GroupLimits { weight, in_order, dead_blocks, ..GroupLimits::default() };
+    let sets = off || at_once.is_some() || rate.is_some() || !given.is_empty();
+    let new_rate = |known| rate.map_or(known, |rate| keeping_burst(rate, known));
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let known = async || match off {
         true => Ok(GroupsView::default()),
@@ -122,7 +140,11 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         (_, Some(groups), _) if sets => {
             let groups = groups.trim().to_owned();
             let known = known().await?.limits_of(&groups);
-            let limits = GroupLimits { rate: keeping_burst(rate, known.rate), ..given }.or(known);
+            let limits = GroupLimits {
+                at_once: at_once.unwrap_or(known.at_once),
+                rate: new_rate(known.rate),
+                ..given.or(known)
+            };
             let view: GroupsView =
                 server.get(Request::SetGroupLimits { queue, groups: groups.clone(), limits }).await?;
             note_narrower(&view, &groups);
@@ -131,14 +153,12 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         (_, _, Some(kind)) if sets => {
             let known = known().await?.kinds.into_iter().find(|known| known.kind == kind);
             let known = known.map(|known| known.limits).unwrap_or_default();
-            let limits = QueueLimits {
-                at_once: at_once.or(known.at_once),
-                rate: keeping_burst(rate, known.rate).or(known.rate),
-            };
+            let limits =
+                QueueLimits { at_once: at_once.unwrap_or(known.at_once), rate: new_rate(known.rate) };
             Request::SetKindLimits { queue, kind, limits }
         }
         (_, None, None) => {
-            return of_queue(&server, queue, (QueueLimits { at_once, rate }, length), off, out).await;
+            return of_queue(&server, queue, (at_once, rate), length, off, out).await;
         }
         _ => Request::ListGroups { queue },
     };
@@ -155,20 +175,21 @@ fn keeping_burst(given: Option<StartRate>, known: Option<StartRate>) -> Option<S
 async fn of_queue(
     server: &Server,
     queue: QueueName,
-    (given, given_length): (QueueLimits, [Option<Setting>; 2]),
+    (at_once, rate): (Option<Limit<u32>>, Option<Limit<StartRate>>),
+    given_length: [Option<Setting>; 2],
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
     let mut change = SettingsChange::default();
-    change.at_once = given.at_once.map(Some).or(off.then_some(None));
-    let known = match given.rate.filter(|_| !off) {
+    change.at_once = at_once.or(off.then_some(None));
+    let known = match rate.flatten().filter(|_| !off) {
         Some(_) => {
             or_none::<QueueLimitsView>(server.get(Request::GetQueueLimits { queue: queue.clone() }).await)?
                 .rate
         }
         None => None,
     };
-    change.rate = keeping_burst(given.rate, known).map(Some).or(off.then_some(None));
+    change.rate = rate.map(|rate| keeping_burst(rate, known)).or(off.then_some(None));
     [change.max_length, change.max_bytes] =
         given_length.map(|flag| flag.map(|it| it.0).or(off.then_some(None)));
     let sets = change != SettingsChange::default();

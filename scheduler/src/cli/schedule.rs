@@ -154,7 +154,7 @@ enum OverlapFlag {
     Cancel,
 }
 
-/// Asks on a terminal before a schedule is replaced by one with another job or other times.
+/// Asks on a terminal before a schedule is replaced by a different one.
 async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliError> {
     let (Request::PutSchedule(new), true) = (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
     else {
@@ -163,11 +163,15 @@ async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliErro
     match server.call(Request::GetSchedule { name: new.name.clone() }).await {
         Ok(Response::Schedule(view)) => {
             let old = &view.spec;
+            let options = |spec: &ScheduleSpec| {
+                (spec.catch_up, spec.job.priority, spec.job.options.clone().unwrap_or_default())
+            };
             let changes = [
                 ("kind", old.job.kind != new.job.kind),
                 ("payload", old.job.payload != new.job.payload),
                 ("queue", old.queue != new.queue),
                 ("times", old.when != new.when || old.zone != new.zone),
+                ("options (those not given are reset)", options(old) != options(new)),
             ];
             let changed: Vec<_> = changes.into_iter().filter(|it| it.1).map(|it| it.0).collect();
             let kind = crate::cli::output::cell(&old.job.kind);

@@ -49,7 +49,9 @@ const DRAIN: Duration = Duration::from_secs(1);
 struct ShellPayload {
     /// Command line for `sh -c`.
     command: String,
-    /// Working directory of the command. Defaults to the worker's working directory.
+    /// Working directory of the command. Defaults to the worker's working directory. Ignoring other
+    /// programs' names for it would run the command in the wrong place.
+    #[serde(alias = "cwd", alias = "directory", alias = "workdir", alias = "working_dir")]
     dir: Option<PathBuf>,
     /// Additional environment variables for the command.
     #[serde(default)]
@@ -108,9 +110,14 @@ async fn run(payload: &Payload, context: &ShellContext, stop: impl Future<Output
         // Retrying cannot fix an invalid payload.
         Err(why) => return Verdict::dead(why),
     };
+    let place = line.dir.as_ref().map(|dir| format!(" in {}", dir.display()));
+    let failure = |why| format!("could not start the command{}: {why}", place.unwrap_or_default());
     match spawn(line, context) {
         Ok((child, group)) => watch(child, group, stop).await,
-        Err(why) => Verdict::retry(format!("could not start the command: {why}")),
+        Err(why) if why.kind() == std::io::ErrorKind::ArgumentListTooLong => {
+            Verdict::dead(format!("{}; put a long command into a script", failure(why)))
+        }
+        Err(why) => Verdict::retry(failure(why)),
     }
 }
 
@@ -408,6 +415,16 @@ mod tests {
             text(sh("{\"command\":\"pwd; echo $A\",\"dir\":\"/\",\"env\":{\"A\":\"b\"}}").await),
             "/\nb\n"
         );
+    }
+
+    #[tokio::test]
+    async fn command_that_cannot_start_names_its_directory_or_is_dead_if_it_is_too_long() {
+        let missing = sh(r#"{"command":"true","cwd":"/no/such"}"#).await;
+        assert!(
+            matches!(&missing, Verdict::Retry { error, .. } if error.contains("in /no/such")),
+            "{missing:?}"
+        );
+        assert!(matches!(sh(&format!("{:?}", " ".repeat(3 << 20))).await, Verdict::Dead { .. }));
     }
 
     #[tokio::test]

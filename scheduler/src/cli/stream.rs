@@ -194,7 +194,11 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
 }
 
 /// Estimates how many messages a change of the limits deletes.
-async fn count_deleted(server: &Server, stream: &QueueName, change: &StreamChange) -> Result<u64, CliError> {
+pub(super) async fn count_deleted(
+    server: &Server,
+    stream: &QueueName,
+    change: &StreamChange,
+) -> Result<u64, CliError> {
     let Ok(view) = server.get::<Box<StreamView>>(Request::GetStream { stream: stream.clone() }).await else {
         return Ok(0);
     };
@@ -216,6 +220,10 @@ async fn count_deleted(server: &Server, stream: &QueueName, change: &StreamChang
     Ok(count)
 }
 
+pub(super) fn describe_deleted(stream: &QueueName, count: u64) -> String {
+    format!("this deletes about {} of stream {stream}", show::messages(count))
+}
+
 /// Says what lower limits would delete, and asks on a terminal whether to go on.
 async fn may_shorten(
     server: &Server,
@@ -224,7 +232,7 @@ async fn may_shorten(
     out: Output,
 ) -> Result<bool, CliError> {
     let count = count_deleted(server, stream, change).await?;
-    let found = format!("this deletes about {} of stream {stream}", show::messages(count));
+    let found = describe_deleted(stream, count);
     if count > 0 && std::io::stdin().is_terminal() {
         if !super::output::confirmed(format!("{found}; go on?"))? {
             return Ok(false);

@@ -59,7 +59,7 @@ use forward::set_reset_on_close;
 use health_probe::{HealthProbe, RequestHead, classify, is_complete, languages_of_page};
 
 pub use bidirectional_copy::{HALF_OPEN_MAX, LARGE_BUFFERS_MAX, STALL_MAX};
-pub(crate) use forward::{CertificateHash, Peer, PeerStream, certificate_hash};
+pub(crate) use forward::{Peer, PeerStream};
 pub use windlass_dashboard::RelayFigures;
 
 /// How long a new connection to a standby waits for an owner to become available. This is longer than most

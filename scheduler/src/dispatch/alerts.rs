@@ -68,6 +68,7 @@ impl DispatcherParts {
         alerts.extend(self.space_warnings());
         alerts.extend(self.new_failures(grant).await);
         alerts.extend(self.unrouted(grant));
+        alerts.extend(self.unrouted_letters(grant));
         alerts.extend(self.workflow_alerts(grant, &queues).await);
         alerts.sort_by_key(|alert| alert.code);
         Ok(alerts)
@@ -123,6 +124,7 @@ impl DispatcherParts {
             *text = format!("{text}; {}", self.advice_on_space());
         }
         texts.extend(self.allowance_problem());
+        texts.extend(self.clock.trouble());
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());
@@ -165,13 +167,24 @@ impl DispatcherParts {
         .collect()
     }
 
+    fn unrouted_letters(&self, grant: &Grant) -> Vec<Alert> {
+        let queues = self.router.queues_with_dead_letters().into_iter();
+        let alerts = queues.filter(|(queue, ..)| grant.covers(queue.name())).filter_map(|(queue, target, _)| {
+            let (name, count) = (queue.name(), queue.figures().unrouted_letters.load(Ordering::Relaxed));
+            let text = format!(
+                "the dead letters of queue {name} reach no queue; bind one to the exchange '{}'; waiting: {count}",
+                target.exchange
+            );
+            (count > 0).then(|| about(name, AlertCode::Unrouted, text))
+        });
+        alerts.take(NAMED_MAX).collect()
+    }
+
     fn unrouted(&self, grant: &Grant) -> Vec<Alert> {
         let now = self.clock.now().wall;
         // Celery and the queues' own events are published whether or not anybody listens.
         let is_optional = |name: &str| {
-            name == "celeryev"
-                || name.ends_with(".pidbox")
-                || name == windlass_core::requests::EVENTS_EXCHANGE
+            crate::amqp::is_celery_control(name) || name == windlass_core::requests::EVENTS_EXCHANGE
         };
         let traffic = self.router.traffic().list(now);
         let exchanges = traffic

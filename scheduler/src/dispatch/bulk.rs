@@ -45,6 +45,9 @@ pub struct BulkOperations {
     access: Access,
     clock: Clock,
     audit: Audit,
+    /// Each start has an audit entry, so the ids from before a restart are lower. A client that waits for one
+    /// of those must not get the outcome of another operation.
+    first_id: u64,
     known: Arc<Mutex<BTreeMap<u64, BulkEntry>>>,
 }
 
@@ -69,7 +72,7 @@ impl BulkOperations {
     /// Creates an empty list of operations.
     #[must_use]
     pub fn new(registry: QueueRegistry, (access, audit): (Access, Audit), clock: Clock) -> BulkOperations {
-        BulkOperations { registry, access, clock, audit, known: Arc::default() }
+        BulkOperations { registry, access, clock, first_id: audit.entries(), audit, known: Arc::default() }
     }
 
     /// Starts an operation on the current runtime. It ends early if the caller's access token is revoked.
@@ -110,7 +113,7 @@ impl BulkOperations {
                 let over = known.iter().find(|(_, entry)| entry.view.state.is_over()).map(|(id, _)| *id);
                 over.and_then(|id| known.remove(&id));
             }
-            let id = known.last_key_value().map_or(1, |(id, _)| id + 1);
+            let id = known.last_key_value().map_or(self.first_id, |(id, _)| id + 1);
             let view = BulkView {
                 id,
                 act: spec.act,

@@ -39,6 +39,7 @@ impl DispatcherParts {
             Request::WaitJob { id, timeout_ms } => {
                 self.one_job(grant, id, None, JobAct::Wait { timeout_ms }).await
             }
+            Request::WaitJobs { jobs, timeout_ms } => self.wait_jobs(grant, jobs, timeout_ms).await,
             Request::JobOf { queue, id, act } => self.one_job(grant, id, Some(&queue), act).await,
             Request::UpdateJob { id, queue, update } => self.update_job(grant, id, queue, update).await,
             Request::FindJob { queue, job } => self.find_by_key(grant, &queue, &job).await,
@@ -129,6 +130,7 @@ impl DispatcherParts {
             }
             Request::SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
             Request::Subscribe(topics) => self.change_routing(caller, Change::Subscribe(topics)).await,
+            Request::AddTopics(topics) => self.change_routing(caller, Change::AddTopics(topics)).await,
             Request::BindQueue(binding) => self.change_routing(caller, Change::BindQueue(binding)).await,
             Request::UnbindQueue(binding) => self.change_routing(caller, Change::UnbindQueue(binding)).await,
             Request::ListExchanges => Ok(self.list_exchanges(grant)),
@@ -255,6 +257,16 @@ impl DispatcherParts {
 
     async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
         accept_jobs(&mut jobs, &self.clock)?;
+        // A late reply would otherwise create a permanent queue that nobody reads.
+        if ["amq.gen-", "amq.rabbitmq.reply-to"].iter().any(|prefix| queue.as_str().starts_with(prefix))
+            && !self.router.is_declared(queue)
+            && self.registry.find(queue).is_none_or(|queue| queue.is_vacant())
+        {
+            let text = format!(
+                "there is no reply queue {queue}; its AMQP client has gone, or takes direct replies over AMQP only"
+            );
+            return Err(ApiError::new(ErrorCode::NotFound, text));
+        }
         self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
     }
 

@@ -200,11 +200,14 @@ impl DispatcherParts {
         timeout_ms: u64,
     ) -> Result<Box<JobView>, ApiError> {
         check_timeout(timeout_ms)?;
+        let turn = self.registry.wait_lookups.acquire().await;
         let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Read).await?);
+        drop(turn);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
         let ended = queue.ask_job(Command::Watch { reply: request, id, known: None });
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), ended).await;
+        let _turn = self.registry.wait_lookups.acquire().await;
         drop(watch);
         let Ok(answer) = answer else {
             let status = match self.get_job(Wanted { queue: Some(queue.name()), ..wanted }).await {

@@ -1,5 +1,7 @@
 //! Handles the requests about messages, exchanges and bindings, and the deletion of queues.
 
+use std::collections::BTreeMap;
+
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
@@ -90,9 +92,15 @@ impl DispatcherParts {
         }
         if dry_run {
             let table = (self.router.with_table(Topology::clone), self.router.limits());
-            let is_stored =
-                |name: &QueueName| self.registry.find(name).is_some_and(|queue| !queue.is_vacant());
-            return Ok(Response::Declared(import::rehearse(table, caller, objects, is_stored)));
+            let mut contents = BTreeMap::new();
+            for name in import::queues_of(&table.0, objects) {
+                if let Some(queue) = self.registry.find(&name).filter(|queue| !queue.is_vacant()) {
+                    let (jobs, ready) = (queue.facts().await?.jobs, queue.read(|it, _| it.length()).await?);
+                    contents.insert(name, import::Contents { jobs, ready });
+                }
+            }
+            let contents = |name: &QueueName| contents.get(name).copied();
+            return Ok(Response::Declared(import::rehearse(table, caller, objects, contents)));
         }
         let mut outcomes = Vec::new();
         for object in objects {

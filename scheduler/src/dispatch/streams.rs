@@ -43,14 +43,20 @@ impl DispatcherParts {
         Response::Streams(self.router.describe_streams(grant).map(shorten).collect())
     }
 
-    /// Returns the number of a stream, which is its incarnation, and checks that it is the expected one.
-    fn incarnation(&self, name: &QueueName, expected: Option<u64>) -> Result<StreamNo, ApiError> {
+    /// Returns the number of a stream and its incarnation, which must be the expected one.
+    async fn incarnation(
+        &self,
+        name: &QueueName,
+        expected: Option<u64>,
+    ) -> Result<(StreamNo, u64), ApiError> {
         let stream = self.router.stream_no(name)?;
-        if expected.is_none_or(|expected| expected == stream) {
-            return Ok(stream);
+        let incarnation = self.router.incarnation_base().await?.wrapping_add(stream);
+        if expected.is_none_or(|expected| expected == incarnation) {
+            return Ok((stream, incarnation));
         }
         let text = format!(
-            "stream {name} was deleted and created again, so its offsets have changed; start a new reader"
+            "stream {name} was deleted and created again, or restored from a backup, so its offsets have \
+             changed; start a new reader"
         );
         Err(ApiError::new(ErrorCode::Conflict, text))
     }
@@ -70,17 +76,22 @@ impl DispatcherParts {
             return invalid(format!("wait_ms must be at most {}", limits::FETCH_WAIT_MS_MAX));
         }
         let selection = Arc::new(Selection::parse(&read.topics, &read.filter)?);
-        let stream = self.incarnation(&read.stream, incarnation)?;
+        let is_continued = incarnation.is_some();
+        let (stream, incarnation) = self.incarnation(&read.stream, incarnation).await?;
         let stored = read.consumer.as_deref().map(|name| self.router.consumer_offset(stream, name));
         let start = stored.transpose()?.flatten().map_or(read.from, StreamStart::Offset);
         let offset = self.router.stream_offset(stream, start).await?;
         let _permit = (read.wait_ms > 0).then(|| self.router.admit_stream_reader()).transpose()?;
         let size = PageSize { messages, bytes: limits::STREAM_PAGE_BYTES_MAX };
-        let cursor = StreamCursor { stream, offset, selection, size, lane: Lane::Clients };
+        let cursor = StreamCursor { stream, offset, selection, size, lane: Lane::Clients, times_out: true };
         let stores_position = read.skip_deleted || read.consumer.is_some();
         let found =
             self.router.read_stream(cursor, (Duration::from_millis(read.wait_ms), stores_position)).await?;
         let may_skip = stores_position || !matches!(start, StreamStart::Offset(_));
+        // A first request for a deleted offset is a mistake, not a reader that has fallen behind.
+        if found.missed > 0 && matches!(start, StreamStart::Offset(_)) && (may_skip || is_continued) {
+            self.router.count_missed(stream, offset, found.missed, may_skip);
+        }
         if found.missed > 0 && !may_skip {
             let text = format!(
                 "offset {offset} of stream {} has been deleted; its first offset is {}",
@@ -89,15 +100,12 @@ impl DispatcherParts {
             );
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
-        if found.missed > 0 && matches!(start, StreamStart::Offset(_)) {
-            self.router.count_missed(stream, offset, found.missed);
-        }
         let mut messages: Vec<StreamMessage> = found.entries.into_iter().map(Into::into).collect();
         if let Some(first) = messages.first_mut() {
             first.payload.data = found.memory.attach(first.payload.data.clone());
         }
         let page = StreamPage::new(messages, found.next, found.end, found.missed);
-        Ok(IncarnationPage { page, incarnation: stream })
+        Ok(IncarnationPage { page, incarnation })
     }
 
     pub(super) async fn set_stream_consumer(
@@ -106,7 +114,7 @@ impl DispatcherParts {
         position: StreamStart,
         (if_new, incarnation): (bool, Option<u64>),
     ) -> Reply {
-        let stream = self.incarnation(&stream, incarnation)?;
+        let (stream, _) = self.incarnation(&stream, incarnation).await?;
         let view = self.router.set_consumer((stream, &consumer), position, if_new).await?;
         Ok(Response::StreamConsumer(Box::new(view)))
     }
@@ -151,6 +159,10 @@ impl DispatcherParts {
                 })
             };
             texts.extend(stream.consumers.iter().filter_map(describe).take(named_max - texts.len()));
+        }
+        if self.router.stream_readers_are_starved() {
+            let advice = "close the consumers that have stopped reading, or raise --memory";
+            texts.push(format!("readers of streams wait for the memory for large messages; {advice}"));
         }
         if bytes > limits::STREAMS_BYTES_ADVISED {
             let advised = size_text(limits::STREAMS_BYTES_ADVISED);

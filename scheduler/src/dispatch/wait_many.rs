@@ -1,5 +1,5 @@
-//! Waits for many jobs with one request. Each queue gets one message for all its jobs, so that a request for
-//! a thousand jobs does not fill the queue's mailbox.
+//! Waits for many jobs with one request. Each queue gets one message for the jobs that it has in memory, so
+//! that a request for a thousand jobs does not fill the queue's mailbox.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +10,13 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::limits::WAIT_JOBS_MAX;
 use windlass_core::queue::{Command, Reply};
-use windlass_core::requests::{ApiError, JobView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, Response};
 use windlass_dashboard::EndedJob;
 
 use super::DispatcherParts;
-use super::jobs::{Purpose, Wanted, no_job};
+use super::jobs::{Purpose, Wanted, check_timeout, no_job};
 use crate::queue::{Op, QueueHandle, next_request};
 
 /// No further job is added to a response of this size, in bytes.
@@ -25,6 +26,11 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const PAUSE_PER_JOB: Duration = Duration::from_micros(100);
 /// The longest time for which a response is held back after the first job has ended.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
+/// The number of jobs on disk that are registered in one message. Reading them blocks the queue.
+const STORED_AT_ONCE: usize = 8;
+
+/// The jobs of one queue, with their positions in the request.
+type JobsOfQueue = (QueueHandle, Vec<(usize, JobId)>);
 
 /// The waits that are registered with the queues. Dropping it cancels them.
 struct Registered(Vec<(QueueHandle, Vec<Op>)>);
@@ -51,7 +57,32 @@ impl Collector {
         }
     }
 
-    fn watch(&self, queue: QueueHandle, jobs: &[(usize, JobId)]) -> (QueueHandle, Vec<Op>) {
+    /// Returns when the jobs that have already ended are collected, so that a timeout of zero finds them. It
+    /// leaves out the remaining jobs on disk if reading them would hold back an outcome.
+    async fn register(self, all: Vec<JobsOfQueue>) -> Result<Registered, ApiError> {
+        let (mut registered, mut stored, begun) = (Registered(Vec::new()), Vec::new(), Instant::now());
+        for (queue, jobs) in all {
+            let split = queue.read(|queue, _| jobs.into_iter().partition(|(_, id)| queue.may_store(id)));
+            let (on_disk, in_memory): (Vec<_>, _) = split.await?;
+            registered.0.push((queue.clone(), self.watch(&queue, &in_memory)));
+            stored.push(on_disk);
+        }
+        for ((queue, cancellations), on_disk) in registered.0.iter_mut().zip(stored) {
+            queue.read(|_, _| ()).await?;
+            for part in on_disk.chunks(STORED_AT_ONCE) {
+                let has_outcome = self.outcomes.capacity() < self.outcomes.max_capacity();
+                if has_outcome && begun.elapsed() > GATHER_TIME_MAX {
+                    break;
+                }
+                cancellations.extend(self.watch(queue, part));
+                queue.read(|_, _| ()).await?;
+            }
+        }
+        Ok(registered)
+    }
+
+    /// Returns the operations that cancel the waits.
+    fn watch(&self, queue: &QueueHandle, jobs: &[(usize, JobId)]) -> Vec<Op> {
         let ops = |&(index, id): &(usize, JobId)| {
             let (reply, collector) = (next_request(), self.clone());
             let then = Box::new(move |answer: Result<Reply, ApiError>| {
@@ -65,7 +96,7 @@ impl Collector {
         };
         let (watches, cancellations) = jobs.iter().map(ops).unzip();
         queue.post_all(watches);
-        (queue, cancellations)
+        cancellations
     }
 }
 
@@ -75,6 +106,23 @@ fn size_of_view(view: &JobView) -> usize {
 }
 
 impl DispatcherParts {
+    /// Executes the native request.
+    pub(super) async fn wait_jobs(
+        &self,
+        grant: &Grant,
+        jobs: Vec<(JobId, Option<QueueName>)>,
+        timeout_ms: u64,
+    ) -> Result<Response, ApiError> {
+        check_timeout(timeout_ms)?;
+        if !(1..=WAIT_JOBS_MAX).contains(&jobs.len()) {
+            let text = format!("wait for 1 to {WAIT_JOBS_MAX} jobs at a time, not {}", jobs.len());
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        let ended = self.wait_for_jobs(grant, jobs, Duration::from_millis(timeout_ms)).await?;
+        let ended = ended.into_iter().filter_map(|(index, outcome)| Some((index.try_into().ok()?, outcome)));
+        Ok(Response::EndedJobs(ended.collect()))
+    }
+
     /// See [`windlass_dashboard::Backend::wait_for_jobs`].
     pub(super) async fn wait_for_jobs(
         &self,
@@ -82,6 +130,7 @@ impl DispatcherParts {
         jobs: Vec<(JobId, Option<QueueName>)>,
         timeout: Duration,
     ) -> Result<Vec<EndedJob>, ApiError> {
+        let deadline = Instant::now() + timeout;
         let (outcomes, received) = mpsc::channel(jobs.len().max(1));
         let collector = Collector { outcomes, bytes: Arc::default() };
         let mut by_queue = BTreeMap::new();
@@ -91,15 +140,8 @@ impl DispatcherParts {
                 Err(error) => collector.add(index, Err(error)),
             }
         }
-        let registered =
-            Registered(by_queue.into_values().map(|(queue, jobs)| collector.watch(queue, &jobs)).collect());
-        drop(collector);
-        let queues: Vec<_> = registered.0.iter().map(|(queue, _)| queue.clone()).collect();
-        for queue in queues {
-            // The jobs that have already ended are returned even with a timeout of zero.
-            queue.read(|_, _| ()).await?;
-        }
-        let mut ended = gather(received, jobs.len(), Instant::now() + timeout).await;
+        let registered = collector.register(by_queue.into_values().collect()).await?;
+        let mut ended = gather(received, jobs.len(), deadline).await;
         drop(registered);
         // The client asks again for a job whose queue was busy. It must pause if there is nothing else.
         let is_retryable =

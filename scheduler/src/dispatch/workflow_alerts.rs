@@ -1,14 +1,13 @@
 //! Finds the workflows that will not end without an operator.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use windlass_core::access::Grant;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobState, Membership};
 use windlass_core::queue::Queue;
-use windlass_core::requests::{
-    Alert, AlertCode, GroupView, JobView, QueueView, WorkflowNode, WorkflowNodeState,
-};
+use windlass_core::requests::{Alert, AlertCode, GroupView, QueueView, WorkflowNode, WorkflowNodeState};
 use windlass_core::workflow::{Stall, Workflow, read};
 
 use super::DispatcherParts;
@@ -130,18 +129,34 @@ impl DispatcherParts {
                 (workflow, "is dead; retry or delete that job")
             }
         };
-        let is_behind =
-            |job: &JobView| job.state == JobState::Ready && job.id != id && job.group() == blocker.group();
-        for member in self.sample_jobs(&workflow).await.into_iter().filter(|_| workflow.is_visible_to(grant))
-        {
-            if queue.job(member).await.ok()?.is_some_and(|job| is_behind(&job)) {
-                let (name, group) = (workflow.name(), blocker.group()?);
-                return Some(format!(
-                    "workflow {name} is blocked in group {group} by job {id}, which {advice}"
-                ));
+        let (name, group) = (workflow.name().to_owned(), blocker.group()?);
+        let mut awaited = Vec::from_iter(Some(workflow).filter(|workflow| workflow.is_visible_to(grant)));
+        let mut other_groups = BTreeSet::new();
+        while let Some(workflow) = awaited.pop() {
+            for member in self.sample_jobs(&workflow).await.into_iter().filter(|member| *member != id) {
+                let job = queue.job(member).await.ok()?.filter(|job| job.state == JobState::Ready);
+                let Some(behind) = job.as_ref().and_then(|job| job.group()) else { continue };
+                if behind == group {
+                    return Some(format!(
+                        "workflow {name} is blocked in group {group} by job {id}, which {advice}"
+                    ));
+                }
+                // The first job of that group may in turn wait for a child in this one.
+                if other_groups.len() < NAMED_MAX && other_groups.insert(behind.to_owned()) {
+                    awaited.extend(self.awaited_by_group(queue, behind.to_owned()).await);
+                }
             }
         }
         None
+    }
+
+    /// Returns the children for which the first job of an ordered group waits.
+    async fn awaited_by_group(&self, queue: &QueueHandle, name: String) -> Option<Workflow> {
+        let first = move |queue: &Queue, _| {
+            queue.group(&name).filter(|group| group.limits.in_order).and(queue.first_of_group(&name))
+        };
+        let first = queue.job(queue.read(first).await.ok()??).await.ok()??;
+        self.children_of(&first, first.awaited(self.clock.now().wall)?).await
     }
 
     /// Returns some of the jobs of a workflow's running nodes.

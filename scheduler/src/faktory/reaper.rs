@@ -52,7 +52,12 @@ impl FaktoryParts {
         let changed = std::mem::replace(&mut state.access_changes, changes) != changes;
         let may_be_over = |held: &Held<Reservation>| changed || held.with.caller.expires_at.is_some();
         let is_over = |held: &Held<Reservation>| may_be_over(held) && !self.access.is_live(&held.with.caller);
+        let mut dismissed = std::collections::BTreeSet::new();
         for (_, held) in state.reservations.take_if(is_over) {
+            if dismissed.insert((held.holder, held.queue.no())) {
+                let command = windlass_core::queue::Command::Dismiss { worker: held.holder };
+                held.queue.tell(vec![crate::queue::Op::Tell(command)]);
+            }
             release_job(&held);
         }
     }

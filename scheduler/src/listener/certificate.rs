@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
+use sha2::{Digest, Sha256};
 use windlass_core::pem;
 use windlass_core::time::Timestamp;
 
@@ -61,6 +62,9 @@ pub(crate) struct Certificate {
     /// Contents of the files at startup.
     first: PemText,
     current: RwLock<Arc<CertifiedKey>>,
+    /// The certificate before the last renewal, with its [`pinned_name`]. Other nodes ask for it until they
+    /// have read the new hash from the main database, which may be away.
+    previous: RwLock<Option<(String, Arc<CertifiedKey>)>>,
     /// The reason why changed files could not be loaded. `None` if the files on disk are in use.
     refused: RwLock<Option<TlsError>>,
 }
@@ -72,10 +76,26 @@ impl fmt::Debug for Certificate {
 }
 
 impl ResolvesServerCert for Certificate {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // Lock poisoning is harmless here, because the value is only ever replaced as a whole.
-        Some(Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner)))
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        // Lock poisoning is harmless here, because the values are only ever replaced as a whole.
+        let previous = self.previous.read().unwrap_or_else(PoisonError::into_inner).clone();
+        Some(match previous {
+            Some((name, previous)) if hello.server_name() == Some(&name) => previous,
+            _ => Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner)),
+        })
     }
+}
+
+/// The SHA-256 hash of a certificate.
+pub(crate) type CertificateHash = [u8; 32];
+
+pub(crate) fn certificate_hash(certificate: &CertificateDer<'_>) -> CertificateHash {
+    Sha256::digest(certificate.as_ref()).into()
+}
+
+/// Returns the server name with which a node asks another for the certificate with this hash.
+pub(crate) fn pinned_name(hash: CertificateHash) -> String {
+    format!("h{:032x}.invalid", u128::from_be_bytes(std::array::from_fn(|at| hash[at])))
 }
 
 impl Certificate {
@@ -87,7 +107,14 @@ impl Certificate {
         let first = read_both(&files)?;
         let certified = certify(&files, &first, &provider)?;
         let current = RwLock::new(Arc::new(certified));
-        Ok(Certificate { files, provider, first, current, refused: RwLock::default() })
+        Ok(Certificate {
+            files,
+            provider,
+            first,
+            current,
+            previous: RwLock::default(),
+            refused: RwLock::default(),
+        })
     }
 
     /// Returns the validity period of the certificate in use.
@@ -124,6 +151,13 @@ impl Certificate {
         }
     }
 
+    fn replace(&self, renewed: CertifiedKey) {
+        let old = Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner));
+        let name = old.cert.first().map(certificate_hash).map(pinned_name);
+        *self.previous.write().unwrap_or_else(PoisonError::into_inner) = name.map(|name| (name, old));
+        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
+    }
+
     fn refuse(&self, error: Option<TlsError>) {
         *self.refused.write().unwrap_or_else(PoisonError::into_inner) = error;
     }
@@ -155,7 +189,7 @@ impl Certificate {
             let renewed = found.and_then(|text| Ok((certify(&self.files, &text, &self.provider)?, text)));
             match renewed {
                 Ok((certified, text)) => {
-                    *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(certified);
+                    self.replace(certified);
                     self.refuse(None);
                     (used, last_error) = (text, None);
                     tracing::info!(cert = %self.files.cert.display(), "certificate renewed");

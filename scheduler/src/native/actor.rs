@@ -125,6 +125,7 @@ impl Handler<ConnectionClosed> for SessionActor {
             // released jobs again.
             self.quiet(ctx);
             self.post_gathered();
+            self.link.dismiss(worker);
             self.link.release_all(&self.worker_link(worker, ctx));
         }
         ctx.stop();

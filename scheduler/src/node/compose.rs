@@ -41,6 +41,7 @@ use crate::routing::Router;
 use crate::schedules;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
+use crate::workers::outages::hold_leases_during_outages;
 use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
 use crate::workflows::Workflows;
 
@@ -169,7 +170,7 @@ impl LocalNode {
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
         crate::amqp::forward_dead_letters(&router);
-        crate::workers::outages::hold_leases_during_outages(&registry, clock.clone(), config.lease_ms);
+        hold_leases_during_outages(&registry, scope.catalog.clone(), clock.clone(), config.lease_ms);
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;
@@ -332,7 +333,8 @@ fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<Q
         memory: budget(config.memory.window_bytes()),
         ids: config.ids,
     };
-    Ok(QueueRegistry::recover(parts)?)
+    // No worker can resume its leases until all queues have been read.
+    Ok(config.clock.stall_during(|| QueueRegistry::recover(parts))?)
 }
 
 async fn router(

@@ -14,8 +14,9 @@ use windlass_core::limits;
 use windlass_core::requests::NamespaceFigures;
 
 use super::table::Table;
-use crate::cluster::proxy::{CertificateHash, Peer, certificate_hash};
+use crate::cluster::proxy::Peer;
 use crate::cluster::shard_watch::{ClusterView, ShardWatch};
+use crate::listener::{CertificateHash, certificate_hash};
 
 /// The maximum length of an error in a report. With 64 namespaces, the report stays below its size limit.
 const ERROR_BYTES_MAX: usize = 400;

@@ -10,6 +10,7 @@ use std::time::Instant;
 use futures_util::future::{join, join_all};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, clip};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::queue::Origin;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, body};
 use windlass_core::shown::shown;
@@ -18,6 +19,9 @@ use windlass_core::time::{Timestamp, millis};
 use super::table::{OutboxRow, REASON_BYTES_MAX, RowKey};
 use super::waiting::{Queues, Waiting};
 use crate::routing::{Outgoing, Router};
+
+/// The header in which a row can name the namespace that it is meant for.
+const NAMESPACE: &str = "windlass-namespace";
 
 /// The rows of a page that need not be read again. The other rows wait.
 #[derive(Default)]
@@ -58,6 +62,7 @@ struct Step {
 
 struct Page<'a> {
     router: &'a Router,
+    namespace: &'a NamespaceName,
     waiting: &'a mut Waiting,
     /// The rows for the following steps.
     later: Vec<Entry>,
@@ -66,12 +71,12 @@ struct Page<'a> {
 
 /// Enqueues rows, and waits for the result. Rows that a queue does not accept yet are added to `waiting`.
 pub(super) async fn enqueue(
-    router: &Router,
+    (router, namespace): (&Router, &NamespaceName),
     waiting: &mut Waiting,
     rows: Vec<OutboxRow>,
     now: Timestamp,
 ) -> Outcome {
-    let mut page = Page { router, waiting, later: Vec::new(), outcome: Outcome::default() };
+    let mut page = Page { router, namespace, waiting, later: Vec::new(), outcome: Outcome::default() };
     for row in rows {
         match page.parse(&row, now) {
             Ok(entry) => page.later.push(entry),
@@ -89,8 +94,17 @@ impl Page<'_> {
     fn parse(&mut self, row: &OutboxRow, now: Timestamp) -> Result<Entry, String> {
         let json = row.job.as_ref().map_err(String::clone)?;
         let inserted_at = Timestamp(now.0.saturating_sub(millis(row.age)));
-        let (queue, job) =
+        let (queue, mut job) =
             body::outbox_row(row.key.id, json, inserted_at).map_err(|error| error.to_string())?;
+        let headers = job.options.as_mut().map(|options| &mut options.headers);
+        let named = headers.and_then(|all| all.extract_if(.., |(name, _)| name == NAMESPACE).next());
+        if let Some((_, wanted)) = named.filter(|(_, wanted)| wanted != self.namespace.as_str()) {
+            return Err(format!(
+                "the row is for the namespace {wanted}, but this outbox feeds {}; give each namespace a table \
+                 of its own",
+                self.namespace
+            ));
+        }
         let is_message = queue.is_none();
         let queues = if let Some(queue) = queue {
             self.router.registry().check_name(&queue).map_err(|error| error.message)?;

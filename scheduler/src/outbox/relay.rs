@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
+use windlass_core::namespace::NamespaceName;
 
 use super::enqueue::{Outcome, enqueue};
 use super::table::{PAGE_ROWS_MAX, RowKey, Table};
@@ -27,6 +28,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Relay {
     table: Table,
     router: Router,
+    namespace: NamespaceName,
     clock: Clock,
     poll: Duration,
     status: Status,
@@ -40,7 +42,7 @@ pub(super) struct Relay {
 impl Relay {
     pub(super) fn new(
         database: Database,
-        router: Router,
+        (router, namespace): (Router, NamespaceName),
         clock: Clock,
         poll: Duration,
         status: Status,
@@ -49,6 +51,7 @@ impl Relay {
         Relay {
             table,
             router,
+            namespace,
             clock,
             poll,
             status,
@@ -80,7 +83,7 @@ impl Relay {
         let rows = self.table.read(&selected).await?;
         let is_full = !rows.is_empty() && (rows.len() < selected.len() || rows.len() == PAGE_ROWS_MAX);
         let Outcome { confirmed, refused } =
-            enqueue(&self.router, &mut self.waiting, rows, self.clock.now().wall).await;
+            enqueue((&self.router, &self.namespace), &mut self.waiting, rows, self.clock.now().wall).await;
         let mut has_unblocked = false;
         for key in confirmed.iter().chain(refused.iter().map(|(key, _)| key)) {
             has_unblocked |= self.waiting.remove(key);

@@ -399,8 +399,8 @@ impl QueueActor {
                 let wanted = wanted.clone();
                 writer.read(move |store| read::load(store, no, wanted))
             };
-            let is_low = || !writer.store().is_shared() && writer.store().space() == Space::Low;
-            super::patient_read::read_patiently(is_low, read).await
+            let may_recover = || writer.store().is_shared() || writer.store().space() == Space::Low;
+            super::patient_read::read_patiently(may_recover, read).await
         };
         let permit = self.share.load_permit();
         let reading = async { (permit.await, reading.await) };

@@ -1,5 +1,6 @@
-//! Repeats a read that fails while the disk is low. The embedded store cannot read between a failed write and
-//! its reopening, and a queue whose load fails would stop until the server restarts.
+//! Repeats a read that fails for a passing reason, because a queue whose load fails would stop until the
+//! server restarts. PostgreSQL can be away at any time. The embedded store cannot read between a write that
+//! has failed on a full disk and its reopening.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const TRIES_AFTER_SHORTAGE: u32 = 20;
 
 pub(super) async fn read_patiently<T, F>(
-    is_low: impl Fn() -> bool,
+    may_recover: impl Fn() -> bool,
     read: impl Fn() -> F,
 ) -> Result<T, ReadError>
 where
@@ -19,7 +20,12 @@ where
     let mut tries_left = 0;
     loop {
         match read().await {
-            Err(ReadError::Failed(_)) if is_low() => tries_left = TRIES_AFTER_SHORTAGE,
+            Err(ReadError::Failed(error)) if may_recover() => {
+                if tries_left == 0 {
+                    tracing::warn!(error, "a queue cannot read its jobs from the store; retrying");
+                }
+                tries_left = TRIES_AFTER_SHORTAGE;
+            }
             Err(ReadError::Failed(_)) if tries_left > 0 => tries_left -= 1,
             outcome => return outcome,
         }

@@ -75,6 +75,9 @@ pub enum QueueRecoverError {
     },
 }
 
+/// The maximum number of waits that look up their job at a time. Each sends two messages to its queue.
+const WAIT_LOOKUPS_MAX: usize = super::MAILBOX_MESSAGES_MAX / 8;
+
 /// A cheap handle to the node's queues. Lookups read a shared map, and only creating a queue sends a message
 /// to the registry actor.
 #[derive(Clone)]
@@ -85,6 +88,8 @@ pub struct QueueRegistry {
     notices: Arc<QueueNotices>,
     next_no: Arc<AtomicU32>,
     addr: Addr<QueueRegistryActor>,
+    /// Limits the concurrent lookups of waits for single jobs, which would otherwise fill the mailboxes.
+    pub(crate) wait_lookups: Arc<tokio::sync::Semaphore>,
 }
 
 /// The state that all queues of a namespace share, including the signals through which they notify background
@@ -213,6 +218,7 @@ impl QueueRegistry {
             notices,
             next_no,
             addr: actor.start(),
+            wait_lookups: Arc::new(tokio::sync::Semaphore::new(WAIT_LOOKUPS_MAX)),
         })
     }
 

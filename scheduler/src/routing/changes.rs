@@ -6,7 +6,9 @@ use std::time::Duration;
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::requests::{ApiError, Declared, ErrorCode};
-use windlass_core::routing::{Change, ConnectionNo, Context, DeleteConditions, Plan, QueueFacts, Requester};
+use windlass_core::routing::{
+    Change, ConnectionNo, Context, DeleteConditions, Plan, QueueFacts, Requester, Topology,
+};
 use windlass_core::schedule::decode_schedule;
 use windlass_core::store::Write;
 use windlass_core::store::keys::{region, region_range};
@@ -171,10 +173,13 @@ impl Router {
             deleted.cancel();
             self.inner.lost_consumers.send_replace(());
         }
-        let changes_streams = plan.changes_streams();
+        let feed = changed.and_then(|name| Some((name, state.table.feed(name)?.clone())));
+        let ready_max = |table: &Topology| table.queue(feed.as_ref()?.0)?.settings.ready_max();
+        let (changes_streams, old_max) = (plan.changes_streams(), ready_max(&state.table));
         state.table.apply(plan);
+        feed.iter().for_each(|(name, before)| self.note_new_selection(&state.table, name, before));
         changed.into_iter().for_each(|name| state.send_declared_rules(name));
-        if changes_streams {
+        if changes_streams || ready_max(&state.table) != old_max {
             self.inner.streams.follow(&state.table);
             super::reserve_stream_names(self.registry(), &state.table);
         }

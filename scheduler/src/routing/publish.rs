@@ -155,6 +155,7 @@ impl Router {
                 return;
             }
         };
+        appended.iter().for_each(|it| messages.leave_to_subscriptions(&it.appended));
         batches.last += 1;
         let number = (self.inner.writer.store().epoch(), batches.last);
         let Begun { mut writes, transfers: begun } = messages.begin(number, now, new_id);

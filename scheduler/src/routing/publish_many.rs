@@ -31,6 +31,14 @@ struct Gathered {
     overflow: Option<(crate::queue::QueueHandle, JobSpec, ApiError)>,
 }
 
+/// Whether a client has chosen ids that it may send again in another batch. Streams must then remember each
+/// of them, which costs a chunk for each message. [`COMPARE`] marks ids that come from one idempotency key.
+fn has_chosen_ids(jobs: &[JobSpec]) -> bool {
+    let options = jobs.first().and_then(|job| job.options.as_deref());
+    options.is_none_or(|options| options.headers.iter().all(|(name, _)| name != COMPARE))
+        && jobs.iter().any(|job| job.id.is_some_and(|id| id.time().is_none()))
+}
+
 impl Router {
     /// Publishes messages. Relative expiries must already have been converted to absolute times.
     ///
@@ -80,8 +88,10 @@ impl Router {
         }
         self.check_store_room()?;
         let (request, now) = (request_id(&jobs), self.clock().now().wall);
+        let has_chosen_ids = has_chosen_ids(&jobs);
         let (mut gathered, mut routes) = (Gathered::default(), BTreeMap::new());
         for (index, (routing_key, mut job)) in routing_keys.into_iter().zip(jobs).enumerate() {
+            let request = if has_chosen_ids { job.id } else { request };
             job.publish_to(exchange, &routing_key);
             job.options_mut().headers.retain(|(name, _)| name != COMPARE);
             job.id.get_or_insert_with(|| JobId::v7(now, self.inner.rng.u128()));

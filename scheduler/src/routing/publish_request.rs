@@ -9,6 +9,7 @@ use windlass_core::requests::{
     ApiError, ErrorCode, Publish, Published, ROUTING_KEY_BYTES_MAX, TOPIC_EXCHANGE,
 };
 use windlass_core::store::{Space, Write};
+use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
@@ -133,6 +134,7 @@ impl Router {
         let copies = self.copies(job, &queues);
         if is_compared {
             compare_with_known(job, &queues).await.map_err(|error| (DropReason::Invalid, error))?;
+            self.compare_with_streams(job, &streams).await.map_err(|error| (DropReason::Invalid, error))?;
         }
         let mut message = Outgoing::default();
         self.check_room(job, &queues, &message)?;
@@ -149,6 +151,18 @@ impl Router {
             .await
             .map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
+    }
+
+    /// Like [`compare_with_known`], for the streams of a message.
+    async fn compare_with_streams(&self, job: &JobSpec, streams: &[StreamNo]) -> Result<(), ApiError> {
+        let Some(id) = job.id else { return Ok(()) };
+        for stream in streams {
+            if let Some(known) = self.known_message(*stream, id).await? {
+                let is_same = known.job().kind == job.kind && known.job().payload == job.payload;
+                return if is_same { Ok(()) } else { Err(reused_key(id)) };
+            }
+        }
+        Ok(())
     }
 
     /// Adds a message to a batch for [`publish_and_wait`](Router::publish_and_wait). A refused message is not
@@ -277,9 +291,12 @@ async fn compare_with_known(job: &JobSpec, queues: &[(QueueHandle, QueueSettings
         if known.kind == job.kind && known.payload == job.payload {
             return Ok(());
         }
-        let text =
-            format!("the Idempotency-Key was already used for a different message ({id}); use a new key");
-        return Err(ApiError::new(ErrorCode::Conflict, text));
+        return Err(reused_key(id));
     }
     Ok(())
+}
+
+fn reused_key(id: JobId) -> ApiError {
+    let text = format!("the Idempotency-Key was already used for a different message ({id}); use a new key");
+    ApiError::new(ErrorCode::Conflict, text)
 }

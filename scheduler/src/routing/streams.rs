@@ -17,16 +17,16 @@ mod read;
 mod upkeep;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamView};
 use windlass_core::routing::{Topology, no_stream};
 use windlass_core::store::{ReadError, Store, Write};
-use windlass_core::stream::{Appended, Appends, Bounds, ChunkCache, Logs, StreamNo};
+use windlass_core::stream::{Appended, Appends, Bounds, ChunkCache, Logs, StreamNo, keys};
 use windlass_core::time::Timestamp;
 
 pub(crate) use connected::ConnectedReader;
@@ -37,7 +37,7 @@ pub(super) use upkeep::keep_streams;
 
 use super::Router;
 use crate::mutex::lock;
-use crate::queue::{QueueNotices, stopping};
+use crate::queue::{QueueNotices, stopping, unwritten};
 
 /// The maximum number of scans that run at a time. More would only compete for the disk, and take the
 /// threads that queues need for their reads.
@@ -54,6 +54,10 @@ pub(super) struct Streams {
     pages: [PageBudget; 2],
     /// One permit for each waiting request and each AMQP consumer.
     readers: Arc<Semaphore>,
+    /// The value of [`keys::incarnation_base`], once it is durable.
+    incarnation_base: OnceCell<u64>,
+    /// The value to store. It is chosen once, because the write of a cancelled request may still succeed.
+    new_base: OnceLock<u64>,
 }
 
 struct State {
@@ -72,6 +76,8 @@ impl Streams {
     ) -> Result<Streams, ReadError> {
         let numbers = table.streams().map(|(_, record)| record.no);
         let logs = Logs::recover_with(store, numbers, now, limits.chosen_ids_ms)?;
+        let base = store.get(&keys::incarnation_base())?;
+        let base = base.and_then(|value| value.first_chunk().copied()).map(u64::from_be_bytes);
         let streams = Streams {
             state: Mutex::new(State { logs, appended: BTreeMap::new(), is_stopping: false }),
             changed: Notify::new(),
@@ -79,6 +85,8 @@ impl Streams {
             cache: Arc::new(Mutex::new(ChunkCache::new(limits.stream_page_bytes / 2))),
             pages: [(); 2].map(|()| PageBudget::new(limits.stream_page_bytes)),
             readers: Arc::new(Semaphore::new(STREAM_READERS_MAX)),
+            incarnation_base: OnceCell::new_with(base),
+            new_base: OnceLock::new(),
         };
         streams.follow(table);
         Ok(streams)
@@ -138,7 +146,7 @@ fn deleted() -> ApiError {
 /// The messages that a batch in flight appends.
 pub(super) struct InFlight {
     streams: Arc<Streams>,
-    appended: Appended,
+    pub(super) appended: Appended,
 }
 
 impl InFlight {
@@ -159,6 +167,22 @@ impl Router {
     /// Returns `NotFound` if there is no such stream.
     pub(crate) fn stream_no(&self, name: &QueueName) -> Result<StreamNo, ApiError> {
         self.state().table.stream(name).map(|record| record.no).ok_or_else(|| no_stream(name))
+    }
+
+    /// Returns the number to which that of a stream is added to give its incarnation.
+    ///
+    /// # Errors
+    /// Returns the store's error if the number is new and cannot be written.
+    pub(crate) async fn incarnation_base(&self) -> Result<u64, ApiError> {
+        let streams = &self.inner.streams;
+        let create = || async {
+            // JavaScript has exact numbers only below 2^53.
+            let base = *streams.new_base.get_or_init(|| self.inner.rng.u64() >> 16);
+            let write =
+                Write::Put { key: keys::incarnation_base(), value: base.to_be_bytes().to_vec().into() };
+            self.inner.writer.write(vec![write], true).await.map(|()| base).map_err(unwritten)
+        };
+        streams.incarnation_base.get_or_try_init(create).await.copied()
     }
 
     /// Returns the bounds of a stream, or `None` if there is no stream with this name.

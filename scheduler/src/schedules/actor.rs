@@ -395,7 +395,9 @@ impl ScheduleActor {
         if let Some(options) = &mut spec.job.options {
             options.headers.retain(|(name, _)| name != HEADER_ERROR);
         }
-        spec.validate_in(now, &self.zones)?;
+        // Applications store their schedules at every start, also after the last time of one has passed.
+        let kept = old.filter(|old| old.spec.has_same_times(&spec));
+        spec.validate_in(kept.map_or(now, |old| old.created_at.min(now)), &self.zones)?;
         // Store the options in one form, however the client wrote their header.
         spec.set_options(spec.options());
         if old.is_none() && self.entries.len() >= SCHEDULES_MAX {

@@ -531,6 +531,43 @@ fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_sch
 }
 
 #[test]
+fn schedule_that_a_job_has_blocked_for_an_hour_has_a_warning() {
+    for overlap in [Overlap::Skip, Overlap::Queue] {
+        let (world, clock) = (World::new(), ManualClock::new(START));
+        let (mut spec, mut options) = (every_minute(CatchUp::Latest), ScheduleOptions::default());
+        options.overlap = overlap;
+        spec.set_options(options);
+        on_arbiter(async || {
+            let handle = world.start(clock.clock());
+            put(&handle, spec.clone()).await;
+            let mut warnings = Vec::new();
+            for _ in 0..2 {
+                for _ in 0..40 {
+                    clock.advance_ms(MINUTE);
+                    settle(&handle).await;
+                }
+                warnings.push(handle.oddities(&windlass_core::access::Grant::ALL, 5).await.0.concat());
+            }
+            assert_eq!(warnings[0], "");
+            assert!(warnings[1].contains("because of job "), "{overlap:?}: {warnings:?}");
+        });
+    }
+}
+
+#[test]
+fn schedule_can_be_stored_again_after_its_last_time() {
+    let (world, clock) = (World::new(), ManualClock::new(START));
+    let once = spec(When::Cron("0 0 0 1 1 * 2040".to_owned()), CatchUp::Latest);
+    on_arbiter(async || {
+        let handle = world.start(clock.clock());
+        put(&handle, once.clone()).await;
+        clock.advance_ms(30 * 365 * 24 * 60 * MINUTE);
+        settle(&handle).await;
+        assert_eq!(put(&handle, once.clone()).await.fired_total, 1);
+    });
+}
+
+#[test]
 fn damaged_schedule_record_prevents_startup() {
     let world = World::new();
     let key = windlass_core::store::keys::schedule_key("nightly");

@@ -142,6 +142,13 @@ impl ScheduleEntry {
         if let Some(obstacle) = self.obstacle(now, node) {
             return Some(format!("schedule {name} cannot fire: {obstacle}"));
         }
+        if let Some((since, cause)) = self.log.blockage(record, now) {
+            let cause = cause.map_or_else(|| "an earlier job".to_owned(), |run| run.to_string());
+            return Some(format!(
+                "schedule {name} has not fired since {} because of {cause}",
+                since.to_rfc3339()
+            ));
+        }
         (record.dealt_until.since_ms(now) > LATE_MS_MAX).then(|| {
             let until = record.dealt_until.to_rfc3339();
             format!(

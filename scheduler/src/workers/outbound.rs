@@ -275,6 +275,13 @@ impl Outbound {
         lock(&self.leases).touched.values().cloned().collect()
     }
 
+    /// Ends the jobs that must not run twice, before the jobs of a worker with an ended token are released.
+    pub(crate) fn dismiss(&self, worker: windlass_core::id::WorkerId) {
+        for handle in self.touched() {
+            handle.tell(vec![Op::Tell(windlass_core::queue::Command::Dismiss { worker })]);
+        }
+    }
+
     /// Releases all of the worker's jobs, including deliveries in flight, without counting an attempt. Used
     /// when the worker can no longer report on them.
     pub(crate) fn release_all(&self, worker: &WorkerLink) {

@@ -27,6 +27,9 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// Beyond the allowance, nodes start while their queues have grown by less than this, in bytes.
 const FED_BYTES_MAX: u64 = 8 << 20;
 
+/// The number of workflows that are searched for an interrupted cancellation after a start.
+const RESUMED_MAX: usize = 1_000;
+
 struct Coordinator {
     workflows: Workflows,
     rng: Rng,
@@ -123,6 +126,10 @@ impl Coordinator {
         let bookmarks = std::mem::take(&mut self.bookmarks);
         // After a start or an error, it is not known which rounds have been committed.
         if bookmarks.stored_bytes().is_none() {
+            let now = workflows.now();
+            let chores =
+                workflows.read(move |store| read::interrupted_cancellations(store, now, RESUMED_MAX));
+            chores.await?.into_iter().for_each(|chore| self.chores.start(chore));
             let census = workflows.read(read::census).await?;
             *lock(&workflows.inbox().census) = census;
         }

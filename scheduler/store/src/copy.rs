@@ -23,6 +23,7 @@ use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
 use self::opened::Opened;
 use super::{DatabaseUrl, OpenError, StoreConfig};
+use crate::lsm::INCOMPLETE_COPY;
 
 /// An upper bound for scans that sorts after every key.
 pub(super) const END: [u8; 1] = [0xff];
@@ -147,11 +148,31 @@ fn copy_namespace(
 ) -> Result<Copied, CopyError> {
     let target = Opened::create(&StoreConfig { epoch_min: source.epoch() + 1, ..to.clone() }, record)?;
     let copied = match count(target.store()) {
-        Ok(0) => fill(source, target.store(), done, progress).and_then(|done| then(&target, done, progress)),
+        // The other namespaces can only be reached through the catalog, which is written after them.
+        Ok(0) => marked_incomplete(record.name.is_default().then(|| target.store()), || {
+            fill(source, target.store(), done, progress).and_then(|done| then(&target, done, progress))
+        }),
         Ok(_) => Err(CopyError::NotEmpty(to.place())),
         Err(error) => Err(error.into()),
     };
     close(target.store(), copied)
+}
+
+/// Keeps servers from opening `target` until `fill` has succeeded.
+fn marked_incomplete(
+    target: Option<&dyn Store>,
+    fill: impl FnOnce() -> Result<Copied, CopyError>,
+) -> Result<Copied, CopyError> {
+    let Some(target) = target else { return fill() };
+    let commit = |write| {
+        let batch = Batch { writes: vec![write], settles: true, queue: None };
+        target.commit(vec![batch]).into_iter().collect::<Result<(), _>>()
+    };
+    let key = Bytes::from_static(INCOMPLETE_COPY);
+    commit(Write::Put { key: key.clone(), value: Bytes::new() })?;
+    let done = fill()?;
+    commit(Write::Delete { key })?;
+    Ok(done)
 }
 
 fn copy_others(
@@ -178,7 +199,7 @@ fn fill(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
     let mut writer = CopyWriter::new(target);
-    let (before, mut failed) = (done.pairs, None);
+    let (before, markers, mut failed) = (done.pairs, count(target)?, None);
     source.scan(&[], &END, &mut |key, value| {
         done.pairs += 1;
         done.bytes += (key.len() + value.len()) as u64;
@@ -190,7 +211,7 @@ fn fill(
     })?;
     failed.map_or(Ok(()), Err)?;
     writer.flush()?;
-    let (pairs, copied) = (done.pairs - before, count(target)?);
+    let (pairs, copied) = (done.pairs - before, count(target)? - markers);
     if copied != pairs {
         return Err(CopyError::Incomplete { pairs, copied });
     }
@@ -271,5 +292,27 @@ mod tests {
         assert_eq!(store.get(b"large").unwrap().as_deref(), Some(&large[..]));
         drop(store);
         assert!(matches!(copy(&from, &to, &mut |_| {}), Err(CopyError::NotEmpty(_))));
+    }
+
+    #[test]
+    fn directory_whose_store_was_never_completed_has_no_store() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("journal")).unwrap();
+        assert!(crate::is_in(dir.path()).unwrap());
+        std::fs::write(dir.path().join("MAKING"), "").unwrap();
+        assert!(!crate::is_in(dir.path()).unwrap());
+    }
+
+    #[test]
+    fn copy_that_was_interrupted_cannot_be_opened() {
+        let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (source, to) = (open(&StoreConfig::sled(one.path())).unwrap(), StoreConfig::sled(other.path()));
+        source.commit(vec![batch(vec![put("k", "v")])]);
+        let fail = |_: &Opened, _, _: &mut dyn FnMut(Copied)| Err(CommitError::Failed(String::new()).into());
+        copy_namespace(&*source, &to, &NamespaceRecord::default(), Copied::default(), &mut |_| {}, fail)
+            .unwrap_err();
+        let refusal = open(&to).map(drop).unwrap_err().to_string();
+        assert!(refusal.contains("incomplete copy"), "{refusal}");
+        assert!(!crate::sled::doctor::examine(other.path()).unwrap().is_whole());
     }
 }

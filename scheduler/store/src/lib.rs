@@ -223,7 +223,7 @@ impl OpenError {
     }
 }
 
-/// Returns whether `dir` contains a store or any leftover files of one.
+/// Returns whether `dir` contains a store or any leftover files of one, unless its creation was interrupted.
 ///
 /// # Errors
 /// Fails if the directory cannot be read, for example for lack of permission.
@@ -231,7 +231,7 @@ pub fn is_in(dir: &Path) -> Result<bool, OpenError> {
     for name in sled::SIGNS {
         let path = dir.join(name);
         if path.try_exists().map_err(|source| OpenError::io(&path, source))? {
-            return Ok(true);
+            return Ok(!sled::is_unmade(dir));
         }
     }
     Ok(false)

@@ -45,6 +45,8 @@ pub(super) use self::codec::{
 pub(super) use self::compaction::{Compaction, copy as copy_blocks};
 pub(super) use self::guarded_regions::{GuardedRegions, newest_format};
 pub(super) use self::memtable::Memtable;
-pub(super) use self::merged_view::{BlockSnapshot, MergedView, unreadable};
+pub(super) use self::merged_view::{
+    BlockSnapshot, INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL, MergedView, unreadable,
+};
 pub(super) use self::readahead::next_run;
 pub(super) use self::tree::LsmTree;

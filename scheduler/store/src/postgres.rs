@@ -45,6 +45,7 @@ pub mod migrations;
 pub mod nodes;
 mod opening;
 mod pooler;
+mod primary;
 mod settings;
 pub mod shards;
 mod tls;

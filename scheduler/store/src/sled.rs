@@ -57,6 +57,7 @@ pub(super) use self::relocate::relocate;
 use self::checkpoint::Checkpointer;
 use self::engine::SledEngine;
 use self::journal::SegmentLayout;
+pub(super) use self::opening::is_unmade;
 use crate::support::mutex::lock;
 use crate::threads::Threads;
 use crate::{OpenError, StoreConfig};

@@ -76,7 +76,11 @@ async fn backup_fails_if_the_server_sends_nothing_for_the_stall_timeout() -> Res
     let (server, _client) = server_with(data.path(), 4).await?;
     let proxy = stalling_proxy(server.native)?;
     let flags = ["--server", &proxy, "--no-follow", "--stall-timeout", "1s"];
-    expect(&backup(&dir.path().join("copy"), &flags).output()?, 5, "has sent nothing for 1s")?;
+    expect(
+        &backup(&dir.path().join("copy"), &flags).output()?,
+        5,
+        "default: the server has sent nothing for 1s",
+    )?;
     ensure!(is_empty(dir.path()));
     Ok(())
 }

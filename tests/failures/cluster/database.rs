@@ -74,6 +74,20 @@ async fn no_confirmed_job_is_lost_when_a_synchronous_postgres_standby_is_promote
     Ok(())
 }
 
+#[test]
+#[ignore = "long"]
+fn starting_node_prefers_the_promoted_standby_to_an_old_primary_that_accepts_writes() -> Result<()> {
+    let Some(primary) = Postgres::start()? else { return Ok(()) };
+    let (standby, data) = (primary.follower("second")?, tempfile::tempdir()?);
+    standby.promote()?;
+    let both =
+        format!("postgres://windlass@{},{}/windlass?sslmode=disable", primary.address(), standby.address());
+    let has_tables = |database: &Postgres| database.sql("SELECT to_regclass('windlass.shard') IS NOT NULL");
+    let mut server = windlass_tests::process::Server::start(data.path(), &["--store", &both])?;
+    assert_eq!([has_tables(&primary)?, has_tables(&standby)?], ["f", "t"]);
+    server.stop()
+}
+
 /// A server process that logs to a file. Its HTTP port is chosen in advance, so that it can be probed before
 /// it is ready.
 struct LoggedNode {

@@ -78,6 +78,32 @@ async fn database_outage_costs_waiting_and_unreachable_workers_no_attempt() -> R
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
+async fn queue_that_must_read_jobs_during_a_database_outage_continues_afterwards() -> Result<()> {
+    const RETENTION: Duration = Duration::from_secs(15);
+    let flags = ["--memory", "32MiB"].map(String::from);
+    let Some(mut fleet) = Fleet::start_with(&["n1"], false, &flags)? else { return Ok(()) };
+    let servers = fleet.addresses().join(",");
+    let client = Client::connect(&servers).await?;
+    let handler = async || anyhow::Ok("x".repeat(500_000));
+    let _worker = Worker::builder(&servers).handle("k", handler).build().start()?;
+    let run = async || {
+        let id = client.enqueue(Job::of_kind("k").retention(RETENTION)).await?.id;
+        anyhow::Ok(client.wait::<String>(id, TIMEOUT).await?)
+    };
+    // The results exceed the cache, so the queue reads them from the database when their retention ends.
+    for _ in 0..100 {
+        run().await?;
+    }
+    fleet.postgres.kill()?;
+    tokio::time::sleep(RETENTION).await;
+    fleet.postgres.go()?;
+    windlass_tests::wait::until("the queue runs jobs again", TIMEOUT, async || run().await.is_ok())
+        .await
+        .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
     let (servers, (runs, mut started)) = (fleet.addresses().join(","), watch::channel(0));

@@ -160,3 +160,27 @@ async fn status_says_what_is_unknown_during_an_outage() -> Result<()> {
     assert!(status.contains("are unknown") && status.contains("the owner a cannot be reached"), "{status}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn download_of_a_backup_fails_during_an_outage() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a"], &[])? else { return Ok(()) };
+    fleet.postgres.kill()?;
+    let (status, text) = fleet.get("a", "/api/v1/backup")?;
+    assert!(status >= 500 && text.contains("namespace default"), "{status} {text}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn move_keeps_an_exchange_that_is_not_durable_with_its_bindings() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let mut session = Session::open(fleet.nodes["a"].amqp.context("no AMQP port")?, "/", "guest")?;
+    let (queue, exchange, none) = (short("mail"), short("orders"), table(&[]));
+    session.call(&method(1, (40, 10), &[b"\0\0", &exchange, &short("fanout"), b"\0", &none]), [40, 11])?;
+    session.call(&method(1, (50, 10), &[b"\0\0", &queue, &[2], &none]), [50, 11])?;
+    session.call(&method(1, (50, 20), &[b"\0\0", &queue, &exchange, &short(""), b"\0", &none]), [50, 21])?;
+    windlass(&fleet, "node maintenance a")?;
+    let published = Api::new(fleet.nodes["b"].http).ok("POST /publish/paid?exchange=orders", &json!(1));
+    assert_eq!(published["queues"], 1);
+    Ok(())
+}

@@ -188,6 +188,60 @@ async fn namespaces_in_other_databases_do_not_depend_on_each_other() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn worker_with_a_cluster_token_keeps_its_lease_while_the_main_database_is_away() -> Result<()> {
+    let Some(second) = Postgres::start()? else { return Ok(()) };
+    let flags = ["--database".to_owned(), format!("eu={}", second.url())];
+    let Some(mut fleet) = fleet(&["a"], &flags)? else { return Ok(()) };
+    let (admin, node) = (through(fleet.nodes["a"].native, "default").await?, fleet.nodes["a"].http);
+    put(&admin, "shop", json!({"database": "eu"})).await?;
+    wait_for_owner(&admin, "shop", "a").await?;
+    let spec = serde_json::from_value(json!({"name": "ops", "role": "admin"}))?;
+    let Response::TokenMade(made) = admin.call(Request::CreateClusterToken(spec)).await? else {
+        bail!("no token")
+    };
+    let bearer = format!("Bearer {}", made.secret);
+    let post = |path: &str, body: Value| {
+        let (path, body) = (format!("/n/shop/api/v1{path}"), body.to_string());
+        http::send(node, "POST", &path, &[("Authorization", &bearer)], body.as_bytes())
+    };
+    post("/jobs", json!({"kind": "k", "max_attempts": 1}))?;
+    let fetched = post("/fetch", json!({"wait_ms": 20_000}))?.json();
+    let (id, lease) = (fetched["jobs"][0]["id"].as_str().context("no job")?, &fetched["jobs"][0]["lease"]);
+    fleet.postgres.kill()?;
+    tokio::time::sleep(Duration::from_millis(fetched["lease_ms"].as_u64().context("no lease")? * 3 / 2))
+        .await;
+    fleet.postgres.go()?;
+    let is_accepted = async || post("/fetch", json!({"wait_ms": 0})).is_ok_and(|answer| answer.status == 200);
+    until("the token is accepted again", TIMEOUT, is_accepted).await?;
+    assert_eq!(post(&format!("/jobs/{id}/ack"), json!({"lease": lease}))?.status, 200);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn forwarding_survives_the_renewal_of_a_certificate_while_the_main_database_is_away() -> Result<()> {
+    let (Some(second), authority) = (Postgres::start()?, Authority::new()) else { return Ok(()) };
+    authority.sign(&Signed::default());
+    let flags = [authority.flags(), vec!["--database".to_owned(), format!("eu={}", second.url())]].concat();
+    let Some(mut fleet) = fleet(&["a", "b"], &flags)? else { return Ok(()) };
+    let node = fleet.nodes["a"].native;
+    let connect = |namespace: &str| {
+        let builder = Client::builder(format!("{node}/{namespace}")).follow(false);
+        builder.tls_ca(authority.ca()).give_up_after(TIMEOUT).connect()
+    };
+    let admin = connect("default").await?;
+    put(&admin, "shop", json!({"database": "eu", "pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    enqueue(&connect("shop").await?, "before").await?;
+    fleet.postgres.kill()?;
+    authority.sign(&Signed::default());
+    // The files are read every two seconds.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    enqueue(&connect("shop").await?, "after").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;

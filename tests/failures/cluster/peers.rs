@@ -58,7 +58,7 @@ fn faktory(from: &str, to: SocketAddr, before: &[u8]) -> Result<()> {
     let line = |stream: &mut TcpStream| -> Result<String> {
         let (mut line, mut byte) = (Vec::new(), [0]);
         while byte != *b"\n" {
-            ensure!(stream.read(&mut byte)? > 0, "the connection was closed");
+            ensure!(windlass_tests::wait::read_some(stream, &mut byte)? > 0, "the connection was closed");
             line.push(byte[0]);
         }
         Ok(String::from_utf8(line)?)

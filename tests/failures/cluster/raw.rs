@@ -1,7 +1,7 @@
 //! A minimal client for the native protocol. It connects from a chosen source address and sends only the
 //! frames that the test specifies.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -73,7 +73,7 @@ fn frame(stream: &mut TcpStream, buffer: &mut BytesMut) -> Result<ServerFrame> {
             return decode_exact(&body).ok().context("a frame");
         }
         let mut chunk = [0; 4_096];
-        let read = stream.read(&mut chunk)?;
+        let read = windlass_tests::wait::read_some(stream, &mut chunk)?;
         ensure!(read > 0, "the connection was closed");
         buffer.extend_from_slice(&chunk[..read]);
     }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
-use windlass_tests::process::binary;
+use windlass_tests::process::{Server, binary};
 use windlass_tests::wait::until;
 
 use super::fleet::Fleet;
@@ -86,4 +86,15 @@ async fn list_says_why_the_database_of_a_namespace_does_not_serve_it() -> Result
     says(&fleet, "its database does not contain it").await?;
     fleet.postgres.sql("DROP DATABASE eu WITH (FORCE)")?;
     says(&fleet, "its database cannot be read").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn node_in_maintenance_is_ready_for_a_namespace_whose_database_no_other_node_has() -> Result<()> {
+    let Some((fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
+    let (dir, url) = (tempfile::tempdir()?, fleet.postgres.url());
+    let _other = Server::start(dir.path(), &["--store", &url, "--name", "b", "--seed", "none"])?;
+    assert!(windlass(&fleet, "node maintenance a --timeout 10s").unwrap_err().to_string().contains("shop"));
+    let probes = || ["/readyz", "/n/shop/readyz"].map(|path| fleet.get("a", path).map_or(0, |it| it.0));
+    until("only shop is ready", TIMEOUT, async || probes() == [503, 200]).await.map(drop)
 }

@@ -185,6 +185,31 @@ fn server_keeps_working_when_its_clock_jumps() -> Result<()> {
     })
 }
 
+#[test]
+#[ignore = "long"]
+fn clock_that_is_briefly_a_year_ahead_expires_nothing_and_raises_an_alert() -> Result<()> {
+    repeat_async(async || {
+        let dir = tempfile::tempdir()?;
+        let clock = FakeClock::new(dir.path())?;
+        let mut server = Server::start_in(clock.setting(), &dir.path().join("data"), &[])?;
+        let client = Client::connect(server.address()).await?;
+        let job = Job::new(KIND, "kept")?.expires_in(Duration::from_secs(3_600));
+        let id = client.enqueue(job).await?.id;
+        let has_alert = async || {
+            let alerts = client.call(windlass_core::requests::Request::ListAlerts).await;
+            format!("{alerts:?}").contains("the system clock has jumped ahead")
+        };
+        clock.set_offset(365 * 24 * HOUR)?;
+        until("the server reports the jump", NOTICED_WITHIN, has_alert).await?;
+        // The server rereads the clock at least every five seconds.
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        clock.set_offset(0)?;
+        until("the alert ends", NOTICED_WITHIN, async || !has_alert().await).await?;
+        ensure!(is_ready(&client, id).await, "the job has expired");
+        server.stop()
+    })
+}
+
 /// The clock is a year ahead when the server starts and the schedule is created. It is then corrected, once
 /// while the server runs and once with a restart.
 #[test]

@@ -108,15 +108,16 @@ fn invalid_rows_are_refused_with_a_reason_and_hold_up_no_others() -> Result<()> 
         (timed, quoted(r#"{"kind":"k"}"#), "version 7"),
         (random, quoted(r#"{"kind":"k","queue":"two words"}"#), "the queue name contains"),
         (random, quoted(r#"{"publish":"a","exchange":"nul\u0000 中"}"#), "no exchange"),
+        (random, quoted(r#"{"kind":"k","headers":{"windlass-namespace":"acme"}}"#), "for the namespace acme"),
     ];
     for (n, (id, row, _)) in invalid.iter().enumerate() {
         let valid = insert(&[job("q", format!("{n} \0 中"))]);
         postgres.sql(&format!("INSERT INTO windlass_outbox (id, job) VALUES ({id}, {row}); {valid}"))?;
     }
     let mut node = Node::start(&["--outbox", &postgres.url()])?;
-    let is_done = |outbox: &Value| outbox["refused"] == 7 && outbox["pending"] == 0;
+    let is_done = |outbox: &Value| outbox["refused"] == 8 && outbox["pending"] == 0;
     let outbox = node.wait_for_outbox("the rows are refused", is_done);
-    assert_eq!(node.take("q")?, (0..7).map(|n| format!("{n} \0 中")).collect::<Vec<_>>());
+    assert_eq!(node.take("q")?, (0..8).map(|n| format!("{n} \0 中")).collect::<Vec<_>>());
     for (n, (.., cause)) in invalid.iter().enumerate() {
         let row = &outbox["refused_rows"][n];
         assert_eq!(row["seq"], 2 * n + 1);
@@ -125,11 +126,11 @@ fn invalid_rows_are_refused_with_a_reason_and_hold_up_no_others() -> Result<()> 
     let peak = peak_bytes(&mut node)?;
     assert!(peak < 100 << 20, "the server has used {peak} bytes, so it has read the largest row");
     assert!(node.list()?.contains("default: row 3 is refused: the column job must hold a JSON object"));
-    assert!(node.get("/overview")?["problems"].to_string().contains("outbox default has refused rows: 7"));
-    assert!(http::get(node.server.http, "/metrics")?.1.contains("_refused_rows{outbox=\"default\"} 7\n"));
+    assert!(node.get("/overview")?["problems"].to_string().contains("outbox default has refused rows: 8"));
+    assert!(http::get(node.server.http, "/metrics")?.1.contains("_refused_rows{outbox=\"default\"} 8\n"));
     assert!(node.log().contains("rows of an outbox were refused"));
 
-    let corrected = job("q", 1);
+    let corrected = r#"{"kind":"k","queue":"q","payload":1,"headers":{"windlass-namespace":"default"}}"#;
     postgres.sql(&format!("UPDATE windlass_outbox SET job = '{corrected}', refused = NULL WHERE seq = 1"))?;
     wait_for_pending(&postgres, 0);
     assert_eq!(node.take("q")?, [1]);

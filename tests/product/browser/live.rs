@@ -133,3 +133,19 @@ async fn dashboard_shows_that_the_connection_is_lost_and_reconnects() -> Result<
     browser.driver.clone().close().await?;
     again.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_says_that_its_job_was_deleted_while_updates_were_paused() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = Site::start().await?;
+    let id = site.enqueue("mail", "quick").await?;
+    browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
+    browser.eval("document.querySelector('#live').click()").await?;
+    browser.until("document.querySelector('#live').innerText.includes('Paused')").await?;
+    site.client.delete(id).await?;
+    browser.eval("document.querySelector('#live').click()").await?;
+    browser.until("document.body.classList.contains('gone')").await?;
+    // Skip the console check, because the refused stream logs an expected error.
+    browser.driver.clone().close().await?;
+    site.stop().await
+}

@@ -222,3 +222,19 @@ fn command_processes_all_arguments_and_exits_with_the_code_of_the_first_failure(
     let output = server.run(&["queue", "delete", "--yes", "misspelt", "mail"]).fails(3);
     assert!(output.out.starts_with("queue mail deleted"), "{}", output.out);
 }
+
+#[test]
+fn none_removes_one_limit_and_keeps_the_other() {
+    let server = Server::start();
+    for scope in ["a", "b --kind k", "c --group g"] {
+        for (removed, expected) in [("--rate", [true, false]), ("--at-once", [false, true])] {
+            let set = |flags: &str| {
+                let line = format!("--json queue limits {scope} {flags}");
+                server.run(&line.split(' ').collect::<Vec<_>>()).ok().out
+            };
+            set("--at-once 4711 --rate 8153/1s");
+            let shown = set(&format!("{removed} none"));
+            assert_eq!(["4711", "8153"].map(|limit| shown.contains(limit)), expected, "{shown}");
+        }
+    }
+}

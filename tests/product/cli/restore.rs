@@ -28,6 +28,9 @@ fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keep
     assert!(restore("copy").fails(3).err.contains("default, shop"));
     restore("copy --from shop").ok();
     restore("main --from default").ok();
+    let names_shop =
+        |name| with(&server, &ops, &format!("audit --namespace {name}")).ok().out.contains("shop");
+    assert_eq!(["default", "main"].map(names_shop), [true, false]);
     with(&server, &ops, "namespace delete shop --force").ok();
     restore("shop").ok();
     server.kill_and_restart();

@@ -52,3 +52,16 @@ fn incomplete_or_contradictory_flags_are_usage_errors() {
         assert!(output.code == 2 && output.err.contains(hint), "{line}: {}", output.err);
     }
 }
+
+#[test]
+fn copy_does_not_replace_a_dead_job_that_blocks_its_group() {
+    let server = Server::start();
+    let run = |line: &str| server.run(&line.split(' ').collect::<Vec<_>>());
+    run("queue limits default --group * --in-order --dead-blocks").ok();
+    let [id, _] = ["false", "true"].map(|command| {
+        run(&format!("job enqueue shell --group g --max-attempts 1 --payload {command:?}")).ok().out
+    });
+    let _worker = server.worker(&[]);
+    run(&format!("job wait {}", id.trim())).fails(1);
+    assert!(run(&format!("job copy {} --delete", id.trim())).fails(4).err.contains("ordered group"));
+}

@@ -145,3 +145,25 @@ async fn retry_waits_for_blocking_work_whose_future_was_dropped() {
     let id = client.enqueue(Job::of_kind("k")).await.unwrap().id;
     assert!(client.wait::<bool>(id, TIMEOUT).await.unwrap());
 }
+
+#[tokio::test]
+async fn attempt_fails_if_a_spawned_step_is_still_running_unless_it_was_aborted() {
+    let server = TestServer::start();
+    let handler = async |aborts: bool, job: JobCtx| {
+        let (begins, begun) = tokio::sync::oneshot::channel();
+        let work = move || {
+            begins.send(()).unwrap();
+            std::future::pending::<Result<(), Error>>()
+        };
+        let task = tokio::spawn(async move { job.step("pay", work).await });
+        begun.await.unwrap();
+        if aborts {
+            task.abort();
+        }
+    };
+    let (client, _running) = (client(&server).await, start(worker(&server).handle("order", handler)));
+    for (aborts, state) in [(false, JobState::Dead), (true, JobState::Succeeded)] {
+        let id = client.enqueue(Job::new("order", &aborts).unwrap().max_attempts(1)).await.unwrap().id;
+        assert_eq!(wait_until(&client, id, |job| job.state.is_final()).await.state, state);
+    }
+}

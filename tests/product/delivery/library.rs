@@ -233,3 +233,19 @@ async fn client_can_set_limits_per_job_kind_and_group_jobs_by_a_payload_field() 
     assert_eq!(client.set_group_by("default", None).await.expect("removed").group_by, None);
     running.stop().await.expect("the worker stops cleanly");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thousands_of_concurrent_waits_get_their_own_results() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let jobs = (0..5_000_u32).map(|n| Job::new("echo", &n).unwrap().retention(Duration::from_secs(3_600)));
+    let mut waits = Vec::new();
+    for id in client.enqueue_many(jobs).ids().await.unwrap() {
+        let client = client.clone();
+        waits.push(tokio::spawn(async move { client.wait::<u32>(id, 10 * TIMEOUT).await }));
+    }
+    let _running = start(worker(&server).handle("echo", async |n: u32| Ok::<_, String>(n)));
+    for (n, wait) in (0..).zip(waits) {
+        assert_eq!(wait.await.unwrap().unwrap(), n);
+    }
+}

@@ -79,6 +79,61 @@ async fn unhandled_step_failure_is_dead_until_the_step_is_reset() -> Outcome {
 }
 
 #[tokio::test]
+async fn step_that_ends_because_of_a_timeout_is_not_saved() -> Outcome {
+    async fn copy(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let work = async |fails: bool| {
+            if log.add("copy").await? % 2 == 1 {
+                job.cancelled().await;
+                anyhow::ensure!(!fails, "stopped");
+            }
+            anyhow::Ok(())
+        };
+        job.step("plain", || work(false)).await?;
+        job.try_step("tried", 1, || work(true)).await
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("copy", copy)));
+    let id = client.enqueue(retried_at_once("copy").timeout(Duration::from_secs(1))).await?.id;
+    assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Succeeded);
+    assert_eq!(log.entries().len(), 4);
+    Ok(())
+}
+
+#[tokio::test]
+async fn series_continues_at_the_oldest_unread_signal_after_a_loop_is_renamed_or_reset() -> Outcome {
+    async fn book(State(log): State<Log>, job: JobCtx) -> Result<Vec<u32>, Error> {
+        let (job, name) = (&job, if log.entries().contains(&"renamed") { "payments" } else { "months" });
+        let turn = |mut booked: Vec<u32>| async move {
+            let payment = job.receive::<Option<u32>>("payment", NEVER).await?.flatten();
+            booked.extend(payment);
+            Ok(payment.map(|_| booked))
+        };
+        job.repeat(name, Vec::new(), turn).await
+    }
+    for is_reset in [false, true] {
+        let (server, log) = (server(), Log::default());
+        let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("book", book)));
+        let id = client.enqueue(Job::of_kind("book")).await?.id;
+        for payment in [1, 2] {
+            client.job(id).send("payment", &payment).await?;
+        }
+        suspended(&client, id, "payment@3").await?;
+        if is_reset {
+            client.job(id).reset(StepKind::Step, "months").await?;
+        } else {
+            log.add("renamed").await?;
+        }
+        client.job(id).retry().await?;
+        suspended(&client, id, "payment@1").await?;
+        for payment in [Some(3), Some(4), Some(5), None] {
+            client.job(id).send("payment", &payment).await?;
+        }
+        assert_eq!(client.job(id).wait::<Vec<u32>>(TIMEOUT).await?, [3, 4, 5]);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn loop_keeps_only_its_state_while_it_receives_a_series_and_runs_children() -> Outcome {
     async fn sum(job: JobCtx) -> Result<u32, Error> {
         let job = &job;
@@ -197,5 +252,160 @@ async fn order_of_a_map_adds_no_job_twice_but_another_order_of_children_fails() 
     let order = client.start(order).await?;
     let failure: serde_json::Value = order.result("report", TIMEOUT).await?;
     assert!(failure["error"].as_str().is_some_and(|error| error.contains("same order")), "{failure}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sleep_wins_a_select_against_every_kind_of_wait_that_does_not_end() -> Outcome {
+    async fn race(other: String, job: JobCtx) -> Result<(), Error> {
+        let other = async {
+            match other.as_str() {
+                "signal" => job.wait_for::<()>("approved", NEVER).await.map(drop),
+                "series" => job.receive::<()>("chunk", NEVER).await.map(drop),
+                _ => job.run_all::<(), _>("children", [Job::of_kind("k").queue("unserved")]).await.map(drop),
+            }
+        };
+        tokio::select! {
+            outcome = other => panic!("the other wait has ended with {outcome:?}"),
+            outcome = job.sleep("limit", SHORT) => outcome,
+        }
+    }
+    let server = server();
+    let (client, _worker) =
+        (client(&server).await, start(basic(&server, &Log::default()).handle("race", race)));
+    let mut ids = Vec::new();
+    for other in ["signal", "series", "children"].repeat(20) {
+        ids.push(client.enqueue(Job::new("race", other)?.max_attempts(1)).await?.id);
+    }
+    for id in ids {
+        client.job(id).wait::<()>(TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn signal_of_a_series_wins_a_select_against_a_sleep() -> Outcome {
+    async fn race(job: JobCtx) -> Result<Option<u8>, Error> {
+        tokio::select! {
+            value = job.receive("chunk", NEVER) => value,
+            outcome = job.sleep("limit", 100 * TIMEOUT) => outcome.map(|()| None),
+        }
+    }
+    let server = server();
+    let (client, _worker) =
+        (client(&server).await, start(basic(&server, &Log::default()).handle("race", race)));
+    // The branches are polled in a random order.
+    for _ in 0..50 {
+        let id = client.enqueue(Job::of_kind("race")).await?.id;
+        super::library::wait_until(&client, id, |job| job.state == JobState::Scheduled).await;
+        client.job(id).send("chunk", &7).await?;
+        assert_eq!(client.job(id).wait::<u8>(TIMEOUT).await?, 7);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn turn_of_a_loop_does_not_reuse_a_step_that_an_earlier_turn_has_left() -> Outcome {
+    async fn months(State(log): State<Log>, job: JobCtx) -> Result<u8, Error> {
+        let (job, log) = (&job, &log);
+        job.repeat("months", 0, |month| async move {
+            // The second run stands for a version that lacks the step.
+            if month > 0 || log.add("run").await? == 1 {
+                job.step("invoice", || log.add("invoice")).await?;
+            }
+            job.sleep("pause", SHORT).await?;
+            Ok((month == 0).then_some(1))
+        })
+        .await
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("months", months)));
+    client.job(client.enqueue(Job::of_kind("months")).await?.id).wait::<u8>(TIMEOUT).await?;
+    assert_eq!(log.entries(), ["run", "invoice", "run", "invoice"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn loop_of_a_compensation_does_not_reuse_the_steps_of_the_interrupted_turn() -> Outcome {
+    async fn charges(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let (job, log) = (&job, &log);
+        let refund = async |()| job.step("call", || log.add("refund")).await.map(|_| None);
+        job.on_cancel(|| job.repeat("refunds", (), refund)).await?;
+        job.repeat("charges", (), async |()| {
+            job.step("call", || log.add("charge")).await?;
+            job.wait_for::<()>("paid", NEVER).await
+        })
+        .await
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("charges", charges)));
+    let id = client.enqueue(Job::of_kind("charges")).await?.id;
+    suspended(&client, id, "paid").await?;
+    client.job(id).cancel().await?;
+    super::library::wait_until(&client, id, |job| job.state == JobState::Cancelled).await;
+    assert_eq!(log.entries(), ["charge", "refund"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn loop_that_would_get_one_signal_in_every_turn_makes_its_job_dead() -> Outcome {
+    async fn charges(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let (job, log) = (&job, &log);
+        job.wait_for::<()>("card", NEVER).await?;
+        job.repeat("months", (), |()| async move {
+            job.wait_for_first::<()>("event", &["card", "stop"], NEVER).await?;
+            job.step("charge", || log.add("charge")).await.map(|_| Some(()))
+        })
+        .await
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("charges", charges)));
+    let id = client.enqueue(Job::of_kind("charges")).await?.id;
+    client.job(id).signal("card", &()).await?;
+    super::library::wait_until(&client, id, |job| job.state == JobState::Dead).await;
+    assert_eq!(log.entries(), ["charge"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn backlog_of_a_series_is_limited_and_leaves_room_for_the_steps_of_its_job() -> Outcome {
+    async fn read(job: JobCtx) -> Result<usize, Error> {
+        let step = job.step("large", async || Ok::<_, Error>("x".repeat(3 << 20))).await;
+        step.map(|value| value.len())
+    }
+    let server = server();
+    let client = client(&server).await;
+    let (id, value) = (client.enqueue(Job::of_kind("read")).await?.id, "x".repeat(3 << 20));
+    for _ in 0..21 {
+        client.job(id).send("part", &value).await?;
+    }
+    let refusal = client.job(id).send("part", &value).await.expect_err("the backlog has 63 MiB");
+    assert!(refusal.to_string().contains("unread signals"), "{refusal}");
+    let _worker = start(basic(&server, &Log::default()).handle("read", read));
+    assert_eq!(client.job(id).wait::<usize>(TIMEOUT).await?, 3 << 20);
+    Ok(())
+}
+
+#[tokio::test]
+async fn handler_that_meets_a_length_limit_loses_no_attempt_if_it_is_safe_to_repeat() -> Outcome {
+    async fn fan_out(has_effect: bool, job: JobCtx) -> Result<(), Error> {
+        if has_effect {
+            job.enqueue(Job::of_kind("k").queue("open")).await?;
+        }
+        let child = || Job::of_kind("k").queue("full");
+        job.try_step("child", 1, async || job.client().enqueue(child()).await.map(drop)).await
+    }
+    let server = server();
+    let client = client(&server).await;
+    let mut limits = windlass_worker::LengthLimits::default();
+    limits.max_length = Some(0);
+    client.set_queue_length("full", limits).await?;
+    let _worker = start(basic(&server, &Log::default()).handle("fan-out", fan_out));
+    for (attempts, has_effect, state) in
+        [(2, false, JobState::Scheduled), (1, false, JobState::Dead), (2, true, JobState::Dead)]
+    {
+        let id = client.enqueue(Job::new("fan-out", &has_effect)?.max_attempts(attempts)).await?.id;
+        super::library::wait_until(&client, id, |job| job.state == state).await;
+    }
     Ok(())
 }

@@ -10,6 +10,18 @@ use windlass_scheduler::testing::TestServer;
 use crate::delivery::peer::{Peer, hello, job, kinds, outcome, queue, worker_hello};
 
 #[tokio::test]
+async fn thousands_of_single_waits_do_not_overload_their_queue() {
+    let server = TestServer::start();
+    let (mut client, mut calls) = (Peer::client(server.native_addr()).await, Vec::new());
+    for entry in client.enqueue("q", vec![job("a"); 4_000]).await {
+        calls.push(client.start_call(Request::WaitJob { id: entry.id, timeout_ms: 500 }).await);
+    }
+    for call in calls {
+        assert_eq!(client.answer(call).await.unwrap_err().code, ErrorCode::Timeout);
+    }
+}
+
+#[tokio::test]
 async fn successful_job_keeps_its_result() {
     let server = TestServer::start();
     let mut client = Peer::client(server.native_addr()).await;

@@ -53,6 +53,7 @@ fn command_line_creates_reads_moves_and_deletes() {
     site.ok("PUT /queues/q/length", &json!({"max_length": 1}));
     publish(&site, "b", 4..6);
     site.until("/streams/log", |view| view["consumers"][1]["lag"] == 1);
+    assert_mentions(&run("message subscribe q a"), &["lag of 1", "no longer match", "--from 5"]);
     assert_mentions(&run("message subscribe q"), &["lag of 1", "--stream log --from 5"]);
     assert_mentions(&run("stream list"), &["log", "a b"]);
     assert_mentions(&windlass(&site, "stream set log --max-age 7").1, &["unit"]);

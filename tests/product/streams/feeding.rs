@@ -107,6 +107,7 @@ fn topic_that_the_stream_does_not_receive_is_refused_or_raises_an_alert() {
     let refusal =
         site.refused("PUT /subscriptions/default", &json!({"topics": ["o.a", "refunds.#"]}), "conflict");
     assert_mentions(&refusal, &["refunds.#"]);
+    site.refused("PUT /subscriptions/default", &json!({"topics": ["log.#"]}), "conflict");
     site.ok("PUT /subscriptions/default", &json!({"topics": ["*.created"]}));
     site.ok("PUT /streams/log", &json!({"topics": ["o.deleted"]}));
     until_alert(&site, "does not receive");

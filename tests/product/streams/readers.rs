@@ -31,10 +31,10 @@ fn reader_raises_an_alert_before_it_misses_messages() {
 }
 
 #[test]
-fn consumer_expires_only_if_it_leaves_messages_unread() {
+fn consumer_expires_only_if_it_is_unused_and_leaves_messages_unread() {
     let site = site();
     publish(&site, "a", 0..3);
-    for (name, offset) in [("gone", 1), ("idle", 3)] {
+    for (name, offset) in [("gone", 1), ("idle", 3), ("stuck", 1)] {
         site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": offset}));
     }
     assert_eq!(
@@ -43,9 +43,10 @@ fn consumer_expires_only_if_it_leaves_messages_unread() {
     );
     let view = site.until("/streams/log", |view| {
         site.advance(HOUR_MS / 20);
-        view["consumer_count"] == 1
+        read(&site, "consumer=stuck");
+        view["consumer_count"] != 3
     });
-    assert_eq!(view["consumers"][0]["name"], "idle");
+    assert_eq!([&view["consumers"][0]["name"], &view["consumers"][1]["name"]], ["stuck", "idle"]);
 }
 
 #[test]
@@ -64,4 +65,17 @@ fn messages_that_a_reader_without_a_name_skips_are_counted() {
     site.until("/streams/log", |view| view["first"] == 3);
     assert!(read(&site, "from=1&skip_deleted=true").is_empty());
     assert_mentions(&site.get("/alerts").to_string(), &["unnamed", "missed: 2"]);
+}
+
+#[test]
+fn gap_that_ends_a_reader_is_counted_once() {
+    let site = site();
+    publish(&site, "a", 0..3);
+    site.ok("PUT /streams/log/consumers/other", &json!({"offset": 0}));
+    let incarnation = site.get("/streams/log/messages")["incarnation"].take();
+    site.advance(8 * 24 * HOUR_MS);
+    site.until("/streams/log", |view| view["first"] == 3);
+    let route = format!("GET /streams/log/messages?from=1&incarnation={incarnation}");
+    (0..2).for_each(|_| drop(site.refused(&route, &Value::Null, "conflict")));
+    assert_eq!(site.get("/streams/log")["consumers"][1]["missed"], 2);
 }

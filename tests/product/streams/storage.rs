@@ -78,3 +78,17 @@ fn namespace_has_its_own_streams_and_is_not_empty_with_one() {
     assert_eq!((publish(&site, "a", [0])["unrouted"].as_u64(), site.get("/streams")), (Some(1), json!([])));
     assert_mentions(&site.refused("DELETE /namespaces/shop", &Value::Null, "conflict"), &["has a stream"]);
 }
+
+#[test]
+fn incarnation_changes_with_a_restore_but_not_with_a_restart() {
+    let incarnation = |api: &Api| api.get("/streams/log/messages")["incarnation"].take();
+    let site = Site::with(&[]);
+    fill(&site);
+    let original = incarnation(&site);
+    let mut restored = Server::start(&back_up(&site), &["--require-store"]).unwrap();
+    let new = incarnation(&Api::new(restored.http));
+    assert_ne!(new, original);
+    restored.kill().unwrap();
+    restored.restart().unwrap();
+    assert_eq!(incarnation(&Api::new(restored.http)), new);
+}

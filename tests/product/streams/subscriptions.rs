@@ -99,3 +99,17 @@ fn subscription_ends_with_its_queue_its_stream_or_empty_topics() {
         );
     }
 }
+
+#[test]
+fn new_binding_does_not_deliver_a_repeated_publish() {
+    let site = site();
+    site.ok("PUT /subscriptions/q", &json!({"stream": "log"}));
+    let send = || site.send("POST /publish/a", &[("Idempotency-Key", "k")], &json!({"n": 0})).unwrap().status;
+    assert_eq!(send(), 201);
+    until_offset(&site, 1);
+    site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "q", "routing_key": "a"}));
+    assert_eq!(send(), 201);
+    publish(&site, "b", [1]);
+    until_offset(&site, 2);
+    assert_eq!(numbers_in(&site.jobs("q", "ready")), [0, 1]);
+}

@@ -92,6 +92,22 @@ fn grandchild_is_refused_in_the_ordered_group_of_its_grandparent() {
 }
 
 #[test]
+fn parents_that_wait_for_children_in_each_others_ordered_group_raise_an_alert() {
+    let site = Site::new();
+    site.ok("PUT /queues/default/groups", &json!({"groups": "*", "in_order": true}));
+    let parents = ["a", "b"].map(|group| site.running_job(group, json!({"group": group})));
+    for (parent, group) in parents.iter().zip(["b", "a"]) {
+        let started = site.ok("POST /workflows", &children(parent, "success"));
+        let batch = format!("/workflows/{}/nodes/jobs", text(&started["id"]));
+        site.ok(&format!("POST {batch}/jobs"), &json!([{"kind": "leaf", "group": group}]));
+        site.post(&format!("{batch}/close"));
+        parent.wait("thumbs", None);
+    }
+    site.catch_up();
+    assert_mentions(&site.get("/alerts").to_string(), &["blocked in group a", "blocked in group b"]);
+}
+
+#[test]
 fn large_batch_is_cancelled_whether_its_queue_is_longer_or_shorter() {
     let site = Site::new();
     for others in [0, 2_000] {

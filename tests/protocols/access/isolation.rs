@@ -219,6 +219,8 @@ fn without_rates(value: &mut Value) {
             {
                 map.remove(key);
             }
+            // Each server draws this number at random when it creates a stream.
+            map.remove("incarnation");
             map.values_mut().for_each(without_rates);
         }
         Value::Array(all) => {

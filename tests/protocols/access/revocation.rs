@@ -225,6 +225,32 @@ async fn revoking_a_workers_token_requeues_its_jobs_at_once_without_counting_a_c
     running.abort();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn job_with_one_attempt_is_dead_when_the_token_of_its_worker_is_revoked() -> anyhow::Result<()> {
+    let (server, _) = server_with_tokens(false).await;
+    let token = make(&server, spec("w", Role::Worker)).await?.secret;
+    let client =
+        windlass_worker::Client::builder(server.native_addr().to_string()).token(&token).connect().await?;
+    let job = |queue| windlass_worker::Job::of_kind("k").queue(queue).max_attempts(1);
+    let ids = [client.enqueue(job("http")).await?.id, client.enqueue(job("native")).await?.id];
+    let fetch = json!({ "queues": ["http"], "lease_ms": 3_600_000, "wait_ms": 0 });
+    let fetching = send_in_background(&server, Some(&token), "POST", "/api/v1/fetch".to_owned(), fetch);
+    let worker = Worker::builder(server.native_addr().to_string()).token(&token).gossip(false);
+    let worker = worker.queues(["native"]).handle("k", |_job: JobCtx| std::future::pending::<()>()).build();
+    let running = tokio::spawn(worker.run_until(std::future::pending()));
+    for state in [JobState::Running, JobState::Dead] {
+        if state == JobState::Dead {
+            server.api().call(Request::RevokeToken { token: "w".to_owned() }).await?;
+        }
+        for id in ids {
+            let has_state = async || get_job(&server, id).await.state == state;
+            until("the job has the state", Duration::from_secs(20), has_state).await?;
+        }
+    }
+    running.abort();
+    fetching.join().map(drop).map_err(|_| anyhow::anyhow!("the fetch has panicked"))
+}
+
 /// A bulk operation may run only as long as the token that started it is valid.
 #[tokio::test]
 async fn bulk_operation_is_cancelled_when_its_token_is_revoked() {

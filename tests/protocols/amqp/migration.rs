@@ -31,9 +31,13 @@ fn import(server: &Server, definitions: &Path, flags: &[&str]) -> Result<(Option
 }
 
 fn import_json(server: &Server, definitions: &Value) -> Result<(Option<i32>, Value)> {
+    import_with(server, definitions, &[])
+}
+
+fn import_with(server: &Server, definitions: &Value, flags: &[&str]) -> Result<(Option<i32>, Value)> {
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(&file, definitions.to_string())?;
-    import(server, file.path(), &[])
+    import(server, file.path(), flags)
 }
 
 /// Returns the numbers of created, changed, unchanged and refused objects in all namespaces.
@@ -84,7 +88,7 @@ fn import_replaces_policies_and_reports_each_object_that_it_cannot_create() -> R
         [json!([{"pattern": "", "definition": {"max-length": 1, "alternate-exchange": "y"}}]), json!([])]
     {
         definitions["policies"] = policies;
-        let report = import_json(&server, &definitions)?.1;
+        let report = import_with(&server, &definitions, &["--replace-policies"])?.1;
         assert_eq!(totals(&report), [0, 2, 0, 0]);
         assert!(report["notes"].to_string().contains(r#"queue \"q\": max_length changes from"#), "{report}");
     }
@@ -168,6 +172,13 @@ fn import_creates_streams_with_their_bindings_and_the_limits_of_their_policy() -
     assert_eq!([&stream["max_age_ms"], &stream["max_bytes"]], [3_600_000, 7_000_000]);
     import_json(&server, &json!({"queues": [{"name": "own", "durable": true, "arguments": own}]}))?;
     assert_eq!(api.get("/streams/own")["max_bytes"], 7_000_000, "the stored policies apply");
+    api.ok("PUT /streams/own", &json!({"topics": ["b"]}));
+    for _ in 0..4 {
+        api.ok("POST /publish/b", &json!("x".repeat(100_000)));
+    }
+    let policies = json!({"policies": [{"pattern": "own", "definition": {"max-length-bytes": 200_000}}]});
+    let notes = import_json(&server, &policies)?.1["notes"].to_string();
+    assert!(notes.contains("this deletes about 2 messages of stream own"), "{notes}");
     server.stop()
 }
 
@@ -221,7 +232,10 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
     for list in ["vhosts", "nodes", "exchanges", "bindings", "consumers"] {
         assert!(get(&format!("/api/{list}"))?.1.is_array(), "{list}");
     }
-    assert!(basic(at, text(&admin["secret"]), "/api/connections")?.1.is_array());
+    for path in ["/api/connections", "/api/channels"] {
+        assert!(basic(at, text(&admin["secret"]), path)?.1.is_array(), "{path}");
+    }
+    assert_eq!(basic(at, text(&admin["secret"]), "/api/exchanges/shop/amq.topic")?.1["type"], "topic");
     assert_eq!(get("/api/whoami")?.1["tags"], json!(["monitoring"]));
     assert_eq!(get("/api/queues?page=1&name=pay")?.1["items"], json!([]));
     for (path, status) in [
@@ -230,6 +244,8 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
         ("/n/shop/api/queues/default", 404),
         ("/api/queues?use_regex=true&name=(", 400),
         ("/api/queues?page=0", 400),
+        ("/api/nodes/rabbit@host", 200),
+        ("/api/nodes/absent", 404),
         ("/api/health/checks/alarms", 200),
         ("/api/health/checks/certificates", 404),
         ("/n/shop/api/v1/queues", 401),
@@ -337,4 +353,88 @@ fn import_keeps_a_stream_limit_that_an_operator_has_confirmed() -> Result<()> {
     assert_eq!(Api::new(server.http).get("/streams/log")["max_age_ms"], 3_600_000);
     assert_eq!(report["notes"].to_string().matches("stays 1h").count(), 1, "{report}");
     Ok(())
+}
+
+fn policy(name: &str, definition: &Value) -> Value {
+    json!({"name": name, "pattern": format!("^{name}"), "definition": definition})
+}
+
+#[test]
+fn dry_run_counts_the_jobs_that_existing_queues_would_lose() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    import_json(&server, &json!({"queues": [{"name": "idle"}]}))?;
+    for queue in ["native", "idle"].repeat(5) {
+        Api::new(server.http).ok("POST /jobs", &json!({"kind": "k", "queue": queue}));
+    }
+    let policies = [policy("native", &json!({"max-length": 2})), policy("idle", &json!({"expires": 60_000}))];
+    let definitions = json!({"queues": [{"name": "native"}], "policies": policies});
+    let report = import_with(&server, &definitions, &["--dry-run"])?.1;
+    assert_eq!(totals(&report), [0, 1, 0, 0]);
+    for note in ["max_length changes from none to 2", "3 jobs of queue native", "queue idle with its 5 jobs"]
+    {
+        assert_eq!(report["notes"].to_string().matches(note).count(), 1, "{note}: {report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn policies_of_another_file_stay_until_they_are_replaced_and_own_arguments_outlast_them() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let own = json!({"x-queue-type": "quorum", "x-delayed-retry-type": "all", "x-delayed-retry-min": 60_000});
+    let queues = json!([{"name": "a", "arguments": own}]);
+    let definition = json!({"max-length": 2, "delayed-retry-type": "all", "delayed-retry-min": 30_000});
+    for name in ["a", "b"] {
+        import_json(&server, &json!({"queues": queues, "policies": [policy(name, &definition)]}))?;
+    }
+    let limit = || Api::new(server.http).get("/queues/a/settings")["declared"]["max_length"].take();
+    assert_eq!(limit(), 2);
+    let report = import_with(&server, &json!({"vhosts": [{"name": "/"}]}), &["--replace-policies"])?.1;
+    // There is one line for each policy, and one for the queue.
+    assert_eq!((limit(), report["notes"].as_array().map(Vec::len)), (Value::Null, Some(3)), "{report}");
+    assert!(!report["notes"].to_string().contains("delayed_retry changes"), "{report}");
+    Ok(())
+}
+
+#[test]
+fn import_skips_the_exchanges_of_rabbitmq_itself_and_warns_about_nack_from_4_3() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let definitions = json!({
+        "rabbitmq_version": "4.3.0",
+        "exchanges": [{"name": "amq.rabbitmq.log", "type": "topic", "internal": true}],
+        "queues": [{"name": "logs"}],
+        "bindings": [{"source": "amq.rabbitmq.log", "destination": "logs", "destination_type": "queue"}],
+    });
+    let (status, report) = import_json(&server, &definitions)?;
+    let notes = report["notes"].to_string();
+    assert!(status == Some(0) && notes.contains("skipped") && notes.contains("basic.nack"), "{report}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn stored_policies_and_the_default_queue_type_apply_to_clients_after_a_restart() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    let data = tempfile::tempdir()?;
+    let (mut server, port) = server_in(Setting::default(), data.path())?;
+    let policies = [
+        policy("orders", &json!({"max-length": 2, "delayed-retry-min": 1_000})),
+        policy("amq.direct", &json!({"alternate-exchange": "amq.fanout"})),
+    ];
+    let definitions =
+        json!({"vhosts": [{"name": "/", "default_queue_type": "quorum"}], "policies": policies});
+    assert_eq!(import_with(&server, &definitions, &["--namespace", "shop"])?.0, Some(0));
+    server.kill()?;
+    server.restart()?;
+    let api = Api::new(server.http).in_namespace("shop");
+    api.ok("POST /jobs", &json!({"kind": "k", "queue": "orders.native"}));
+    api.ok("PUT /streams/log", &json!({"topics": ["o.#"]}));
+    run(python.command().arg(file("clients/with_policies.py")).arg(port.to_string()))?;
+    let limit = |queue| api.get(&format!("/queues/{queue}/settings"))["declared"]["max_length"].take();
+    assert_eq!([limit("orders.new"), limit("orders.native")], [json!(2), Value::Null]);
+    let audit = api.get("/audit").to_string();
+    assert!(audit.contains("exchange amq.topic, stream log, routing key o.#"), "{audit}");
+    server.stop()
 }

@@ -70,6 +70,8 @@ fn request_variants_keep_their_wire_numbers() {
         (33, Request::JobOf { queue: QueueName::default(), id, act: JobAct::Get }),
         (34, Request::DeleteQueue { queue: queue.clone(), if_empty: false, running: false }),
         (36, Request::Subscribe(subscribe())),
+        (132, Request::WaitJobs { jobs: Vec::new(), timeout_ms: 1 }),
+        (131, Request::AddTopics(subscribe())),
         (37, Request::ListExchanges),
         (38, Request::PutExchange { exchange: String::new(), kind: ExchangeKind::Direct }),
         (39, Request::DeleteExchange { exchange: String::new() }),
@@ -299,6 +301,7 @@ fn response_variants_keep_their_wire_numbers() {
         (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
         (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
+        (57, Response::EndedJobs(Vec::new())),
         (56, Response::NodeNames(Vec::new())),
     ];
     for (number, response) in responses {

@@ -1,7 +1,7 @@
 //! Tests that no input on the AMQP port crashes the server or makes its memory grow. Sends sessions with
 //! corrupted frames, and oversized frames before the login. A valid client must work before and afterwards.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -149,7 +149,8 @@ fn wait_for(stream: &mut TcpStream, read: &mut Vec<u8>, wanted: &[u8]) -> Result
             return Ok(());
         }
         let mut part = [0; 4_096];
-        let count = stream.read(&mut part).with_context(|| format!("{wanted:?} did not arrive"))?;
+        let count = windlass_tests::wait::read_some(stream, &mut part)
+            .with_context(|| format!("{wanted:?} did not arrive"))?;
         ensure!(count > 0, "the connection closed before {wanted:?} arrived");
         read.extend_from_slice(&part[..count]);
     }
@@ -168,7 +169,9 @@ fn full_disk_blocks_and_then_unblocks_the_publisher() -> Result<()> {
     let mut stream = connect(server.amqp.context("no AMQP port")?)?;
     let frames = frames();
     let confirm = method(1, 85, 10, b"\0");
-    stream.write_all(&[&greeting(), &frames[0], &confirm, &frames[4]].map(Vec::as_slice).concat())?;
+    // The queue is durable, because a low disk does not block replies to an exclusive one.
+    let declare = method(1, 50, 10, &[b"\0\0\x03own\x02", &long(b"")[..]].concat());
+    stream.write_all(&[&greeting(), &declare, &confirm, &frames[4]].map(Vec::as_slice).concat())?;
     let ack = |publish: u8| [b"\0\x3c\0\x50\0\0\0\0\0\0\0", &[publish][..]].concat();
     let (blocked, unblocked) = (b"\0\x0a\0\x3c", b"\0\x0a\0\x3d");
     let mut read = Vec::new();

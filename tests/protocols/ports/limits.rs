@@ -2,7 +2,7 @@
 //! idle connections, sends very slowly, and sends endless headers and lines, while a valid client must still
 //! be served.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -48,7 +48,7 @@ async fn idle_unauthenticated_connections_are_limited_and_time_out() -> Result<(
         let mut late = TcpStream::connect(port)?;
         late.set_read_timeout(Some(HANDSHAKE + SLACK))?;
         if port == server.faktory {
-            let read = late.read(&mut [0; 64])?;
+            let read = windlass_tests::wait::read_some(&mut late, &mut [0; 64])?;
             ensure!(read > 0, "a valid client got no greeting");
             continue;
         }
@@ -96,7 +96,7 @@ fn wait_for_close(stream: &mut TcpStream, limit: Duration) -> Result<Duration> {
     let begun = Instant::now();
     stream.set_read_timeout(Some(limit))?;
     loop {
-        match stream.read(&mut [0; 4_096]) {
+        match windlass_tests::wait::read_some(&mut &*stream, &mut [0; 4_096]) {
             Ok(0) => return Ok(begun.elapsed()),
             Ok(_) => ensure!(begun.elapsed() < limit, "the server keeps sending"),
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => return Ok(begun.elapsed()),

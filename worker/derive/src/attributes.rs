@@ -10,7 +10,7 @@ use syn::{Attribute, Error, Expr, ExprLit, Lit, LitStr, Path, Result, Token, par
 
 /// The names of all options, for the error about an unknown option.
 const NAMES: &str = "kind, aliases, queue, priority, delay, expires_in, timeout, max_attempts, backoff, \
-    retention, unique, needs, tags and crate";
+    retention, unique, needs, tags, strict and crate";
 
 /// The `#[job(…)]` options of one type.
 #[derive(Default)]
@@ -24,6 +24,8 @@ pub(crate) struct Attributes {
     pub(crate) calls: Vec<TokenStream>,
     /// The path to the `windlass-worker` crate, if the `crate` option sets one.
     pub(crate) library: Option<Path>,
+    /// Whether a payload that would not arrive equal is refused.
+    pub(crate) is_strict: bool,
     seen: Vec<String>,
 }
 
@@ -48,6 +50,7 @@ impl Attributes {
             "kind" => self.kind = Some(text(option)?),
             "queue" => self.queue = Some(text(option)?),
             "aliases" => self.aliases = texts(option)?,
+            "strict" => self.is_strict = true,
             "crate" => self.library = Some(option.value()?.parse::<LitStr>()?.parse()?),
             "priority" | "max_attempts" | "backoff" | "unique" => {
                 let value: Expr = option.value()?.parse()?;

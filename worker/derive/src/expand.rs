@@ -15,7 +15,7 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
             "`Job` cannot be derived for a generic type, because a job kind has exactly one payload type";
         return Err(Error::new_spanned(&input.generics, text));
     }
-    let Attributes { kind, queue, aliases, calls, library, .. } = Attributes::read(&input.attrs)?;
+    let Attributes { kind, queue, aliases, calls, library, is_strict, .. } = Attributes::read(&input.attrs)?;
     let name = &input.ident;
     let library = library.unwrap_or_else(|| parse_quote!(::windlass_worker));
     // A kind that the user has chosen may be shared on purpose.
@@ -30,6 +30,13 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
         ToTokens::into_token_stream,
     );
     let queue = queue.map(|queue| quote!(const QUEUE: &'static str = #queue;));
+    let strict = is_strict.then(|| {
+        quote! {
+            fn job_without_defaults(&self) -> ::core::result::Result<#library::Job, #library::Error> {
+                #library::Job::strict(<Self as #library::JobKind>::KIND, self)
+            }
+        }
+    });
     let into_job = quote! {
         fn into_job(self) -> ::core::result::Result<#library::Job, #library::Error> {
             ::core::result::Result::Ok(#library::JobKind::job(::core::borrow::Borrow::<#name>::borrow(&self)))
@@ -41,6 +48,7 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
             const KIND: &'static str = #kind;
             #queue
             const ALIASES: &'static [&'static str] = &[#(#aliases),*];
+            #strict
 
             fn with_defaults(job: #library::Job) -> #library::Job {
                 #note

@@ -407,6 +407,11 @@ impl IntoSchedule for Schedule {
             }
             Work::Workflow(workflow) => ((QueueName::default(), body::blank()), Some(workflow)),
         };
+        if job.id.is_some() || job.run_at != windlass_core::job::RunAt::Now {
+            let text =
+                "a schedule ignores the id, the idempotency key, the delay and the start time of its job";
+            tracing::warn!(schedule = self.name, "{text}");
+        }
         if let Some(topic) = &self.topic {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }

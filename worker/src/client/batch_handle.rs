@@ -171,7 +171,7 @@ impl BatchHandle {
 
 /// Adds a job to a hash that is the same in every run of a handler. The keys of its payload are sorted,
 /// because each `HashMap` has its own order. Its headers are left out, because they may have a trace id.
-pub(crate) fn hash_job(hash: &mut Sha256, job: &Job) {
+fn hash_job(hash: &mut Sha256, job: &Job) {
     let payload = &job.payload().data;
     let sorted = serde_json::from_slice::<serde_json::Value>(payload).ok().map(|mut value| {
         value.sort_all_objects();

@@ -4,6 +4,8 @@
 //! accepts or refuses a frame as a whole. If it refuses a shared frame because of one job, the frame is split
 //! into the original calls, so that one caller's invalid job does not fail the other callers.
 
+mod merged_waits;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use windlass_core::job::JobSpec;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, QueueFull, Request, Response};
 use windlass_core::wire::{ClientFrame, PREFIX_BYTES, PROTOCOL_EXPIRY, Welcome, encode_frame};
 
+use self::merged_waits::SINGLE_WAITS_MAX;
 use super::pending_limit::PendingPermit;
 use crate::error::Error;
 use crate::job::{now, wire_bytes};
@@ -101,6 +104,8 @@ pub(crate) struct Calls {
     waits_in_flight: HashSet<u64>,
     /// The waits that are sent when earlier ones have ended.
     parked: VecDeque<u64>,
+    /// For each request in flight that waits for many jobs, the numbers of the calls that it stands for.
+    merged: HashMap<u64, Vec<u64>>,
 }
 
 impl Calls {
@@ -163,6 +168,7 @@ impl Calls {
     /// the protocol version in `welcome`. A call fails if its frame exceeds the server's size limit.
     pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_high: usize, welcome: &Welcome) {
         let frame_bytes_max = welcome.frame_bytes_max as usize;
+        let mut to_merge = Vec::new();
         while out.len() < bytes_high
             && let Some(number) = self.unsent.pop_front()
         {
@@ -178,6 +184,14 @@ impl Calls {
             if waiting.is_wait() {
                 if self.waits_in_flight.len() >= WAITS_IN_FLIGHT_MAX {
                     self.parked.push_back(number);
+                    continue;
+                }
+                if self.waits_in_flight.len() >= SINGLE_WAITS_MAX
+                    && welcome.protocol
+                        >= (Request::WaitJobs { jobs: Vec::new(), timeout_ms: 0 }).first_protocol()
+                    && waiting.awaited_job().is_some()
+                {
+                    to_merge.push(number);
                     continue;
                 }
                 self.waits_in_flight.insert(number);
@@ -218,6 +232,7 @@ impl Calls {
                 self.finish(number, Err(ApiError::new(ErrorCode::TooLarge, text)));
             }
         }
+        self.write_merged(out, &to_merge);
     }
 
     /// Handles the server's response to call `number`.
@@ -271,7 +286,10 @@ impl Calls {
                 Ok(_) => return_jobs(jobs, parts, || Error::UnexpectedAnswer("enqueue")),
                 Err(e) => return_jobs(jobs, parts, || Error::of_response(e.clone())),
             },
-            None => tracing::debug!(number, "received a response to an unknown call"),
+            None => match self.merged.remove(&number) {
+                Some(members) => self.answer_merged(&members, result),
+                None => tracing::debug!(number, "received a response to an unknown call"),
+            },
         }
     }
 
@@ -331,6 +349,7 @@ impl Calls {
         self.delayed.clear();
         self.waits_in_flight.clear();
         self.parked.clear();
+        self.merged.clear();
         self.unsent = self.waiting.keys().copied().collect();
     }
 
@@ -362,7 +381,8 @@ impl PendingCall {
     fn is_wait(&self) -> bool {
         matches!(self, PendingCall::Call { body, .. }
             if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }
-                | Request::WaitWorkflow { .. } | Request::ReadStream(_) | Request::ReadIncarnation { .. }))
+                | Request::WaitJobs { .. } | Request::WaitWorkflow { .. }
+                | Request::ReadStream(_) | Request::ReadIncarnation { .. }))
     }
 
     /// Returns the jobs that this call enqueues.

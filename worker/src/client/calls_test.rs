@@ -322,3 +322,27 @@ async fn job_expiry_is_encoded_for_the_protocol_version_of_the_server() {
         }
     }
 }
+
+#[tokio::test]
+async fn many_waits_share_requests_unless_the_server_is_too_old() {
+    let (mut bench, mut answers) = (Bench::new(), Vec::new());
+    for n in 0..SINGLE_WAITS_MAX + limits::WAIT_JOBS_MAX + 2 {
+        let id = JobId((n as u128).to_be_bytes());
+        answers.push(bench.call(Request::WaitJob { id, timeout_ms: 5_000 }).await);
+    }
+    assert_eq!(bench.written_to(&Welcome { protocol: 4, ..welcome() }).len(), answers.len());
+    bench.calls.disconnected();
+    let server = Welcome { protocol: 5, ..welcome() };
+    let mut frames = bench.written_to(&server);
+    assert_eq!(frames.len(), SINGLE_WAITS_MAX + 2);
+    // The last job is unknown. The wait before it is sent again, and times out.
+    for (ended, code) in [
+        (vec![(1, Err(ApiError::new(ErrorCode::NotFound, "no job")))], ErrorCode::NotFound),
+        (Vec::new(), ErrorCode::Timeout),
+    ] {
+        bench.calls.answer(frames.pop().unwrap().0, Ok(Response::EndedJobs(ended)), Instant::now());
+        assert_eq!(answers.pop().unwrap().try_recv().unwrap().unwrap_err().code(), Some(code));
+        frames = bench.written_to(&server);
+    }
+    assert!(frames.is_empty() && answers.iter_mut().all(|answer| answer.try_recv().is_err()));
+}

@@ -30,6 +30,23 @@ impl Client {
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
         }
     }
+
+    /// Like [`Client::ask`], but repeats the request during an outage for as long as `is_patient` holds.
+    pub(crate) async fn ask_while<T: TryFrom<Response>>(
+        &self,
+        request: Request,
+        what: &'static str,
+        is_patient: impl Fn() -> bool,
+    ) -> Result<T, Error> {
+        while is_patient() {
+            match self.ask(request.clone(), what).await {
+                Err(error) if ends_with_outage(&error) => {}
+                answer => return answer,
+            }
+            tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS)).await;
+        }
+        self.ask(request, what).await
+    }
 }
 
 /// A failed store counts too, because a restart or another node takes over with the same leases.

@@ -28,6 +28,7 @@ impl Client {
     pub(crate) fn of_members(targets: &[Target], members: Vec<Client>) -> Client {
         let first = members[0].clone();
         if members.len() == 1 {
+            first.shared.outbox.set_target(&targets[0]);
             return first;
         }
         let names = targets.iter().map(|target| target.addresses.namespace().cloned().unwrap_or_default());
@@ -239,6 +240,7 @@ fn changes_every_namespace(request: &Request) -> bool {
             | Request::SetKindLimits { .. }
             | Request::SetGroupBy { .. }
             | Request::Subscribe(_)
+            | Request::AddTopics(_)
             | Request::PutExchange { .. }
             | Request::DeleteExchange { .. }
             | Request::BindQueue(_)

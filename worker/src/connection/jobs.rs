@@ -26,7 +26,6 @@ use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute, spawn_all};
 use crate::gossip::WorkerGossip;
-use crate::prefetched::Prefetched;
 use crate::slots::{Slots, Usage};
 use crate::steps::Steps;
 use crate::stop::{Stop, StopLevel};
@@ -80,15 +79,13 @@ pub(crate) struct WorkerJobs {
     /// The position of this connection among those of the worker.
     member: usize,
     leases: WorkerLeases,
-    /// The slots and their usage, if the worker has several namespaces or handlers for many jobs.
+    /// The slots and their usage, if jobs may have to wait for them.
     slots: Option<Arc<Slots>>,
     usage: Option<watch::Receiver<Usage>>,
     /// The source of credit, if the worker has several namespaces.
     credit: Option<CreditShare>,
     /// Set if the worker prefetches and the server supports it.
     prefetch: Option<Prefetch>,
-    /// The jobs that wait for a slot, if the worker prefetches.
-    prefetched: Option<Arc<Prefetched>>,
     /// Set if the connection has its own thread.
     watchdog: Option<Watchdog>,
     is_connected: bool,
@@ -146,9 +143,6 @@ impl WorkerJobs {
             slots: slots.clone(),
             credit,
             prefetch: None,
-            prefetched: settings
-                .prefetch
-                .then(|| Prefetched::new(settings.concurrency, Arc::clone(&settings.registry))),
             watchdog: (settings.connect_on.is_none() && !settings.platform.is_simulated())
                 .then(Watchdog::new),
             is_connected: false,
@@ -375,8 +369,10 @@ impl WorkerJobs {
     fn launch(&mut self, batch: Vec<Delivery>) {
         let jobs = self.admit(batch).into_iter();
         let mut slots = jobs.map(|job| WorkerSlot::new(job, self.outcomes_in.clone())).collect::<Vec<_>>();
-        if let Some(prefetched) = &self.prefetched {
-            return prefetched.add(slots, &self.app);
+        if let Some(shared) = &self.slots {
+            let single;
+            (slots, single) = slots.into_iter().partition(|slot| self.settings.gathers(slot.job().kind()));
+            shared.add_jobs(single);
         }
         let Some(last) = slots.pop() else { return };
         if slots.is_empty() {
@@ -390,7 +386,7 @@ impl WorkerJobs {
     fn handle_command(&mut self, command: Option<Control>) {
         let now = Instant::now();
         self.leases.quiet();
-        self.prefetched.iter().for_each(|prefetched| prefetched.release_all());
+        self.slots.iter().for_each(|slots| slots.release_jobs());
         match command {
             Some(Control::Stop) => {
                 self.slots.iter().for_each(|slots| slots.flush());
@@ -422,7 +418,7 @@ impl WorkerJobs {
         let stop_at = self.stopping.as_ref().map(|s| if s.handlers_notified { s.leave_at } else { s.until });
         let reserved_until = self.credit.as_ref().and_then(CreditShare::next_wake);
         let window_end = self.prefetch.as_ref().and_then(Prefetch::next_wake);
-        let start_by = self.prefetched.as_deref().and_then(Prefetched::deadline);
+        let start_by = self.slots.as_deref().and_then(Slots::deadline);
         let check_at = self.watchdog.as_ref().and_then(|dog| dog.next_wake(self.leases.running() > 0));
         [stop_at, self.leases.next_retry(), reserved_until, window_end, start_by, check_at]
             .into_iter()
@@ -437,7 +433,7 @@ impl WorkerJobs {
         if let Some(watchdog) = &mut self.watchdog {
             self.leases.set_blocked(watchdog.is_blocked(now, &self.app, self.leases.running() > 0));
         }
-        self.prefetched.iter().for_each(|prefetched| prefetched.release_if_late(now));
+        self.slots.iter().for_each(|slots| slots.release_if_late(now));
         if let Some(prefetch) = &mut self.prefetch {
             prefetch.update(now);
             self.leases.set_slots(self.settings.concurrency + prefetch.extra());

@@ -1,7 +1,7 @@
 //! Decides how many jobs a worker requests beyond its free slots. This module does no I/O and reads no clock.
 //!
 //! The number follows the rate at which jobs finish, so the extra jobs wait about one [`WINDOW`] for a slot,
-//! however fast or slow the worker is. They wait in [`crate::prefetched`].
+//! however fast or slow the worker is. They wait in [`crate::slots`].
 
 use std::time::Duration;
 

@@ -83,7 +83,7 @@ impl Serializer for Inspector<'_> {
         serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
-        serialize_unit() serialize_unit_struct(&'static str)
+        serialize_unit_struct(&'static str)
         serialize_unit_variant(&'static str, u32, &'static str)
     }
 
@@ -105,6 +105,10 @@ impl Serializer for Inspector<'_> {
     fn serialize_none(self) -> Inspected {
         self.has_nested_none.set(self.has_nested_none.get() || self.is_in_some);
         Ok(())
+    }
+
+    fn serialize_unit(self) -> Inspected {
+        self.serialize_none()
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Inspected {

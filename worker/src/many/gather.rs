@@ -176,13 +176,15 @@ fn join<M: 'static, H: ManyHandler<M>>(
     // An empty call has room for any job.
     call.add(member, gatherer.limits);
     *open = Arc::downgrade(&call);
-    tokio::spawn(run_call(gatherer.handler.clone(), call, Arc::clone(slots)));
+    let (handler, slots) = (gatherer.handler.clone(), Arc::clone(slots));
+    tokio::spawn(async move {
+        call.due(&slots).await;
+        call.state().advance(Stage::Due);
+        slots.add_call(Box::pin(run_call(handler, call)));
+    });
 }
 
-async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>, slots: Arc<Slots>) {
-    call.due(&slots).await;
-    call.state().advance(Stage::Due);
-    let _slot = slots.occupy().await;
+async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>) {
     let is_wanted = |member: &Member<_>| member.job.running().stop.reason().is_none() && member.start.claim();
     let members = call.take().into_iter().filter(is_wanted);
     let (items, jobs, spans, mut replies): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
@@ -190,7 +192,8 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>, sl
     let Some(first) = jobs.first() else { return };
     let batch = Span::batch(&first.running().delivery, &spans);
     let span = batch.in_scope(|| tracing::error_span!("jobs", kind = first.kind(), count = jobs.len()));
-    let called = capture(&jobs, AssertUnwindSafe(handler.run(items, &jobs)).catch_unwind());
+    let called =
+        capture(&jobs, AssertUnwindSafe(crate::room::watch(handler.run(items, &jobs))).catch_unwind());
     let called = batch.around(called.instrument(span));
     // The executor ends a job that has timed out or does not stop. The call is dropped with its last job.
     let all_ended = async {

@@ -15,6 +15,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const NEGLECTED_CHECKS: u32 = 6;
 /// How long the error of a step waits for the steps beside it.
 const SIBLINGS_WAIT: Duration = Duration::from_secs(60);
+/// How long the runtime may take to drop a task that the handler has aborted.
+const ABORT_WAIT: Duration = Duration::from_millis(100);
 
 /// The steps and waits that are in progress.
 #[derive(Debug, Default)]
@@ -76,8 +78,6 @@ impl Activity {
     /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
     /// dropped. Returns the name of a step that will never end, because the handler does not poll it.
     pub(super) async fn begin_wait(&self) -> Result<impl Sized, String> {
-        // Let the other branches of a `join!` begin their steps first.
-        tokio::task::yield_now().await;
         let is_idle = |now: &InProgress| now.steps.is_empty() && !now.is_waiting && now.errors == 0;
         tokio::select! {
             biased;
@@ -97,6 +97,12 @@ impl Activity {
             _ = self.neglected_step() => {}
             () = tokio::time::sleep(SIBLINGS_WAIT) => {}
         }
+    }
+
+    /// Returns the name of a step that goes on in another task after the handler has returned.
+    pub(super) async fn leftover_step(&self) -> Option<String> {
+        let _ = tokio::time::timeout(ABORT_WAIT, self.begin(|now| now.steps.is_empty(), |_| {})).await;
+        self.0.borrow().steps.first().map(|step| step.name.clone())
     }
 
     async fn neglected_step(&self) -> String {

@@ -2,19 +2,20 @@
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 use windlass_core::requests::{
     EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, Request, StepKind, WorkflowOptions,
     WorkflowSpec, WorkflowStarted,
 };
+use windlass_core::workflow::digests_agree;
 
 use super::decode;
+use super::digest::digest_of;
 use super::loops::name_in_turn;
-use super::waits::check_outside_step;
-use crate::client::{BatchHandle, hash_job};
+use super::waits::{Wait, check_outside_step};
+use crate::client::BatchHandle;
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
-use crate::job::{IntoJob, Job};
+use crate::job::IntoJob;
 
 /// The name of the batch in the workflow that [`JobCtx::run_all`] starts.
 const CHILDREN: &str = "jobs";
@@ -30,13 +31,6 @@ struct ChildrenOutcome<R> {
 #[derive(Deserialize)]
 struct Started {
     digest: Option<String>,
-}
-
-fn digest_of(jobs: &[Job]) -> String {
-    let mut hash = Sha256::new();
-    jobs.iter().for_each(|job| hash_job(&mut hash, job));
-    let hash = hash.finalize();
-    format!("{:032x}", u128::from_be_bytes(std::array::from_fn(|at| hash[at])))
 }
 
 impl JobCtx {
@@ -104,13 +98,16 @@ impl JobCtx {
                 })
                 .await?;
         }
-        let ended = self.wait(state, name, (None, true)).await?;
+        let ended = self.wait(state, name, Wait { is_for_children: true, ..Wait::default() }).await?;
         claim.keep();
         let failed = |why: String| Error::Step { name: name.to_owned(), source: why.into() };
-        if decode::<Started>(name, ended.value.as_ref())?.digest.is_some_and(|first| first != digest) {
+        if decode::<Started>(name, ended.value.as_ref())?
+            .digest
+            .is_some_and(|first| !digests_agree(&first, &digest))
+        {
             return Err(failed(
-                "an earlier run has started other jobs; pass the same jobs in the same order in every run, for \
-                 example by computing them in a step"
+                "an earlier run has started other jobs, or a deployment has changed their values; pass the same \
+                 jobs in the same order in every run, for example by computing them in a step"
                     .to_owned(),
             ));
         }

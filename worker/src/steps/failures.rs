@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use windlass_core::job::{OnCancel, Payload, clip};
 use windlass_core::requests::{Forgotten, Request, StepKind};
 
-use super::loops::{name_in_turn, name_of_step};
+use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
 use super::run_state::RunState;
-use super::waits::{check_outside_step, timeout_ms};
+use super::waits::{Wait, check_outside_step};
 use super::{call, decode, encode, is_inside_step};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -105,6 +105,7 @@ impl JobCtx {
         }
         let (state, name) = (self.run_state().await?, &*name_of_step(name));
         let claim = state.claim(name, StepKind::Step)?;
+        forget_if_older_than_turn(state, name);
         loop {
             let (mut failures, mut forgotten) = (1, None);
             match state.saved(name).map(|value| failure_in(&value).ok_or(value)) {
@@ -120,22 +121,22 @@ impl JobCtx {
                     return Err(failed);
                 }
                 Some(Ok(Failure { failures: before, wait: Some(wait), .. })) => {
-                    self.wait(state, &wait, (timeout_ms(retries.delay_after(before)), false)).await?;
+                    self.wait(state, &wait, Wait::within(retries.delay_after(before))).await?;
                     (failures, forgotten) =
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
                 }
             }
             self.run_step(state, name, async {
-                let value = match call(state, name, &mut work).await {
+                let outcome = call(state, name, &mut work).await;
+                self.check_not_stopped_early()?;
+                let value = match outcome {
                     Ok(value) => value,
-                    Err(error) => {
-                        self.check_lease()?;
-                        encode(
-                            state,
-                            name,
-                            &Failed { windlass_failed: next_failure(error, failures, retries)? },
-                        )?
-                    }
+                    Err(error) if crate::room::delay_after(&error, self).is_some() => return Err(error),
+                    Err(error) => encode(
+                        state,
+                        name,
+                        &Failed { windlass_failed: next_failure(error, failures, retries)? },
+                    )?,
                 };
                 self.store(state, name, value, forgotten).await
             })

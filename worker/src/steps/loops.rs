@@ -1,15 +1,18 @@
 //! Runs loops whose cost does not grow with the number of turns.
 
 use std::borrow::Cow;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use windlass_core::limits;
-use windlass_core::requests::{Forgotten, StepKind};
+use windlass_core::requests::{Forgotten, StepKind, StepState};
+use windlass_core::time::Timestamp;
 
-use super::run_state::Series;
+use super::run_state::{RunState, Stored};
+use super::series::{Series, raise};
 use super::waits::check_outside_step;
 use super::{decode, encode, is_inside_step};
 use crate::context::JobCtx;
@@ -25,6 +28,10 @@ struct Turn {
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
     used: Mutex<Forgotten>,
+    /// The start of the turn. Steps and waits that an earlier run stored before it belong to another turn.
+    began: Timestamp,
+    /// A signal that the turn has taken, and that it may not delete because a wait outside it has that name.
+    kept_signal: OnceLock<String>,
 }
 
 /// The value of a loop's step.
@@ -43,6 +50,46 @@ pub(super) fn note_used(name: &str, kind: StepKind) {
         let mut used = turn.used.lock().unwrap_or_else(PoisonError::into_inner);
         if kind == StepKind::Step { &mut used.steps } else { &mut used.waits }.push(name.to_owned());
     });
+}
+
+/// Notes that a wait for several signals has returned this one.
+pub(super) fn note_taken(state: &RunState, signal: &str) {
+    if !state.is_claimed(signal, StepKind::Wait) {
+        return note_used(signal, StepKind::Wait);
+    }
+    let _ = TURN.try_with(|turn| {
+        if !turn.used.lock().unwrap_or_else(PoisonError::into_inner).waits.iter().any(|name| name == signal) {
+            turn.kept_signal.get_or_init(|| signal.to_owned());
+        }
+    });
+}
+
+fn turn_began() -> Timestamp {
+    TURN.try_with(|turn| turn.began).unwrap_or(Timestamp(0))
+}
+
+/// Whether an earlier turn has left a record behind, because it was interrupted or its code has changed.
+pub(super) fn is_older_than_turn(stored: &Stored) -> bool {
+    stored.is_loaded && stored.at < turn_began()
+}
+
+/// Makes a step run again if its value is not from the current turn.
+pub(super) fn forget_if_older_than_turn(state: &RunState, name: &str) {
+    if state.get(name, StepKind::Step).as_ref().is_some_and(is_older_than_turn) {
+        state.ignore_step(name);
+    }
+}
+
+/// Refuses a wait that would get the deadline of a wait from before the current turn.
+pub(super) fn check_not_older_than_turn(state: &RunState, name: &str) -> Result<(), Error> {
+    let wait = state.get(name, StepKind::Wait).filter(|wait| wait.state != StepState::Signalled);
+    if !wait.as_ref().is_some_and(is_older_than_turn) {
+        return Ok(());
+    }
+    Err(state.misuse(format!(
+        "the wait {name:?} began before this turn of the loop; give it another name, or delete the old wait \
+         with `windlass job reset ID --wait NAME`"
+    )))
 }
 
 /// Returns a name that is different in each turn of the enclosing loops.
@@ -90,11 +137,22 @@ impl JobCtx {
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
+        forget_if_older_than_turn(state, name);
+        let mut began = state.get(name, StepKind::Step).map_or_else(turn_began, |record| record.at);
         let mut cursor = match state.saved(name) {
             Some(saved) => decode(name, Some(&saved))?,
-            None => Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() },
+            None => {
+                let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
+                // The record shows a compensation which steps belong to the first turn of which loop.
+                if state.has_on_cancel.load(Ordering::Acquire) && TURN.try_with(|_| ()).is_err() {
+                    let value = encode(state, name, &first)?;
+                    state.activity.run_step(name, false, self.store(state, name, value, None)).await?;
+                    began = Timestamp::MAX;
+                }
+                first
+            }
         };
-        state.change_series(|series| series.append(&mut cursor.series));
+        state.change_series(|all| cursor.series.iter().for_each(|(name, to)| raise(all, name, *to)));
         loop {
             let current = serde_json::from_str(cursor.state.get())
                 .map_err(|source| Error::Value { what: format!("the state of loop {name:?}"), source })?;
@@ -109,9 +167,18 @@ impl JobCtx {
                     cursor.turn
                 ),
                 used: Mutex::default(),
+                began: std::mem::replace(&mut began, Timestamp::MAX),
+                kept_signal: OnceLock::new(),
             });
             let next = TURN.scope(Arc::clone(&scope), async { turn(current).await }).await?;
+            self.check_not_stopped_early()?;
             let next = next.map(raw).transpose()?;
+            if let Some(signal) = scope.kept_signal.get().filter(|_| next.is_some()) {
+                return Err(state.misuse(format!(
+                    "every turn of loop {name:?} would get the signal {signal:?}, because a wait outside the \
+                     loop has that name; use a series or another name"
+                )));
+            }
             cursor = Cursor {
                 turn: cursor.turn + 1,
                 done: next.is_none(),

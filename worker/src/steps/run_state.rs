@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
 use windlass_core::id::JobId;
@@ -15,6 +14,8 @@ use windlass_core::time::Timestamp;
 
 use super::activity::Activity;
 use super::loops::note_used;
+use super::series::{Backlog, Series, numbered, positions};
+use super::waits::Wait;
 use crate::error::Error;
 use crate::verdict::Verdict;
 
@@ -32,9 +33,16 @@ impl Steps {
     }
 
     /// Corrects a handler's verdict. An error that a retry would only repeat makes the job dead, and a
-    /// compensation decides the outcome of its run.
-    pub(crate) fn review(&self, verdict: Verdict) -> Verdict {
+    /// compensation decides the outcome of its run. A job does not succeed while one of its steps runs.
+    pub(crate) async fn review(&self, verdict: Verdict) -> Verdict {
         let Some(state) = self.state.get() else { return verdict };
+        if matches!(verdict, Verdict::Done(_))
+            && let Some(step) = Box::pin(state.activity.leftover_step()).await
+        {
+            return Verdict::retry(format!(
+                "the handler returned while step {step:?} was running; await its task"
+            ));
+        }
         let misuse = state.misuse.lock().unwrap_or_else(PoisonError::into_inner);
         match (state.compensation.get(), verdict) {
             (Some(true), _) => Verdict::Done(None),
@@ -59,19 +67,18 @@ pub(super) struct Stored {
     pub(super) state: StepState,
     pub(super) value: Option<Payload>,
     pub(super) at: Timestamp,
+    /// Whether an earlier run has stored it. Only then is `at` a time of the server's clock.
+    pub(super) is_loaded: bool,
 }
-
-/// For each series of signals, the numbers of waits and of received signals.
-pub(super) type Series = BTreeMap<String, (u64, u64)>;
 
 impl From<StepView> for Stored {
     fn from(StepView { state, value, at, .. }: StepView) -> Stored {
-        Stored { state, value, at }
+        Stored { state, value, at, is_loaded: false }
     }
 }
 
 impl Stored {
-    fn read<T: DeserializeOwned>(&self) -> Option<T> {
+    pub(super) fn read<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_slice(&self.value.as_ref()?.data).ok()
     }
 
@@ -85,8 +92,8 @@ pub(super) struct RunState {
     loaded: OnceCell<()>,
     names: Mutex<Names>,
     pub(super) activity: Activity,
-    /// The waits that have not been sent yet, with their timeouts, and whether each waits for children.
-    pub(super) pending: Mutex<BTreeMap<String, (Option<u64>, bool)>>,
+    /// The waits that have not returned yet.
+    pub(super) pending: Mutex<BTreeMap<String, Wait>>,
     pub(super) has_on_cancel: AtomicBool,
     /// Whether the compensation has succeeded, once it has returned.
     pub(super) compensation: OnceLock<bool>,
@@ -101,7 +108,9 @@ struct Names {
     /// The waits that have ended and whose outcome this run has not returned yet.
     unread: BTreeSet<(Timestamp, String)>,
     series: Series,
-    /// The total size of the values in `stored`.
+    backlogs: HashMap<String, Backlog>,
+    /// The number and the total size of the values in `stored` that [count](is_counted).
+    count: usize,
     bytes: usize,
     /// The names that this run has used or is using.
     claimed: [HashSet<String>; 2],
@@ -127,7 +136,7 @@ impl RunState {
     ) -> Result<(), Error> {
         let init = async {
             for step in load.await? {
-                self.insert(&step.name.clone(), step.into());
+                self.insert(&step.name.clone(), Stored { is_loaded: true, ..step.into() });
             }
             Ok(())
         };
@@ -140,7 +149,10 @@ impl RunState {
         if matches!(step.state, StepState::Signalled | StepState::TimedOut) {
             names.unread.insert((step.at, name.to_owned()));
         }
-        names.bytes = names.bytes + step.bytes() - replaced.map_or(0, |replaced| replaced.bytes());
+        if is_counted(name, &step) {
+            names.count += usize::from(replaced.is_none());
+            names.bytes = names.bytes + step.bytes() - replaced.map_or(0, |replaced| replaced.bytes());
+        }
         step
     }
 
@@ -173,9 +185,7 @@ impl RunState {
                  and save a reference to it",
                 limits::STEP_VALUE_BYTES_MAX
             )
-        } else if replaced.is_none()
-            && names.stored.iter().map(HashMap::len).sum::<usize>() >= limits::JOB_STEPS_MAX
-        {
+        } else if replaced.is_none() && names.count >= limits::JOB_STEPS_MAX {
             format!(
                 "step {name:?} exceeds the limit of {} steps in a job; use `repeat`, or continue in \
                  a new job",
@@ -224,32 +234,13 @@ impl RunState {
 
     /// Returns the positions of the series that the stored waits and loops show.
     pub(super) fn stored_series(&self) -> Series {
-        #[derive(Deserialize)]
-        struct Loop {
-            series: Series,
-        }
-        #[derive(Deserialize)]
-        struct Received {
-            signal: String,
-        }
-        let (names, mut all) = (self.names(), Series::new());
-        let mut raise = |series: &str, (waits, received): (u64, u64)| {
-            let known = all.entry(series.to_owned()).or_default();
-            *known = (known.0.max(waits), known.1.max(received));
-        };
-        let steps = names.stored[StepKind::Step as usize].values();
-        for Loop { series } in steps.filter_map(Stored::read) {
-            series.iter().for_each(|(name, position)| raise(name, *position));
-        }
-        for (name, wait) in &names.stored[StepKind::Wait as usize] {
-            let Some((series, Ok(waits))) = name.rsplit_once('@').map(|(it, n)| (it, n.parse())) else {
-                continue;
-            };
-            let received =
-                wait.read().and_then(|Received { signal }| signal.rsplit_once('#')?.1.parse().ok());
-            raise(series, (waits, received.unwrap_or(0)));
-        }
-        all
+        positions(&self.names().stored)
+    }
+
+    /// Returns the number of the oldest unread signal of a series after number `received`.
+    pub(super) fn next_signal(&self, series: &str, received: u64) -> u64 {
+        let Names { backlogs, stored, .. } = &mut *self.names();
+        backlogs.entry(series.to_owned()).or_insert_with(|| Backlog::of(series, stored)).next_after(received)
     }
 
     pub(super) fn change_series<T>(&self, change: impl FnOnce(&mut Series) -> T) -> T {
@@ -261,12 +252,35 @@ impl RunState {
         let mut names = self.names();
         for (name, kind) in forgotten.names() {
             names.claimed[kind as usize].remove(name);
-            if let Some(step) = names.stored[kind as usize].remove(name) {
-                names.bytes -= step.bytes();
-                names.unread.remove(&(step.at, name.clone()));
-            }
+            names.remove(name, kind);
         }
     }
+
+    /// Makes this run treat a step as absent. The server replaces it at its next save.
+    pub(super) fn ignore_step(&self, name: &str) {
+        self.names().remove(name, StepKind::Step);
+    }
+
+    pub(super) fn is_claimed(&self, name: &str, kind: StepKind) -> bool {
+        self.names().claimed[kind as usize].contains(name)
+    }
+}
+
+impl Names {
+    fn remove(&mut self, name: &str, kind: StepKind) {
+        let Some(step) = self.stored[kind as usize].remove(name) else { return };
+        if is_counted(name, &step) {
+            self.count -= 1;
+            self.bytes -= step.bytes();
+        }
+        self.unread.remove(&(step.at, name.to_owned()));
+    }
+}
+
+/// The signals of a series do not count towards the limits, because their backlog must not stop the job that
+/// reads them. The server limits their size.
+fn is_counted(name: &str, step: &Stored) -> bool {
+    step.state.kind() == StepKind::Step || numbered(name, '#').is_none()
 }
 
 /// The reservation of a name. Dropping it frees the name, so that a failed step can be tried again.

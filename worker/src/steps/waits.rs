@@ -1,26 +1,25 @@
 //! Suspends a job until a time or a signal.
 
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
-use windlass_core::job::Payload;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use windlass_core::job::OnCancel;
 use windlass_core::limits;
 use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
 use windlass_core::time::millis;
 
-use super::loops::note_used;
-use super::run_state::Series;
+use super::loops::{check_not_older_than_turn, is_older_than_turn, note_taken, note_used};
 use super::run_state::{RunState, Stored};
+use super::series::{Series, numbered};
 use super::{CURRENT_STEP, DROP_WAIT, decode};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::job::derived_id;
 use crate::stop::StopLevel;
-use windlass_core::job::OnCancel;
 
 /// The step in which a compensation saves the positions of the series.
 const SERIES_STEP: &str = "windlass:series";
@@ -45,8 +44,48 @@ impl Drop for Pending<'_> {
     }
 }
 
-pub(super) fn timeout_ms(timeout: Duration) -> Option<u64> {
+fn timeout_ms(timeout: Duration) -> Option<u64> {
     Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX)
+}
+
+/// The timeout and the signals of a wait.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Wait {
+    pub(super) timeout_ms: Option<u64>,
+    /// If it is empty, the signal has the name of the wait.
+    pub(super) signals: Vec<String>,
+    pub(super) is_for_children: bool,
+}
+
+impl Wait {
+    pub(super) fn within(timeout: Duration) -> Wait {
+        Wait { timeout_ms: timeout_ms(timeout), ..Wait::default() }
+    }
+
+    fn signals<'a>(&'a self, name: &'a String) -> &'a [String] {
+        if self.signals.is_empty() { std::slice::from_ref(name) } else { &self.signals }
+    }
+}
+
+/// Lets the other branches of a `select!` or `join!` run until they need the server. A task polls its
+/// branches in any order, so one yield is not enough.
+async fn let_other_branches_run() {
+    for _ in 0..4 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Another branch of a `select!` may have its outcome already, and must return before this one suspends the
+/// job.
+async fn let_ended_waits_return(state: &RunState) {
+    let_other_branches_run().await;
+    for _ in 0..2 * limits::AWAITED_SIGNALS_MAX + 2 {
+        tokio::task::yield_now().await;
+        let pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner);
+        if pending.keys().all(|name| state.ended_wait(name).is_none()) {
+            break;
+        }
+    }
 }
 
 /// A wait lets the running steps finish first, so it would wait for its own step for ever.
@@ -64,7 +103,7 @@ impl JobCtx {
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Error> {
-        self.wait_for::<serde::de::IgnoredAny>(name, duration).await.map(drop)
+        self.wait_for::<IgnoredAny>(name, duration).await.map(drop)
     }
 
     /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived
@@ -86,7 +125,7 @@ impl JobCtx {
         check_outside_step(name)?;
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
-        let ended = self.wait(state, name, (timeout_ms(timeout), false)).await?;
+        let ended = self.wait(state, name, Wait::within(timeout)).await?;
         claim.keep();
         (ended.state == StepState::Signalled).then(|| decode(name, ended.value.as_ref())).transpose()
     }
@@ -105,18 +144,12 @@ impl JobCtx {
         check_outside_step(name)?;
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
-        let ended = match state.ended_wait(name) {
-            Some(ended) => ended,
-            None => {
-                let _waiting = self.begin_wait(state, name).await?;
-                let signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
-                self.send_wait(state, name, signals, timeout_ms(timeout)).await?
-            }
-        };
+        let signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
+        let ended = self.wait(state, name, Wait { signals, ..Wait::within(timeout) }).await?;
         claim.keep();
         let first = (ended.state == StepState::Signalled)
             .then(|| decode::<FirstSignal<T>>(name, ended.value.as_ref()));
-        Ok(first.transpose()?.inspect(|first| note_used(&first.name, StepKind::Wait)))
+        Ok(first.transpose()?.inspect(|first| note_taken(state, &first.name)))
     }
 
     /// Returns the next signal of a [series](crate::JobHandle::send), or `None` after the timeout.
@@ -132,11 +165,21 @@ impl JobCtx {
         let skipped = self.series_before_cancellation(state).await?.remove(series);
         let position = state.change_series(|all| all.get(series).copied());
         let (waits, received) = position.max(skipped).unwrap_or_default();
-        let (name, signal) = (format!("{series}@{}", waits + 1), format!("{series}#{}", received + 1));
-        let first = self.wait_for_first(&name, &[&signal], timeout).await?;
-        state.change_series(|all| {
-            all.insert(series.to_owned(), (waits + 1, received + u64::from(first.is_some())))
-        });
+        let name_of = |number: u64| format!("{series}@{number}");
+        // Skip the waits that another loop has left behind.
+        let mut number = waits + 1;
+        while state.get(&name_of(number), StepKind::Wait).as_ref().is_some_and(is_older_than_turn) {
+            number += 1;
+        }
+        let [following, unread] =
+            [received + 1, state.next_signal(series, received)].map(|it| format!("{series}#{it}"));
+        // The steps are loaded in pages, which can miss a signal and include a later one.
+        let may_be_missed = following != unread && state.get(&following, StepKind::Wait).is_none();
+        let signals = [&*unread, &following];
+        let signals = &signals[..=usize::from(may_be_missed)];
+        let first = self.wait_for_first(&name_of(number), signals, timeout).await?;
+        let taken = first.as_ref().and_then(|first| numbered(&first.name, '#')).map_or(0, |it| it.1);
+        state.change_series(|all| all.insert(series.to_owned(), (number, received.max(taken))));
         Ok(first.map(|first| first.value))
     }
 
@@ -157,17 +200,9 @@ impl JobCtx {
     }
 
     /// Returns the signal or the timeout of a wait, or suspends the job.
-    pub(super) async fn wait(
-        &self,
-        state: &RunState,
-        name: &str,
-        (timeout_ms, is_for_children): (Option<u64>, bool),
-    ) -> Result<Stored, Error> {
-        state
-            .pending
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(name.to_owned(), (timeout_ms, is_for_children));
+    pub(super) async fn wait(&self, state: &RunState, name: &str, wait: Wait) -> Result<Stored, Error> {
+        check_not_older_than_turn(state, name)?;
+        state.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), wait.clone());
         let _pending = Pending(state, name);
         loop {
             if let Some(ended) = state.ended_wait(name) {
@@ -180,7 +215,7 @@ impl JobCtx {
             }
             let _waiting = self.begin_wait(state, name).await?;
             if state.ended_wait(name).is_none() && !self.wait_for_any_pending(state).await? {
-                self.send_wait(state, name, Vec::new(), timeout_ms).await?;
+                self.send_wait(state, name, wait.signals.clone(), wait.timeout_ms).await?;
             }
         }
     }
@@ -188,21 +223,16 @@ impl JobCtx {
     async fn begin_wait<'a>(&self, state: &'a RunState, name: &str) -> Result<impl Sized + use<'a>, Error> {
         self.check_not_cancelled(state, name)?;
         state.check_room(name, 0)?;
-        // Another branch of a `select!` may have its outcome already, and must return before this one
-        // suspends the job.
-        for _ in 0..2 * limits::AWAITED_SIGNALS_MAX + 2 {
-            tokio::task::yield_now().await;
-            let pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner);
-            if pending.keys().all(|name| state.ended_wait(name).is_none()) {
-                break;
-            }
-        }
-        state.activity.begin_wait().await.map_err(|step| {
+        let_ended_waits_return(state).await;
+        let waiting = state.activity.begin_wait().await.map_err(|step| {
             state.misuse(format!(
                 "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \
                  poll that step meanwhile; collect buffered steps before you wait"
             ))
-        })
+        })?;
+        // A branch whose step has just ended may wait next, and one whose wait has just ended may return.
+        let_ended_waits_return(state).await;
+        Ok(waiting)
     }
 
     /// Waits until one of several concurrent waits has ended, so that none of them is ignored. Returns
@@ -211,31 +241,31 @@ impl JobCtx {
         let mut pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner).clone();
         pending.retain(|name, _| state.ended_wait(name).is_none());
         let has_deadline = |name: &String| state.get(name, StepKind::Wait).is_some();
-        if !(2..=limits::AWAITED_SIGNALS_MAX).contains(&pending.len())
-            || pending.values().all(|(_, is_for_children)| *is_for_children)
+        let signals: BTreeSet<_> = pending.iter().flat_map(|(name, wait)| wait.signals(name)).collect();
+        if pending.len() < 2
+            || signals.len() > limits::AWAITED_SIGNALS_MAX
+            || pending.values().all(|wait| wait.is_for_children)
             || pending.keys().any(has_deadline)
         {
             return Ok(false);
         }
-        let signals: Vec<_> = pending.keys().cloned().collect();
-        let soonest =
-            pending.into_iter().filter_map(|(name, (timeout_ms, _))| Some((timeout_ms?, name))).min();
-        let name = format!("first-{}", derived_id(&signals.join("\n")));
+        let name = format!("first-{}", derived_id(&Vec::from_iter(pending.keys().cloned()).join("\n")));
         note_used(&name, StepKind::Wait);
-        let ended = match self.send_wait(state, &name, signals, soonest.as_ref().map(|(ms, _)| *ms)).await {
+        let soonest = pending.iter().filter_map(|(name, wait)| Some((wait.timeout_ms?, name))).min();
+        let signals = signals.into_iter().cloned().collect();
+        let ended = match self.send_wait(state, &name, signals, soonest.map(|(ms, _)| ms)).await {
             Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
             ended => ended?,
         };
-        if let Some((_, soonest)) = soonest.filter(|_| ended.state == StepState::TimedOut) {
-            return self.send_wait(state, &soonest, Vec::new(), Some(0)).await.map(|_| true);
-        }
-        let first: FirstSignal<Box<RawValue>> = decode(&name, ended.value.as_ref())?;
-        let is_new = state.ended_wait(&first.name).is_none();
-        state.insert(
-            &first.name,
-            Stored { value: Some(Payload::json(first.value.get().to_owned())), ..ended },
-        );
-        Ok(is_new)
+        let winner = if ended.state == StepState::TimedOut {
+            soonest.map(|(_, name)| name)
+        } else {
+            let first: FirstSignal<IgnoredAny> = decode(&name, ended.value.as_ref())?;
+            pending.iter().find(|(name, wait)| wait.signals(name).contains(&first.name)).map(|(name, _)| name)
+        };
+        let Some(winner) = winner else { return Ok(false) };
+        // The server has the outcome, so it answers at once.
+        self.send_wait(state, winner, pending[winner].signals.clone(), Some(0)).await.map(|_| true)
     }
 
     /// Returns the outcome of a wait if the server has one. Otherwise the job is suspended.

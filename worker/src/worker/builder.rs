@@ -207,9 +207,8 @@ impl WorkerBuilder {
     ///
     /// Disabled by default, because the server counts a prefetched job as running: if the worker is lost, the
     /// job uses an attempt although it has not started, and a returned job has still used a start of its rate
-    /// limit. The wait also takes up to a tenth of the job's timeout. A worker with
-    /// [handlers for many jobs](WorkerBuilder::handle_many) or [several namespaces](WorkerBuilder::spread)
-    /// cannot prefetch, and fails to start with [`Error::Setup`].
+    /// limit. A worker with [handlers for many jobs](WorkerBuilder::handle_many) or
+    /// [several namespaces](WorkerBuilder::spread) cannot prefetch, and fails to start with [`Error::Setup`].
     pub fn prefetch(mut self, prefetch: bool) -> WorkerBuilder {
         self.prefetch = prefetch;
         self
@@ -607,10 +606,7 @@ impl WorkerBuilder {
             let text = "prefetch cannot be combined with handlers for many jobs or with spread; remove it";
             return Err(setup(text.to_owned()));
         }
-        if shares_slots {
-            let single = self.handlers.into_iter().map(|(kind, service)| (kind, service.in_slot()));
-            self.handlers = single.chain(self.many).collect();
-        }
+        self.handlers.extend(self.many);
         for wrap in &self.layers {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }

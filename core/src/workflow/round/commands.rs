@@ -234,7 +234,8 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         };
         if let Some(id) = self.holder_of(&name, spec.parent.is_some())? {
             if let Some(digest) = digest
-                && self.store.get(&keys::digest(id))?.is_some_and(|first| first != digest.as_bytes())
+                && let Some(first) = self.store.get(&keys::digest(id))?
+                && !crate::workflow::digests_agree(&String::from_utf8_lossy(&first), digest)
             {
                 return Ok(Err(conflict(format!(
                     "the job has started workflow {id} with other children, whose digest differs; pass the \

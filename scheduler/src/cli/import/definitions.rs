@@ -41,7 +41,6 @@ pub(super) struct Definitions {
     pub(super) exchanges: Vec<Object>,
     pub(super) queues: Vec<Object>,
     pub(super) bindings: Vec<Binding>,
-    /// `None` if the file does not have the key.
     policies: Option<Vec<Policy>>,
     parameters: Vec<Parameter>,
     pub(super) users: Vec<User>,
@@ -223,16 +222,17 @@ impl Definitions {
         self.original_vhost_name.is_some()
     }
 
-    /// Returns the policies of a virtual host, or `None` if the file does not mention policies.
-    pub(super) fn policies_of(&self, host: &str) -> Result<Option<PolicyLists>, String> {
-        let mut lists = PolicyLists::default();
+    /// Returns the policies and the default queue type of a virtual host.
+    pub(super) fn policies_of(&self, host: &str) -> Result<PolicyLists, String> {
+        let mut lists =
+            PolicyLists { defaults_to_quorum: self.defaults_to_quorum(host), ..PolicyLists::default() };
         for found in self.parameters.iter().filter(|it| it.vhost == host && it.is_operator_policy()) {
             let policy = serde_json::from_value(found.value.clone());
             let policy: Policy = policy.map_err(|error| format!("policy {:?}: {error}", found.name))?;
             lists.operator_policies.push(Policy { name: found.name.clone(), ..policy });
         }
         lists.policies.extend(self.policies.iter().flatten().filter(|it| host_of(it) == host).cloned());
-        Ok((self.policies.is_some() || !lists.operator_policies.is_empty()).then_some(lists))
+        Ok(lists)
     }
 
     /// Returns the virtual hosts that are listed or have an object.
@@ -240,15 +240,24 @@ impl Definitions {
         let of_objects = self.exchanges.iter().chain(&self.queues).map(|object| &object.vhost);
         let all = self.vhosts.iter().map(|host| &host.name).chain(of_objects);
         let all = all.chain(self.bindings.iter().map(|binding| &binding.vhost)).map(String::as_str);
+        let all = all.chain(self.parameters.iter().filter(|it| it.is_operator_policy()).map(|it| &*it.vhost));
         all.chain(self.policies.iter().flatten().map(host_of)).collect()
     }
 
-    /// Whether a queue that is declared without a type becomes a quorum queue.
-    pub(super) fn defaults_to_quorum(&self, host: &str) -> bool {
-        let mut found = self.vhosts.iter().filter(|known| known.name == host);
-        found.any(|host| {
-            host.default_queue_type == "quorum" || host.metadata["default_queue_type"] == "quorum"
-        }) || self.metadata["default_queue_type"] == "quorum"
+    /// Whether a queue that is declared without a type becomes a quorum queue, if the file says so.
+    fn defaults_to_quorum(&self, host: &str) -> Option<bool> {
+        let found = self.vhosts.iter().filter(|known| known.name == host);
+        let types = found.flat_map(|host| [&host.default_queue_type, &host.metadata["default_queue_type"]]);
+        let types = types.chain([&self.metadata["default_queue_type"]]).filter_map(Value::as_str);
+        types.filter(|kind| *kind != "undefined").map(|kind| kind == "quorum").max()
+    }
+
+    /// Returns the major and minor version of the RabbitMQ that wrote the file.
+    fn version(&self) -> Option<(u32, u32)> {
+        let text =
+            ["rabbitmq_version", "rabbit_version"].iter().find_map(|key| self.other.get(*key)?.as_str())?;
+        let mut numbers = text.split('.').map(|part| part.parse().ok());
+        Some((numbers.next()??, numbers.next()??))
     }
 
     /// Describes the parts of the file for which Windlass has no equivalent.
@@ -278,6 +287,12 @@ impl Definitions {
             .iter()
             .filter(|(key, value)| !DESCRIPTIONS.contains(&key.as_str()) && has_content(value));
         notes.extend(other.map(|(key, _)| format!("the key {key:?}: ignored")));
+        if self.version() >= Some((4, 3)) {
+            let note = "unlike in RabbitMQ 4.3, basic.nack counts for the delivery limit of a quorum queue (20 \
+                        by default), after which the message is dropped or becomes a dead letter; to avoid \
+                        that, set delayed-retry-type to returned, or delivery-limit to -1";
+            notes.push(note.to_owned());
+        }
         if !self.topic_permissions.is_empty() {
             notes.push("topic permissions: not supported; a token can only be limited to names".to_owned());
         }

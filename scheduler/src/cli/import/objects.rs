@@ -4,29 +4,27 @@ use windlass_core::job::amqp::FieldTable;
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
-use crate::amqp::policies::{self, Policies, STORED_POLICIES};
+use crate::amqp::policies::{self, Policies, PolicyLists};
 use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, STREAM_ARGUMENTS};
 
 const QUEUE_TYPE: &str = "x-queue-type";
+/// The prefix of the exchanges to which RabbitMQ publishes its logs, traces and events.
+const BROKER_EXCHANGES: &str = "amq.rabbitmq.";
 
 /// Returns the declarations in the order in which they must be executed, and adds to `notes` what is left
-/// out.
+/// out. The `stored` policies apply beside those of the file, unless `replace` is set.
 pub(super) fn of(
     definitions: &Definitions,
     host: &str,
+    (stored, replace): (PolicyLists, bool),
     notes: &mut Vec<String>,
 ) -> Result<Vec<Declaration>, String> {
     let mut own_notes = Vec::new();
     let lists = definitions.policies_of(host)?;
-    let policies = Policies::of(lists.clone().unwrap_or_default(), &mut own_notes)?;
-    let is_quorum_default = definitions.defaults_to_quorum(host);
-    if is_quorum_default {
-        own_notes
-            .push("the default queue type: new queues are classic unless they ask for quorum".to_owned());
-    }
+    let policies = Policies::of(stored.merged(lists.clone(), replace), &mut own_notes)?;
     let mut all = Vec::new();
-    // RabbitMQ's own exchanges are not exported, but files that people write sometimes list them.
-    for exchange in definitions.exchanges.iter().filter(|it| it.vhost == host && !it.name.is_empty()) {
+    let is_wanted = |name: &str| !name.is_empty() && !name.starts_with(BROKER_EXCHANGES);
+    for exchange in definitions.exchanges.iter().filter(|it| it.vhost == host && is_wanted(&it.name)) {
         note_ignored("exchange", exchange, &EXCHANGE_ARGUMENTS, &mut own_notes);
         all.push(Declaration::Exchange {
             name: exchange.name.clone(),
@@ -40,40 +38,37 @@ pub(super) fn of(
     }
     for queue in definitions.queues.iter().filter(|it| it.vhost == host) {
         note_ignored("queue", queue, &[&QUEUE_ARGUMENTS[..], &STREAM_ARGUMENTS].concat(), &mut own_notes);
-        all.push(declare_queue(queue, &policies, is_quorum_default, &mut own_notes));
-    }
-    if lists.is_none() {
-        let request = encode(&Arguments::from_iter([(STORED_POLICIES.to_owned(), "apply".into())]));
-        for object in &mut all {
-            if let Declaration::Queue { policy, .. } | Declaration::Exchange { policy, .. } = object {
-                policy.extend(&request);
-            }
-        }
+        all.push(declare_queue(queue, &policies, &mut own_notes));
     }
     // Every queue is bound to the default exchange anyway.
     let bindings = definitions.bindings.iter().filter(|it| it.vhost == host && !it.source.is_empty());
-    all.extend(bindings.map(|binding| Declaration::Binding {
-        source: binding.source.clone(),
-        destination: binding.destination.clone(),
-        to_exchange: binding.destination_type == DestinationType::Exchange,
-        routing_key: binding.routing_key.clone(),
-        arguments: encode(&binding.arguments),
-    }));
+    for binding in bindings {
+        let to_exchange = binding.destination_type == DestinationType::Exchange;
+        let declaration = Declaration::Binding {
+            source: binding.source.clone(),
+            destination: binding.destination.clone(),
+            to_exchange,
+            routing_key: binding.routing_key.clone(),
+            arguments: encode(&binding.arguments),
+        };
+        if !is_wanted(&binding.source) || to_exchange && binding.destination.starts_with(BROKER_EXCHANGES) {
+            own_notes
+                .push(format!("{}: skipped, because only RabbitMQ has this exchange", label(&declaration)));
+        } else {
+            all.push(declaration);
+        }
+    }
     // The policies come last, so that they change only the objects that the file does not list.
-    all.push(Declaration::Policies { json: lists.map(|lists| serde_json::json!(lists).to_string()) });
-    policies.note_use(&mut own_notes);
+    all.push(Declaration::Policies { json: Some(serde_json::json!(lists).to_string()), replace });
+    policies.note_use(&lists, &mut own_notes);
     notes.extend(own_notes.into_iter().map(|note| format!("in {host}, {note}")));
     Ok(all)
 }
 
-fn declare_queue(
-    queue: &Object,
-    policies: &Policies,
-    is_quorum_default: bool,
-    notes: &mut Vec<String>,
-) -> Declaration {
+fn declare_queue(queue: &Object, policies: &Policies, notes: &mut Vec<String>) -> Declaration {
     let mut arguments = queue.arguments.clone();
     let named = arguments.remove(QUEUE_TYPE).and_then(|kind| kind.as_str().map(str::to_owned));
+    let is_quorum_default = policies.defaults_to_quorum((queue.durable, false, queue.auto_delete));
     let default = if is_quorum_default { "quorum" } else { "classic" };
     let kind = named
         .or_else(|| queue.kind.clone())

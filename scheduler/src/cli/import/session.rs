@@ -1,14 +1,23 @@
 //! Sends the declarations to the server. All virtual hosts are tried in a dry run before anything changes.
 
+use std::collections::BTreeMap;
+use std::io::IsTerminal;
+
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, Request, Response};
+use windlass_core::requests::{
+    Declaration, Declared, ErrorCode, NamespaceView, Request, Response, StreamChange,
+};
 use windlass_core::routing::{Topology, TopologyLimits};
 
+use super::definitions::Definitions;
+use super::objects;
 use crate::amqp::import::rehearse;
+use crate::amqp::policies::PolicyLists;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
+use crate::cli::stream::{count_deleted, describe_deleted};
 
 /// The number of declarations per request. Each waits for a commit of its own.
 const DECLARATIONS_PER_REQUEST: usize = 200;
@@ -23,29 +32,62 @@ pub(super) struct Import {
     pub(super) outcomes: Vec<Declared>,
 }
 
-pub(super) async fn run(client: &ClientArgs, imports: &mut [Import], dry_run: bool) -> Result<(), CliError> {
+/// Returns `false` if the user has declined the deletion of messages. `notes` gets their numbers.
+pub(super) async fn run(
+    client: &ClientArgs,
+    (definitions, replace_policies): (&Definitions, bool),
+    imports: &mut [Import],
+    dry_run: bool,
+    notes: &mut Vec<String>,
+) -> Result<bool, CliError> {
     let stopped = |host: &str, hint: &str, error: CliError| CliError {
         text: format!("the import has stopped at the virtual host {host:?}: {}; {hint}", error.text),
         ..error
     };
-    let mut namespaces = None;
+    let (mut namespaces, mut deletions) = (None, Vec::new());
     for import in &mut *imports {
-        let tried = import.try_out(client, &mut namespaces).await;
+        let declarations = |host: &str, stored| {
+            objects::of(definitions, host, (stored, replace_policies), notes).map_err(CliError::failure)
+        };
+        let tried = import.try_out(client, &mut namespaces, declarations).await;
         tried.map_err(|error| stopped(&import.host, "nothing has changed", error))?;
+        let counted = import.deletions(client).await;
+        deletions.extend(counted.map_err(|error| stopped(&import.host, "nothing has changed", error))?);
     }
+    let asks = !dry_run && !deletions.is_empty() && std::io::stdin().is_terminal();
+    if asks && !crate::cli::output::confirmed(format!("{}; go on?", deletions.join("; ")))? {
+        return Ok(false);
+    }
+    notes.append(&mut deletions);
     for import in imports.iter_mut().filter(|_| !dry_run) {
         let done = import.apply(client).await;
         done.map_err(|error| {
             stopped(&import.host, "what was imported stays, and the command can be repeated", error)
         })?;
     }
-    Ok(())
+    Ok(true)
+}
+
+/// Returns the stored policies, or `None` if the server is too old to store any.
+async fn stored_policies(server: &Server) -> Result<Option<PolicyLists>, CliError> {
+    let probe = Request::Declare {
+        objects: vec![Declaration::Policies { json: None, replace: false }],
+        dry_run: true,
+    };
+    let outcomes: Vec<Declared> = match server.client().call(probe.clone()).await {
+        Ok(Response::Declared(outcomes)) => outcomes,
+        Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(None),
+        // The repetition reports the error with the usual advice and exit code.
+        _ => server.get(probe).await?,
+    };
+    let json = if let [Declared::Policies(json)] = &outcomes[..] { json } else { "{}" };
+    PolicyLists::parse(json).map(Some).map_err(CliError::failure)
 }
 
 impl Import {
-    pub(super) fn new(host: &str, namespace: &NamespaceName, objects: Vec<Declaration>) -> Import {
+    pub(super) fn new(host: &str, namespace: &NamespaceName) -> Import {
         let (host, namespace) = (host.to_owned(), namespace.clone());
-        Import { host, namespace, objects, is_new: false, outcomes: Vec::new() }
+        Import { host, namespace, objects: Vec::new(), is_new: false, outcomes: Vec::new() }
     }
 
     async fn connect_to_cluster(&self, client: &ClientArgs) -> Result<Server, CliError> {
@@ -53,11 +95,12 @@ impl Import {
     }
 
     /// Finds out what the import would do. `namespaces` are those that would exist by then, once they are
-    /// known.
+    /// known. `declarations` builds the objects of a virtual host, given its stored policies.
     async fn try_out(
         &mut self,
         client: &ClientArgs,
         namespaces: &mut Option<Vec<NamespaceName>>,
+        declarations: impl FnOnce(&str, PolicyLists) -> Result<Vec<Declaration>, CliError>,
     ) -> Result<(), CliError> {
         let name = &self.namespace;
         // A token of the namespace itself shows that it exists, and may not list namespaces.
@@ -77,29 +120,54 @@ impl Import {
                     );
                     return Err(CliError::failure(text));
                 }
+                self.objects = declarations(&self.host, PolicyLists::default())?;
                 let empty = (Topology::default(), TopologyLimits::default());
                 (self.is_new, self.outcomes) =
-                    (true, rehearse(empty, &Caller::process(), &self.objects, |_| false));
+                    (true, rehearse(empty, &Caller::process(), &self.objects, |_| None));
                 return Ok(());
             }
         }
         let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
-        self.leave_out_unsupported(&server).await;
+        let stored = stored_policies(&server).await?;
+        self.objects = declarations(&self.host, stored.clone().unwrap_or_default())?;
+        if stored.is_none() {
+            self.leave_out_policies();
+        }
         // A dry run remembers nothing between requests, so its bindings must come with their queues.
         self.outcomes = server.get(Request::Declare { objects: self.objects.clone(), dry_run: true }).await?;
         Ok(())
     }
 
-    async fn leave_out_unsupported(&mut self, server: &Server) {
-        let probe = Request::Declare { objects: vec![Declaration::Policies { json: None }], dry_run: true };
-        let answer: Result<Response, _> = server.client().call(probe).await;
-        if answer.is_err_and(|error| error.code() == Some(ErrorCode::Unsupported)) {
-            crate::cli::output::note(
-                "this server cannot store policies; they apply only to the objects of the file",
-            );
-            self.objects.retain(|object| !matches!(object, Declaration::Policies { .. }));
-            self.outcomes.truncate(self.objects.len());
+    /// Describes the jobs and messages that the new settings of queues and streams would delete.
+    async fn deletions(&self, client: &ClientArgs) -> Result<Vec<String>, CliError> {
+        let (mut changed, mut found) = (BTreeMap::new(), Vec::new());
+        for outcome in &self.outcomes {
+            if let Declared::Described { streams, deletions, .. } = outcome {
+                changed.extend(streams.iter().cloned());
+                found.extend(deletions.iter().map(|text| format!("in {}, {text}", self.host)));
+            }
         }
+        if changed.is_empty() {
+            return Ok(found);
+        }
+        let server = Server::connect(&client.in_namespace(Some(self.namespace.clone()))).await?;
+        for (stream, limits) in changed {
+            let mut change = StreamChange::default();
+            (change.max_age_ms, change.max_bytes) = (Some(limits.max_age_ms), Some(limits.max_bytes));
+            let count = count_deleted(&server, &stream, &change).await?;
+            found.extend(
+                (count > 0).then(|| format!("in {}, {}", self.host, describe_deleted(&stream, count))),
+            );
+        }
+        Ok(found)
+    }
+
+    fn leave_out_policies(&mut self) {
+        crate::cli::output::note(
+            "this server cannot store policies; they apply only to the objects of the file",
+        );
+        self.objects.retain(|object| !matches!(object, Declaration::Policies { .. }));
+        self.outcomes.truncate(self.objects.len());
     }
 
     async fn apply(&mut self, client: &ClientArgs) -> Result<(), CliError> {
@@ -109,8 +177,8 @@ impl Import {
             self.connect_to_cluster(client).await?.call(create).await?;
         }
         let server = Server::connect(&client.in_namespace(Some(name))).await?;
-        if self.is_new {
-            self.leave_out_unsupported(&server).await;
+        if self.is_new && stored_policies(&server).await?.is_none() {
+            self.leave_out_policies();
         }
         let chunks = self.objects.chunks(DECLARATIONS_PER_REQUEST);
         for (objects, predicted) in chunks.zip(self.outcomes.chunks_mut(DECLARATIONS_PER_REQUEST)) {

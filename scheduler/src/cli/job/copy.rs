@@ -79,9 +79,13 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     if Membership::of(&original.headers).is_some() {
         output::note("the copy is not part of the job's workflow; to let that go on, retry the job");
     }
-    if job.payload != original.payload && original.group().is_some() {
+    let (is_changed, replaces) = (job.payload != original.payload, args.delete && queue == original.queue);
+    if original.group().is_some() && (is_changed || replaces) {
         let groups: GroupsView = server.get(Request::ListGroups { queue: original.queue.clone() }).await?;
-        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref());
+        JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
+        if replaces {
+            copy.check_order(&job, &groups).map_err(|error| CliError::api(&error))?;
+        }
     }
     for entry in
         server.get::<Vec<Enqueued>>(Request::Enqueue { queue: queue.clone(), jobs: vec![job] }).await?

@@ -13,7 +13,12 @@ use crate::cli::output::{self, Output, cell};
 
 pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -> Result<(), CliError> {
     let Subscribe { queue, topics, filter, .. } = wanted.clone();
-    if topics.is_empty() && !may_unsubscribe(server, &queue).await? {
+    let may_change = if topics.is_empty() {
+        may_unsubscribe(server, &queue).await?
+    } else {
+        may_select(server, &queue, &topics, &filter).await?
+    };
+    if !may_change {
         return Ok(());
     }
     let line = match (cell(&topics.join(", ")), cell(filter.trim())) {
@@ -32,7 +37,10 @@ pub(super) async fn subscribe_to_stream(
     wanted: StreamSubscription,
     out: Output,
 ) -> Result<(), CliError> {
-    let StreamSubscription { queue, topics, stream, .. } = wanted.clone();
+    let StreamSubscription { queue, topics, stream, filter, .. } = wanted.clone();
+    if !may_select(server, &queue, &topics, &filter).await? {
+        return Ok(());
+    }
     let named = if topics.is_empty() { "all topics".to_owned() } else { cell(&topics.join(", ")) };
     let line = format!("queue {queue} is subscribed to {named} of stream {stream}");
     let print = |changes: u64| match changes {
@@ -109,4 +117,28 @@ async fn may_unsubscribe(server: &Server, queue: &QueueName) -> Result<bool, Cli
         ));
     }
     Ok(true)
+}
+
+/// Asks on a terminal before new topics or a new filter leave out a part of the lag.
+async fn may_select(
+    server: &Server,
+    queue: &QueueName,
+    topics: &[String],
+    filter: &str,
+) -> Result<bool, CliError> {
+    let Some((stream, old)) = find_lag(server, queue).await? else { return Ok(true) };
+    let keeps_topics = topics.is_empty()
+        || topics.iter().any(|topic| topic == "#")
+        || !old.topics.is_empty() && old.topics.iter().all(|topic| topics.contains(topic));
+    if keeps_topics && ["", old.filter.as_str()].contains(&filter.trim()) {
+        return Ok(true);
+    }
+    output::note(format!(
+        "queue {queue} has a lag of {} in stream {stream}, and will skip those of these messages that no longer match; \
+         to get them, subscribe another queue with --stream {stream} --from {}",
+        output::count(old.lag),
+        old.offset
+    ));
+    Ok(!std::io::stdin().is_terminal()
+        || output::confirmed(format!("change the subscription of queue {queue}?"))?)
 }

@@ -125,12 +125,12 @@ impl Source {
 /// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
 fn read_parts(
     store: &dyn Store,
-    keeps_tokens: bool,
+    omitted_regions: &[u8],
     parts: &mpsc::Sender<RestoreRecords>,
 ) -> Result<(), ReadError> {
     let (mut part, mut size) = (RestoreRecords::default(), 0);
     store.scan(&[], &[0xff], &mut |key, value| {
-        if !is_restored(key) || !keeps_tokens && key.first() == Some(&region::TOKEN) {
+        if !is_restored(key) || key.first().is_some_and(|it| omitted_regions.contains(it)) {
             return true;
         }
         size += key.len() + value.len();
@@ -150,11 +150,11 @@ fn read_parts(
 async fn upload(
     server: &Server,
     id: NamespaceId,
-    (store, keeps_tokens): (Arc<dyn Store>, bool),
+    (store, omitted_regions): (Arc<dyn Store>, &'static [u8]),
     out: Output,
 ) -> Result<(u64, u64), CliError> {
     let (sender, mut parts) = mpsc::channel(1);
-    let reading = tokio::task::spawn_blocking(move || read_parts(&*store, keeps_tokens, &sender));
+    let reading = tokio::task::spawn_blocking(move || read_parts(&*store, omitted_regions, &sender));
     let (bar, mut records, mut size) = (out.bar(None, "{spinner} {bytes} [{elapsed}]"), 0, 0);
     while let Some(part) = parts.recv().await {
         records += part.0.len() as u64;
@@ -208,9 +208,15 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     check_space(server, &*source.store).await?;
     // A token is valid under any name, so those of the original must not open a copy.
     let (id, keeps_tokens) = (spec.id, source.original.as_ref().is_some_and(|it| it.name == *name));
+    let omitted_regions: &[u8] = match &source.original {
+        // This audit log records the management of all namespaces.
+        Some(original) if original.name.is_default() => &[region::TOKEN, region::AUDIT],
+        _ if keeps_tokens => &[],
+        _ => &[region::TOKEN],
+    };
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
-        uploaded = upload(server, id, (Arc::clone(&source.store), keeps_tokens), out) => uploaded,
+        uploaded = upload(server, id, (Arc::clone(&source.store), omitted_regions), out) => uploaded,
         _ = signals.next() => Err(CliError::failure("interrupted; the server removes the incomplete copy")),
     };
     if uploaded.is_err() {

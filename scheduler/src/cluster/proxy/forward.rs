@@ -14,7 +14,6 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme};
-use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -24,18 +23,13 @@ use tokio_rustls::client::TlsStream;
 use super::bidirectional_copy::copy_bidirectional;
 use super::{CONNECT_MAX, Protocol, Traffic};
 use crate::clock::Clock;
-use crate::listener::{MaybeTls, ProxyHeaderKey, set_socket_options};
+use crate::listener::{
+    CertificateHash, MaybeTls, ProxyHeaderKey, certificate_hash, pinned_name, set_socket_options,
+};
 use crate::store::postgres::leader_row::NodeAddresses;
-
-/// The SHA-256 hash of a certificate.
-pub(crate) type CertificateHash = [u8; 32];
 
 /// A connection to another node.
 pub(crate) type PeerStream = MaybeTls<TcpStream, Box<TlsStream<TcpStream>>>;
-
-pub(crate) fn certificate_hash(certificate: &CertificateDer<'_>) -> CertificateHash {
-    Sha256::digest(certificate.as_ref()).into()
-}
 
 /// Another node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +68,7 @@ impl Peer {
                 .write_all(&self.key.header(port, client, stream.local_addr()?, clock.system_wall()))
                 .await?;
             let Some(hash) = self.certificate else { return Ok(PeerStream::Plain(stream)) };
-            let name = ServerName::from(stream.peer_addr()?.ip());
+            let name = ServerName::try_from(pinned_name(hash)).map_err(io::Error::other)?;
             io::Result::Ok(PeerStream::Tls(Box::new(connector(hash)?.connect(name, stream).await?)))
         };
         timeout(CONNECT_MAX, connecting).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?

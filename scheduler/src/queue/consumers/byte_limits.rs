@@ -38,6 +38,11 @@ impl ByteLimits {
         ByteLimits { node: NODE_BASE_BYTES.min(memory / 4) + memory / 2 }
     }
 
+    /// Whether a connection or the node has used up half of what it may hold.
+    pub(super) fn is_half_used(self, connection_holds: u64, node_holds: u64) -> bool {
+        connection_holds >= self.node / 4 || node_holds >= self.node / 2
+    }
+
     /// Returns how many more bytes may be delivered to a connection. The last delivered message may exceed
     /// the remaining allowance, so a result of 1 allows one message of any size.
     pub(super) fn room(self, connection_holds: u64, node_holds: u64, next_bytes: u64) -> u64 {

@@ -254,6 +254,12 @@ impl ConsumerTable {
         if jobs == 0 || bytes == 0 { Length::default() } else { Length { jobs, bytes } }
     }
 
+    /// Whether a connection has used up half of the memory for its unacknowledged messages.
+    pub(crate) fn is_short_of_bytes(&self, connection: u32) -> bool {
+        let holds = self.connections.get(&connection).map_or(0, |entry| entry.held_bytes);
+        self.limits.is_half_used(holds, self.held_bytes)
+    }
+
     /// How many more bytes of unacknowledged messages a connection may take.
     pub(crate) fn byte_room(&self, connection: u32, next_bytes: u64) -> u64 {
         let room = |connection: &ConnectionEntry| {

@@ -15,6 +15,8 @@ pub(crate) struct ConnectedReader {
     clock: Clock,
     stream: StreamNo,
     no: u64,
+    /// Whether it reads through requests, which may have counted its gap already.
+    uses_requests: bool,
 }
 
 impl ConnectedReader {
@@ -36,6 +38,9 @@ impl Drop for ConnectedReader {
         if let Some(readers) = logs.readers_mut(self.stream)
             && let Some((_, position)) = readers.connected.remove(&self.no)
         {
+            if self.uses_requests {
+                return readers.add_gap(position.offset, first, self.clock.now().wall);
+            }
             let Position { missed, missed_at, .. } = position.moved(first, first, self.clock.now().wall);
             readers.add_missed(missed, missed_at);
         }
@@ -48,17 +53,27 @@ impl Router {
         if let Some(readers) = streams.state().logs.readers_mut(stream) {
             readers.connected.insert(no, (name, Position::at(offset)));
         }
-        ConnectedReader { streams, clock: self.clock().clone(), stream, no }
+        ConnectedReader { streams, clock: self.clock().clone(), stream, no, uses_requests: false }
     }
 
-    /// Counts the messages that a reader has missed, unless a consumer's position already shows them.
-    pub(crate) fn count_missed(&self, stream: StreamNo, offset: u64, missed: u64) {
+    /// Lists a reader of server-sent events. The number in its name tells the readers of one address apart.
+    pub(crate) fn connect_event_reader(&self, stream: StreamNo, from: &str, offset: u64) -> ConnectedReader {
+        let name = format!("events: {from} #{:08x}", self.inner.rng.u64() >> 32);
+        let mut reader = self.connect_reader(stream, name, offset);
+        reader.uses_requests = true;
+        reader
+    }
+
+    /// Counts the messages that a reader has missed, unless a consumer's position already shows them. The
+    /// libraries do not name their consumer in a read, so any reader that `skips` messages may be one.
+    pub(crate) fn count_missed(&self, stream: StreamNo, offset: u64, missed: u64, skips: bool) {
         let logs = &mut self.inner.streams.state().logs;
-        let is_counted = logs
-            .positions(stream)
-            .any(|(reader, it)| matches!(reader, Reader::Consumer(_)) && it.offset <= offset);
+        let is_counted = skips
+            && logs
+                .positions(stream)
+                .any(|(reader, it)| matches!(reader, Reader::Consumer(_)) && it.offset <= offset);
         if let Some(readers) = logs.readers_mut(stream).filter(|_| !is_counted) {
-            readers.add_missed(missed, Some(self.clock().now().wall));
+            readers.add_gap(offset, offset + missed, self.clock().now().wall);
         }
     }
 

@@ -25,12 +25,14 @@ fn reader(name: &str) -> Result<Reader, ApiError> {
 }
 
 impl Router {
-    /// Returns the stored offset of a consumer, if it has one.
+    /// Returns the stored offset of a consumer, if it has one. This postpones its expiry.
     ///
     /// # Errors
     /// Returns `Invalid` for a name that no consumer can have.
     pub(crate) fn consumer_offset(&self, stream: StreamNo, name: &str) -> Result<Option<u64>, ApiError> {
-        Ok(self.inner.streams.state().logs.position(stream, &reader(name)?).map(|position| position.offset))
+        let logs = &mut self.inner.streams.state().logs;
+        logs.readers_mut(stream).into_iter().for_each(|readers| readers.note_use(name));
+        Ok(logs.position(stream, &reader(name)?).map(|position| position.offset))
     }
 
     /// Stores the position of a consumer. With `if_new`, an existing consumer stays where it is.

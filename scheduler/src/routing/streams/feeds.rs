@@ -9,7 +9,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::dead_letter;
 use windlass_core::queue::{Length, Origin, Queue};
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
-use windlass_core::routing::{Change, Feed, QueueSettings};
+use windlass_core::routing::{Change, Feed, QueueSettings, Topology};
 use windlass_core::stream::{Entry, FeedRoom, Hold, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
@@ -50,7 +50,7 @@ pub(super) fn feed(router: &Router, queue: QueueName, no: u64) -> tokio::task::J
     router.repeat(&format!("feed queue {queue} from its stream"), async move |router| {
         let Some(Subscribed { feed, .. }) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
         match feeder.step(&router, &queue, &feed).await {
-            // The stream or the queue is being deleted, or other feeds hold the memory.
+            // The stream or the queue is being deleted, or the queue is busy.
             Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Busy) => {
                 Ok(Next::after(sleep(WAIT)))
             }
@@ -109,7 +109,14 @@ impl Feeder {
             Err(hold) => return Ok(Some(hold)),
         };
         let selection = Arc::new(Selection::of_feed(to.queue.name(), &to.feed));
-        let cursor = StreamCursor { stream, offset: position.offset, selection, size, lane: Lane::Feeds };
+        let cursor = StreamCursor {
+            stream,
+            offset: position.offset,
+            selection,
+            size,
+            lane: Lane::Feeds,
+            times_out: false,
+        };
         let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
         if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {
             return Ok(None);
@@ -172,6 +179,18 @@ impl Router {
         Ok(Change::FeedQueue(wanted, (stream, start)))
     }
 
+    /// Logs that the unread messages of a subscription are no longer selected as they were `before`.
+    pub(in crate::routing) fn note_new_selection(&self, table: &Topology, queue: &QueueName, before: &Feed) {
+        let is_changed = |it: &&Feed| it.topics != before.topics || it.filter != before.filter;
+        let Some(feed) = table.feed(queue).filter(is_changed) else { return };
+        let logs = &self.inner.streams.state().logs;
+        if let Some(lag @ 1..) = table.lag_of(queue, logs) {
+            let (offset, old_filter) = (logs.feed_position(feed).offset, before.filter.text());
+            tracing::warn!(%queue, lag, offset, old_topics = ?before.topics, old_filter,
+                "a subscription has new topics or a new filter; its unread messages are skipped unless they match");
+        }
+    }
+
     /// Refuses to delete a queue as empty while messages wait for it in its stream.
     pub(in crate::routing) fn check_no_lag(&self, change: &Change) -> Result<(), RoutingError> {
         let Change::DeleteQueue(name, conditions) = change else { return Ok(()) };
@@ -205,7 +224,15 @@ impl Router {
             if room.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
                 return (jobs, Some(offset));
             }
-            let copy = JobCopy::new(&job, |copy| to.settings.apply(copy, now));
+            let mut headers = job.options.iter().flat_map(|options| &options.headers);
+            let is_amqp = headers.any(|(name, _)| name == windlass_core::job::amqp::PROPERTIES);
+            let copy = JobCopy::new(&job, |copy| {
+                // As through a binding, an AMQP priority counts only in a queue that is declared with them.
+                if is_amqp && !to.settings.has_priorities() {
+                    copy.priority = 0;
+                }
+                to.settings.apply(copy, now);
+            });
             jobs.add(job, [Recipient::of(to.queue.clone(), copy)]);
         }
         (jobs, None)

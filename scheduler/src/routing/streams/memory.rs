@@ -1,15 +1,22 @@
 //! Limits the memory of the pages that have been read and not yet sent or stored.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use windlass_core::stream::{Entry, PageSize};
+use tokio::time::Instant;
+use windlass_core::stream::{Entry, PageSize, StreamNo};
+
+use crate::mutex::lock;
 
 /// A page of this size is not counted, so that slow readers of large pages cannot stop all others.
 pub(super) const FREE_PAGE: PageSize = PageSize { messages: 16, bytes: 4 * 1024 };
 /// The memory of a message in a page beyond its stored size, in bytes.
 const ENTRY_BYTES: usize = 256;
+/// How long a reader waits for the memory for a large message.
+const MEMORY_WAIT: Duration = Duration::from_secs(20);
 
 /// The kind of reader. Each kind has its own budget, so that no client can stop the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +27,7 @@ pub(crate) enum Lane {
 
 /// The memory of a page, which is free again when this is dropped.
 #[derive(Debug, Default)]
-pub(crate) struct PageMemory(Option<OwnedSemaphorePermit>);
+pub(crate) struct PageMemory(Option<Arc<OwnedSemaphorePermit>>);
 
 impl PageMemory {
     pub(crate) fn is_counted(&self) -> bool {
@@ -43,12 +50,27 @@ impl PageMemory {
 pub(super) struct PageBudget {
     bytes: Arc<Semaphore>,
     bytes_max: u32,
+    /// Further memory for single messages of moderate size, which slow readers of large ones cannot take.
+    spare: Arc<Semaphore>,
+    /// Further memory for one large message of each stream, so that the slow readers of one stream do not
+    /// stop those of another.
+    singles: Arc<Semaphore>,
+    single_of: Mutex<BTreeMap<StreamNo, Weak<OwnedSemaphorePermit>>>,
+    /// When a reader has last waited for memory in vain.
+    starved_at: Mutex<Option<Instant>>,
+}
+
+fn take(pool: &Arc<Semaphore>, bytes: u32) -> Option<PageMemory> {
+    Some(PageMemory(Some(Arc::new(Arc::clone(pool).try_acquire_many_owned(bytes).ok()?))))
 }
 
 impl PageBudget {
     pub(super) fn new(bytes_max: usize) -> PageBudget {
         let bytes_max = bytes_max.clamp(1, 1 << 28);
-        PageBudget { bytes: Arc::new(Semaphore::new(bytes_max)), bytes_max: bytes_max as u32 }
+        let [bytes, spare, singles] =
+            [bytes_max, bytes_max / 4, bytes_max / 2].map(|bytes| Arc::new(Semaphore::new(bytes)));
+        let (single_of, starved_at) = Default::default();
+        PageBudget { bytes, bytes_max: bytes_max as u32, spare, singles, single_of, starved_at }
     }
 
     /// Returns the bytes to reserve for a page. One that exceeds the budget takes all of it.
@@ -62,11 +84,88 @@ impl PageBudget {
         if bytes == 0 {
             return Some(PageMemory(None));
         }
-        Arc::clone(&self.bytes).try_acquire_many_owned(bytes).ok().map(|permit| PageMemory(Some(permit)))
+        take(&self.bytes, bytes)
     }
 
-    /// Waits for the memory. Readers get it in the order of their calls.
-    pub(super) async fn reserve(&self, bytes: u32) -> PageMemory {
-        PageMemory(Arc::clone(&self.bytes).acquire_many_owned(bytes).await.ok())
+    /// Like [`try_reserve`](PageBudget::try_reserve), for a page that cannot be made smaller.
+    pub(super) fn try_reserve_smallest(&self, stream: StreamNo, bytes: u32) -> Option<PageMemory> {
+        let spare = || take(&self.spare, bytes).filter(|_| bytes <= self.bytes_max / 128);
+        self.try_reserve(bytes).or_else(spare).or_else(|| {
+            let mut held = lock(&self.single_of);
+            held.retain(|_, permit| permit.strong_count() > 0);
+            let memory = take(&self.singles, bytes).filter(|_| !held.contains_key(&stream))?;
+            held.extend(memory.0.as_ref().map(|permit| (stream, Arc::downgrade(permit))));
+            Some(memory)
+        })
+    }
+
+    /// Waits for the memory, up to [`MEMORY_WAIT`] if it `times_out`. Readers get it in the order of their
+    /// calls.
+    pub(super) async fn reserve(&self, stream: StreamNo, bytes: u32, times_out: bool) -> Option<PageMemory> {
+        let shared = Arc::clone(&self.bytes).acquire_many_owned(bytes);
+        // Another reader of the stream may only have had its single message for a moment.
+        let single = async {
+            loop {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                if let Some(memory) = self.try_reserve_smallest(stream, bytes) {
+                    return memory;
+                }
+            }
+        };
+        let timeout = async {
+            loop {
+                tokio::time::sleep(MEMORY_WAIT).await;
+                *lock(&self.starved_at) = Some(Instant::now());
+                if times_out {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            permit = shared => Some(PageMemory(permit.ok().map(Arc::new))),
+            memory = single => Some(memory),
+            () = timeout => None,
+        }
+    }
+
+    /// Whether readers are waiting for memory in vain.
+    pub(super) fn is_starved(&self) -> bool {
+        lock(&self.starved_at).is_some_and(|at| at.elapsed() < 3 * MEMORY_WAIT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_of_large_messages_leave_memory_for_readers_of_small_ones() {
+        let budget = PageBudget::new(32 << 20);
+        let _stalled = budget.try_reserve(32 << 20).unwrap();
+        let _single = budget.try_reserve_smallest(1, 3 << 20).unwrap();
+        let small: Vec<_> = std::iter::from_fn(|| budget.try_reserve_smallest(1, 256 << 10)).collect();
+        assert_eq!(small.len(), 32);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reader_without_a_timeout_is_reported_and_goes_on_waiting() {
+        let budget = PageBudget::new(32 << 20);
+        let stalled: Vec<_> = std::iter::from_fn(|| budget.try_reserve_smallest(1, 4 << 20)).collect();
+        let release = async {
+            tokio::time::sleep(10 * MEMORY_WAIT).await;
+            drop(stalled);
+        };
+        let (memory, ()) = tokio::join!(budget.reserve(1, 4 << 20, false), release);
+        assert!(memory.is_some() && budget.is_starved());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_readers_of_one_stream_leave_memory_for_another_and_are_reported() {
+        let budget = PageBudget::new(32 << 20);
+        let _stalled: Vec<_> = std::iter::from_fn(|| budget.try_reserve_smallest(1, 4 << 20)).collect();
+        let first = budget.try_reserve_smallest(2, 4 << 20).unwrap();
+        let (second, ()) = tokio::join!(budget.reserve(2, 4 << 20, true), async { drop(first) });
+        assert!(second.is_some() && !budget.is_starved());
+        assert!(budget.reserve(1, 4 << 20, true).await.is_none() && budget.is_starved());
     }
 }

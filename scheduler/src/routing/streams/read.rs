@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use windlass_core::id::JobId;
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::store::{ReadError, Store};
-use windlass_core::stream::{Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page};
+use windlass_core::stream::{
+    Entry, Page, PageSize, Selection, StreamNo, message_of_request, offset_at, read_cached_page,
+};
 use windlass_core::time::Timestamp;
 
 use super::memory::{FREE_PAGE, Lane, PageMemory};
@@ -17,8 +20,6 @@ use crate::routing::Router;
 
 /// How long a reader waits for a selected message before it is told how far it has read.
 const PROGRESS_WAIT: Duration = Duration::from_millis(500);
-/// How long a reader waits for the memory for a large message.
-const MEMORY_WAIT: Duration = Duration::from_secs(20);
 
 /// What a reader wants next.
 #[derive(Debug, Clone)]
@@ -28,6 +29,8 @@ pub(crate) struct StreamCursor {
     pub(crate) selection: Arc<Selection>,
     pub(crate) size: PageSize,
     pub(crate) lane: Lane,
+    /// Whether the wait for memory ends with `Busy`. Each further attempt would load the message again.
+    pub(crate) times_out: bool,
 }
 
 /// The result of [`Router::read_stream`].
@@ -55,6 +58,11 @@ impl Router {
                 format!("{STREAM_READERS_MAX} readers are already waiting for streams; try again later");
             ApiError::new(ErrorCode::Busy, text)
         })
+    }
+
+    /// Whether clients cannot read large messages, because others hold the memory for them.
+    pub(crate) fn stream_readers_are_starved(&self) -> bool {
+        self.inner.streams.pages[Lane::Clients as usize].is_starved()
     }
 
     pub(super) async fn scan<T: Send + 'static>(
@@ -90,6 +98,20 @@ impl Router {
             _ => return Ok(end),
         };
         self.scan(move |store| offset_at(store, stream, bounds, time)).await
+    }
+
+    /// Returns the message with this id, if the stream has it and would recognise its repetition.
+    pub(in crate::routing) async fn known_message(
+        &self,
+        stream: StreamNo,
+        id: JobId,
+    ) -> Result<Option<Entry>, ApiError> {
+        let known = {
+            let logs = &self.inner.streams.state().logs;
+            logs.bounds(stream).zip(logs.request_time(stream, id, self.clock().now().wall))
+        };
+        let Some((bounds, at)) = known else { return Ok(None) };
+        self.scan(move |store| message_of_request(store, (stream, bounds), (id, at))).await
     }
 
     /// Waits until the stream has a message at or after `offset`.
@@ -183,13 +205,13 @@ impl Router {
         page.entries.truncate(count);
         page.entries.shrink_to_fit();
         let needed = budget.needed(&page.entries);
-        if let Some(memory) = budget.try_reserve(needed) {
+        if let Some(memory) = budget.try_reserve_smallest(cursor.stream, needed) {
             return Ok((page, memory));
         }
         drop(page);
         let busy =
-            |_| ApiError::new(ErrorCode::Busy, "other readers hold the memory for large messages; try again");
-        let memory = tokio::time::timeout(MEMORY_WAIT, budget.reserve(needed)).await.map_err(busy)?;
+            || ApiError::new(ErrorCode::Busy, "other readers hold the memory for large messages; try again");
+        let memory = budget.reserve(cursor.stream, needed, cursor.times_out).await.ok_or_else(busy)?;
         Ok((read(end, PageSize { messages: count, ..cursor.size }).await?, memory))
     }
 }

@@ -60,6 +60,10 @@ impl Upkeep {
             vec![self.delete_stale_positions(router, &live).await, self.sweep(router, live, last).await];
         let forgotten = router.inner.streams.state().logs.forgotten_requests();
         outcomes.push(router.delete_records(&forgotten).await.map(|()| !forgotten.is_empty()));
+        if !records.is_empty() {
+            // The first reader may come when the store cannot be written.
+            outcomes.push(router.incarnation_base().await.map(|_| false));
+        }
         for (name, record) in records {
             outcomes.push(router.trim(record).await);
             outcomes.push(router.watch_readers(&name, record).await.map(|()| false));

@@ -44,7 +44,10 @@ impl LeaseOwner for HttpWorkers {
             let session = worker.link.session;
             match end {
                 WorkerEnd::Broken => self.parts().hub.leave(worker.id, session, false),
-                WorkerEnd::Revoked => self.unregister(&worker),
+                WorkerEnd::Revoked => {
+                    worker.link.dismiss(worker.id);
+                    self.unregister(&worker);
+                }
                 // Report the worker as lost here. The worker registry applies only the node's default lease
                 // duration, but this worker may have requested a different one.
                 WorkerEnd::Silent(ms) => {

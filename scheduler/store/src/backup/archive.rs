@@ -97,7 +97,11 @@ impl ArchiveWriter {
     fn encode_section(&mut self) -> Result<(), ReadError> {
         let Some(snapshot) = &self.snapshot else { return Ok(()) };
         let (mut body, mut next) = (vec![KIND_RECORDS], None);
+        let omitted = windlass_core::stream::keys::incarnation_base();
         snapshot.scan(&self.from, &END, &mut |key, value| {
+            if key == &omitted[..] {
+                return true;
+            }
             self.digest.add(key, &value);
             put_run(&mut body, key);
             put_run(&mut body, &value);

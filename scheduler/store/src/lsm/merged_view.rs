@@ -21,6 +21,11 @@ const CHUNK_ENTRIES: usize = 128;
 /// A scan also stops copying memtable entries when their values reach this size.
 const CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
+/// The key that marks the target of a copy until all records are there. It is in the region `META`, because a
+/// guarded region would make older versions refuse the finished copy too.
+pub(crate) const INCOMPLETE_COPY: &[u8] = b"mincomplete-copy";
+pub(crate) const INCOMPLETE_COPY_REFUSAL: &str = "the store is an incomplete copy; empty it, and copy again";
+
 /// A snapshot of the blocks. They are not deleted while a reader holds the snapshot.
 #[derive(Debug)]
 pub(crate) struct BlockSnapshot<S> {
@@ -51,6 +56,15 @@ impl<S: BlockStore> MergedView<S> {
     /// Returns the memory used by both memtables, in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.active.bytes() + self.immutable.as_ref().map_or(0, |immutable| immutable.bytes())
+    }
+
+    /// Returns the refusal for a store into which a copy has begun and not ended.
+    pub(crate) fn incomplete_copy(&self) -> Result<Option<String>, ReadError> {
+        let is_marked = match self.recent(INCOMPLETE_COPY) {
+            Some(entry) => matches!(entry, MemtableEntry::Put { .. }),
+            None => self.blocks.get(INCOMPLETE_COPY)?.is_some(),
+        };
+        Ok(is_marked.then(|| INCOMPLETE_COPY_REFUSAL.to_owned()))
     }
 
     /// Returns the refusal for a feature in the store that this version does not know.

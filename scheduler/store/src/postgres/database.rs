@@ -16,6 +16,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::connection::{Connection, ConnectionTask};
 pub use super::error::DbError;
+use super::primary::Primary;
 use super::settings::SharedCheck;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
 use super::{tls, url};
@@ -46,9 +47,8 @@ pub struct Database {
 struct Inner {
     url: DatabaseUrl,
     tls: MakeRustlsConnect,
-    /// The host index and IP address of the last successful connection, which are tried first on
-    /// reconnecting.
-    answered: Arc<Mutex<(usize, Option<IpAddr>)>>,
+    /// The server of the last successful connection, which is tried first on reconnecting.
+    answered: Arc<Mutex<Option<Primary>>>,
     /// The handle that this one was made from by [`Database::with_own_thread`].
     parent: Option<Database>,
     /// The check of the settings that the stores of all derived handles share, while any of them is open.
@@ -177,7 +177,8 @@ impl Database {
     /// has its own timeout, so that the addresses of a dead host do not use up the time for the next host.
     async fn connect(&self) -> Result<Connection, DbError> {
         let hosts = &self.inner.url.hosts;
-        let (first, best) = *lock(&self.inner.answered);
+        let last = *lock(&self.inner.answered);
+        let (first, best) = last.map_or((0, None), |last| (last.host, last.addr));
         let mut failed = Vec::new();
         for at in (first..hosts.len()).chain(0..first) {
             let found = hosts[at].addrs(best).await;
@@ -186,9 +187,9 @@ impl Database {
                 Vec::new()
             });
             for addr in addrs {
-                match self.connect_to(&hosts[at], addr).await {
-                    Ok(connection) => {
-                        *lock(&self.inner.answered) = (at, addr);
+                match self.connect_to_newest((at, addr), last).await {
+                    Ok((primary, connection)) => {
+                        *lock(&self.inner.answered) = Some(primary);
                         return Ok(connection);
                     }
                     Err(error) => failed.push(format!("{}: {error}", hosts[at])),
@@ -200,7 +201,11 @@ impl Database {
         Err(DbError::Away(failed.join("; ")))
     }
 
-    async fn connect_to(&self, host: &url::Endpoint, addr: Option<IpAddr>) -> Result<Connection, String> {
+    pub(super) async fn connect_to(
+        &self,
+        host: &url::Endpoint,
+        addr: Option<IpAddr>,
+    ) -> Result<Connection, String> {
         let config = self.inner.url.config(host, addr);
         // The configured timeout covers only the TCP connection, so allow the same time again for the
         // handshake.

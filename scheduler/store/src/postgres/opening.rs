@@ -120,10 +120,11 @@ impl PgStore {
         if heartbeats.is_finished() {
             return Err(ClaimError::Raced);
         }
-        if journal.has_features()
-            && let Some(refusal) =
-                view.unknown_feature().map_err(|error| ClaimError::Failed(error.to_string()))?
-        {
+        let refusal = match view.incomplete_copy() {
+            Ok(None) if journal.has_features() => view.unknown_feature(),
+            other => other,
+        };
+        if let Some(refusal) = refusal.map_err(|error| ClaimError::Failed(error.to_string()))? {
             drop(heartbeats);
             release_claim(database, who.shard, nonce)?;
             return Err(ClaimError::Newer(refusal));

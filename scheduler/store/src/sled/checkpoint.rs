@@ -40,6 +40,9 @@ const LOG_TARGET: &str = "windlass_scheduler::store::sled::checkpoint";
 
 /// Delay after a failed checkpoint.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// After this time, one full journal segment is enough for a checkpoint. Under a light load, the journal and
+/// the time of a restart would otherwise grow for hours.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(600);
 /// Minimum interval between checkpoints that run only to release value log segments. If checkpoints are slow,
 /// the interval is `RELEASE_INTERVAL_CHECKPOINTS` times the duration of the last one instead.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
@@ -135,6 +138,7 @@ impl<'a> Checkpointer<'a> {
         }
         let due = self.frozen_lsn.is_some()
             || self.engine.checkpoint_due()
+            || self.has_old_segments()
             || self.engine.tree.can_reclaim_space()
             || self.can_free_space()
             || self.can_release_segments();
@@ -157,6 +161,11 @@ impl<'a> Checkpointer<'a> {
             // Free the released segments immediately, in case the disk is full.
             self.remove_retired();
         }
+    }
+
+    fn has_old_segments(&self) -> bool {
+        self.engine.journal_segments.load(Ordering::Relaxed) > 1
+            && self.completed.elapsed() > CHECKPOINT_INTERVAL
     }
 
     fn note(&mut self, outcome: Result<(), CheckpointError>) {

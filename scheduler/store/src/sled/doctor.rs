@@ -20,7 +20,9 @@ use super::lock::Lock;
 use super::manifest::{FILE, Manifest};
 use super::opening::{JOURNAL_DIR, read_index, read_manifest};
 use super::value_log::{ValueLog, ValuePointer};
-use crate::lsm::{BlockIndex, BlockName, BlockStore, BlocksError, Pairs};
+use crate::lsm::{
+    BlockIndex, BlockName, BlockStore, BlocksError, INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL, Pairs,
+};
 use crate::{Damage, OpenError, namespaces};
 
 /// Size of sled's page cache while the copy is read.
@@ -103,7 +105,7 @@ struct CatalogEntries(BTreeMap<Bytes, Option<Bytes>>);
 impl CatalogEntries {
     fn is_wanted(key: &[u8]) -> bool {
         static ID: LazyLock<Bytes> = LazyLock::new(namespaces::id_key);
-        key.first() == Some(&region::NAMESPACES) || key == &ID[..]
+        key.first() == Some(&region::NAMESPACES) || key == &ID[..] || key == INCOMPLETE_COPY
     }
 
     fn add_write(&mut self, write: Write) {
@@ -149,6 +151,9 @@ fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreRe
             kept.map(|number| data_dir.join(JOURNAL_DIR).join(journal::segment_name(*number))).collect();
         let blocks = report.read_blocks(data_dir, &manifest, (&index, &retired), catalog);
         report.note(blocks)?;
+    }
+    if catalog.0.remove(INCOMPLETE_COPY).flatten().is_some() {
+        report.damage.push(Damage::new(data_dir, 0, INCOMPLETE_COPY_REFUSAL));
     }
     Ok(report)
 }

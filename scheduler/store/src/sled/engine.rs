@@ -61,7 +61,7 @@ pub(super) struct SledEngine {
     shortage: Mutex<Option<String>>,
     /// A copy of the journal's segment count that can be read without waiting for a commit to release the
     /// lock.
-    journal_segments: AtomicUsize,
+    pub(super) journal_segments: AtomicUsize,
     /// Whether a segment is prepared. A copy like `journal_segments`.
     has_reserve: AtomicBool,
     pub(super) reserve: Reserve,

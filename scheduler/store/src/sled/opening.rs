@@ -55,11 +55,17 @@ pub(super) fn open(config: &StoreConfig) -> Result<SledEngine, OpenError> {
     files::enter_data_dir(dir).map_err(at)?;
     let lock = Lock::take(dir)?;
     let limits = SledLimits::derive(config, files::file_system(dir).map_err(at)?.total);
-    let engine = match read_manifest(dir)? {
+    let manifest = read_manifest(dir)?;
+    // Only the target of a copy begins with a later epoch. It must be marked as incomplete at once, so its
+    // segments are prepared in the background.
+    let is_new_copy = manifest.is_none() && config.epoch_min > 1;
+    let engine = match manifest {
         Some(manifest) => reopen(config, limits, lock, manifest)?,
         None => make(config, limits, lock)?,
     };
-    segment_allocator::prepare_all(&engine);
+    if !is_new_copy {
+        segment_allocator::prepare_all(&engine);
+    }
     files::share_owner(dir).map_err(at)?;
     Ok(engine)
 }
@@ -83,6 +89,11 @@ pub(super) fn read_manifest(dir: &Path) -> Result<Option<Manifest>, OpenError> {
         }
         Err(error) => Err(OpenError::io(&path, error)),
     }
+}
+
+/// Whether the creation of a store was interrupted, so that its files contain nothing.
+pub(crate) fn is_unmade(dir: &Path) -> bool {
+    dir.join(MAKING).exists() && !dir.join(manifest::FILE).exists()
 }
 
 /// Lists the files and directories of a store, except the manifest and the lock file.
@@ -193,7 +204,10 @@ fn reopen(
     };
     verify(&index, &blocks, &values)?;
     let view = MergedView { active, ..MergedView::new(index, blocks) };
-    if let Some(refusal) = view.unknown_feature().map_err(|error| OpenError::Failed(error.to_string()))? {
+    let failed = |error: windlass_core::store::ReadError| OpenError::Failed(error.to_string());
+    if let Some(refusal) =
+        view.unknown_feature().map_err(failed)?.or(view.incomplete_copy().map_err(failed)?)
+    {
         return Err(OpenError::Failed(refusal));
     }
     // The store has been verified, so writing can begin. Upgrade the format number first, so that older

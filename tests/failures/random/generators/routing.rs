@@ -112,8 +112,9 @@ pub(super) fn subscribe(world: &mut World) -> Result<()> {
     let queue = if is_temporary && world.dice.chance(0.8) { "tail-1".parse()? } else { world.queue() };
     world.subject = queue.to_string();
     let topics = (0..world.dice.below(4)).map(|_| pattern(world)).collect();
-    let request =
-        Request::Subscribe(Subscribe { queue: queue.clone(), topics, filter: filter(world), expires_ms });
+    let wanted = Subscribe { queue: queue.clone(), topics, filter: filter(world), expires_ms };
+    let adds = expires_ms.is_none() && world.dice.chance(0.4);
+    let request = if adds { Request::AddTopics(wanted) } else { Request::Subscribe(wanted) };
     if !send(world, &request)?.is_refused() && is_temporary {
         world.ledger.add_rule(queue.as_str(), Rule::Temporary, world.token.may_delete);
     }

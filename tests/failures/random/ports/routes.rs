@@ -115,6 +115,10 @@ fn routing_api(request: &Request) -> Option<Call> {
             }
             Call::new("PUT /api/v1/subscriptions/{queue}", &[to.queue.as_str()]).json(&body)
         }
+        Request::AddTopics(to) => {
+            Call::new("POST /api/v1/subscriptions/{queue}/topics", &[to.queue.as_str()])
+                .json(&json!({"topics": to.topics, "filter": to.filter}))
+        }
         Request::PutExchange { exchange, kind } => {
             Call::new("PUT /api/v1/exchanges/{exchange}", &[exchange]).json(&json!({"type": kind}))
         }

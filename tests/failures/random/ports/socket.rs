@@ -1,11 +1,12 @@
 //! A TCP connection that is only read on demand, so that a client can stop reading.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::BytesMut;
+use windlass_tests::wait::read_some;
 
 use crate::random::node::TIMEOUT;
 
@@ -44,7 +45,7 @@ impl Socket {
     /// Reads into `input` for up to `wait`, and returns whether any bytes arrived.
     pub(crate) fn receive(&mut self, wait: Duration) -> Result<bool> {
         self.stream.set_read_timeout(Some(wait))?;
-        match self.stream.read(&mut self.buffer) {
+        match read_some(&mut self.stream, &mut self.buffer) {
             Ok(count) if count > 0 => {
                 self.input.extend_from_slice(&self.buffer[..count]);
                 return Ok(true);

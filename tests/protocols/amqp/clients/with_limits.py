@@ -9,6 +9,7 @@ import json
 import re
 import sys
 import time
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -109,6 +110,70 @@ def dead_letters():
         channel.basic_reject(take(queue)[0].delivery_tag, requeue=False)
     until(lambda: count("careless", "running") + count("careless", "dead") == 0)
     assert count("careful", "dead") == 1
+    until(lambda: "the dead letters of queue careful reach no queue" in str(api("/alerts")))
+    channel.exchange_declare("absent", "fanout")
+    channel.queue_bind("letters", "absent")
+    api("/test/advance", {"ms": 30_000})
+    assert take("letters")[1].headers["x-death"][0]["queue"] == "careful"
+    api("/queues/backlog/retention", {"dead_ms": 3_600_000}, "PUT")
+    channel.basic_publish("", "backlog", b"older than the exchange")
+    tag = take("backlog")[0].delivery_tag
+    declare("backlog", dead_letter_exchange="absent")
+    channel.basic_reject(tag, requeue=False)
+    assert take("letters")[2] == b"older than the exchange"
+
+
+def stream_consumer_of_kombu():
+    declare("log", queue_type="stream")
+    parameters = pika.ConnectionParameters("127.0.0.1", int(sys.argv[1]), client_properties={"product": "py-amqp"})
+    with pika.BlockingConnection(parameters) as kombu:
+        reader = kombu.channel()
+        reader.basic_qos(prefetch_count=5)
+        channel.basic_publish("", "log", b"x")
+        assert next(reader.consume("log", arguments={"x-stream-offset": "first"}))[2] == b"x"
+
+
+def delayed_tasks_of_celery():
+    declare("tasks")
+    delayed = pika.BasicProperties(headers={"task": "add", "eta": time.strftime("%FT%T", time.gmtime(time.time() + 9e4))})
+    for _ in range(60):
+        channel.basic_publish("", "tasks", bytes(MIB), delayed)
+    channel.basic_publish("", "tasks", b"due")
+    parameters = pika.ConnectionParameters("127.0.0.1", int(sys.argv[1]), client_properties={"product": "py-amqp"})
+    with pika.BlockingConnection(parameters) as celery:
+        bodies = (body for _, _, body in celery.channel().consume("tasks", inactivity_timeout=60))
+        assert next(body for body in bodies if body is None or len(body) < MIB) == b"due"
+    assert count("tasks", "scheduled") > 0
+    channel.queue_delete("tasks")
+
+
+def replies_at_a_quota():
+    declare("requests")
+    replies = channel.queue_declare("", exclusive=True).method.queue
+    channel.exchange_declare("celeryev", "topic")
+    channel.queue_bind(replies, "celeryev", "#")
+    channel.basic_publish("", "requests", bytes(2 * MIB))
+    until(lambda: count("requests", "ready"))
+    api("/namespaces/default", {"max_bytes": api("/usage")["bytes"] - 1_000}, "PUT")
+    with connect() as server:
+        for exchange in ["celeryev", ""]:
+            server.channel().basic_publish(exchange, replies, b"ok")
+            assert take(replies)[2] == b"ok"
+    channel.queue_delete(replies)
+    api("/namespaces/default", {"max_bytes": None}, "PUT")
+    try:
+        api("/jobs", {"queue": replies, "kind": "late"})
+        raise AssertionError("a late reply has created a queue")
+    except urllib.error.HTTPError as error:
+        assert error.code == 404
+    channel.queue_delete("requests")
+
+
+def json_with_parameters():
+    api("/subscriptions/costly", {"topics": ["order"], "filter": "args.total>100"}, "PUT")
+    for media in ["application/json; charset=utf-8", "application/cloudevents+json"]:
+        channel.basic_publish("amq.topic", "order", b'{"total":500}', pika.BasicProperties(content_type=media))
+        assert take("costly")[1].content_type == media
 
 
 def declarations():
@@ -163,6 +228,26 @@ def refused_message_beside_a_subscription():
         assert body == expected, body
 
 
+def full_queue_gets_all_messages_from_its_subscription():
+    unconfirmed = connection.channel()
+    for queue in ("reject-publish", "drop-head"):
+        stream = f"{queue}.log"
+        declare(queue, max_length=1, overflow=queue)
+        declare(stream, queue_type="stream")
+        for name in (queue, stream):
+            channel.queue_bind(name, "amq.direct", queue)
+        api(f"/subscriptions/{queue}", {"stream": stream}, "PUT")
+        for body in (b"1", b"2", b"3"):
+            unconfirmed.basic_publish("amq.direct", queue, body)
+        channel.basic_publish("", stream, b"4")
+        bodies = []
+        for _ in range(4):
+            method, _, body = take(queue)
+            channel.basic_ack(method.delivery_tag)
+            bodies.append(body)
+        assert sorted(bodies) == [b"1", b"2", b"3", b"4"], (queue, bodies)
+
+
 def many_readers_of_large_messages():
     # No subscriptions here: `--test` would store their copies in memory. `failures/streams/memory.rs` has them.
     declare("large", queue_type="stream")
@@ -201,10 +286,15 @@ delayed_retries()
 high_delivery_limit()
 high_priorities()
 dead_letters()
+delayed_tasks_of_celery()
+replies_at_a_quota()
+json_with_parameters()
 declarations()
+stream_consumer_of_kombu()
 expiry_with_http_fetches()
 consumer_that_misses_messages()
 refused_message_beside_a_subscription()
+full_queue_gets_all_messages_from_its_subscription()
 many_readers_of_large_messages()
 unfinished_messages()
 if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():

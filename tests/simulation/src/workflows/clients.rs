@@ -1,11 +1,12 @@
 //! Generates the requests of producers, of the senders of signals, and of the operator.
 
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{Job, JobSpec, Payload, RunAt, STEPS};
+use windlass_core::job::{Job, JobSpec, OnCancel, Payload, RunAt, STEPS};
 use windlass_core::queue::driver::DeadAct;
 use windlass_core::queue::{Command, NewJobs, PurgeStep};
 use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
 use windlass_core::step::{StepAction, StepCommand};
+use windlass_core::store::keys::{region, region_range};
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{
     Ancestor, WorkflowCommand, WorkflowStart, check_child, check_options, check_spec, read,
@@ -222,6 +223,17 @@ impl World {
         }
     }
 
+    /// Returns the stored dead jobs that were woken. A crash can have lost their only delivery.
+    fn dead_compensations(&self) -> Vec<JobId> {
+        let (from, to) = region_range(region::DEAD);
+        let dead = windlass_core::queue::read::scan(&self.disk, &from, &to, usize::MAX)
+            .expect("the disk is readable");
+        let is_woken = |job: &Job| {
+            job.options.as_ref().and_then(|it| OnCancel::of(&it.headers)) == Some(OnCancel::Woken)
+        };
+        dead.stored.iter().filter(|stored| is_woken(&stored.job)).map(|stored| stored.job.id).collect()
+    }
+
     /// Sends the requests without which jobs and workflows would rightly wait for ever.
     pub(super) fn unblock(&mut self, deletes_dead: bool) {
         let open: Vec<_> = self.ledger.batches().filter(|(_, is_open)| *is_open).collect();
@@ -242,7 +254,8 @@ impl World {
             }
         }
         // A failure node waits until the operator has dealt with the compensations that have failed.
-        let deletes = |id: &JobId| deletes_dead || self.handlers.was_woken(*id);
+        let undelivered = self.dead_compensations();
+        let deletes = |id: &JobId| deletes_dead || self.handlers.was_woken(*id) || undelivered.contains(id);
         let dead = self.ledger.jobs.iter().filter(|(id, job)| job.status == Status::Dead && deletes(id));
         let dead: Vec<_> = dead.map(|(id, job)| (job.queue, *id)).collect();
         for (q, id) in dead {

@@ -105,6 +105,21 @@ impl Ledger {
         parent.is_some_and(|job| matches!(job.status, Status::Succeeded | Status::Cancelled))
     }
 
+    /// Whether the parent is being ended with its own workflow. One round cancels both the parent and those
+    /// of its children that it no longer waits for, so their signal can come before the parent has ended.
+    pub(super) fn ends_with_parent(&self, spec: &WorkflowSpec) -> bool {
+        let Some(parent) = spec.parent.as_ref().and_then(|it| self.jobs.get(&it.lease.id)) else {
+            return false;
+        };
+        parent.of.and_then(|of| self.flows.get(&of.workflow)).is_some_and(|flow| {
+            let may_have_failed = flow.has_failure_node() && parent.has_died;
+            may_have_failed
+                || flow.is_cancelled
+                || self.has_lost_parent(&flow.spec)
+                || self.ends_with_parent(&flow.spec)
+        })
+    }
+
     /// Returns these jobs and their descendants, as far as the server still knows how they are related.
     pub(super) fn with_descendants(&self, mut jobs: Vec<JobId>) -> Vec<JobId> {
         let mut at = 0;

@@ -182,7 +182,8 @@ impl Ledger {
         let (flow, value): (_, Value) =
             (&self.flows[&child], serde_json::from_slice(&value.data).map_err(fault)?);
         let node = Node { ledger: self, flow, at: 0 };
-        let is_cancelled = flow.is_cancelled || self.has_lost_parent(&flow.spec);
+        let is_cancelled =
+            flow.is_cancelled || self.has_lost_parent(&flow.spec) || self.ends_with_parent(&flow.spec);
         match (value.get("result"), &flow.spec.parent) {
             (Some(result), Some(parent)) => node.check_edge(parent.on, Some(result)),
             _ => ensure(is_cancelled || node.state() == State::Cancelled, DEPENDENCIES, || {

@@ -153,9 +153,9 @@ impl Sample {
 
 /// Whether a row with one value can be the header that pandas and R write for an index and one column.
 fn may_name_index(row: &Record, below: &Record) -> bool {
-    let has_values =
-        |it: &Record, first| it.cells.iter().take(2).map(|cell| !cell.is_empty()).eq([first, true]);
-    has_values(row, false) && has_values(below, true) && below.values().count() == 2 && !below.follows_gap
+    let levels = row.cells.iter().take_while(|cell| cell.is_empty()).count();
+    let filled = below.cells.iter().take_while(|cell| !cell.is_empty()).count();
+    levels > 0 && filled == levels + 1 && below.values().count() == filled && !below.follows_gap
 }
 
 /// Whether a row with one value above `header` is certainly no header itself. Otherwise the table may have

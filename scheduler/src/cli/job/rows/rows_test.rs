@@ -83,7 +83,8 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"a,,b\n1,2,3\n", "line 2 has \"2\" in column 2"),
         (b",country\nde,Germany\nfr,France\n", "--header-line 1 or --header-line 2"),
         (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
-        (b",index\n0,a\n", "line 2 has \"0\" in column 1"),
+        (b",index,level_0\n0,a,b\n", "line 2 has \"0\" in column 1"),
+        (b"a\tb\n1\tx\ty\n", "col.names = NA"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
         (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
@@ -118,6 +119,8 @@ fn row_names_of_pandas_and_r_get_the_key_index() {
         assert_eq!(read(file), json!([{"index":"1","name":"Ada"}]), "{file:?}");
     }
     assert_eq!(read(",a,b\nde,x,y\n"), json!([{"index":"de","a":"x","b":"y"}]));
+    assert_eq!(read(",index,a\n0,7,x\n"), json!([{"level_0":"0","index":"7","a":"x"}]));
+    assert_eq!(read(",,a\n0,de,x\n"), json!([{"level_0":"0","level_1":"de","a":"x"}]));
     let first_line = Format { header_line: Some(1), ..Format::default() };
     assert_eq!(read_with(",country\nde,Germany\n", first_line), json!([{"index":"de","country":"Germany"}]));
 }

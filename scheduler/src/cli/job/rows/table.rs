@@ -15,6 +15,14 @@ use crate::cli::output;
 /// The key of a first column without a name, in which pandas and R write the names of the rows.
 const INDEX: &str = "index";
 
+/// Returns the keys for `count` unnamed columns, which are those that `reset_index` of pandas would choose.
+fn index_keys(count: usize, taken: &BTreeSet<&str>) -> Vec<String> {
+    if count == 1 && !taken.contains(INDEX) {
+        return vec![INDEX.to_owned()];
+    }
+    (0..count).map(|level| format!("level_{level}")).take_while(|key| !taken.contains(key.as_str())).collect()
+}
+
 /// The rows below the header of a table.
 pub(super) struct Table<R> {
     records: Records<R>,
@@ -24,8 +32,8 @@ pub(super) struct Table<R> {
     header_line: u64,
     /// The names of the columns. A column with an empty name must have no values.
     names: Vec<String>,
-    /// Whether the values of the first column, which has no name, get the key [`INDEX`].
-    has_index: bool,
+    /// The keys for the first columns, which have no names.
+    index_keys: Vec<String>,
     /// Whether the header has a space after each delimiter. The values are then trimmed too.
     is_padded: bool,
     selected: Lines,
@@ -57,7 +65,7 @@ impl<R: Read> Table<R> {
             record: header.clone(),
             delimiter,
             header_line: header.line,
-            has_index: names.first().is_some_and(String::is_empty) && !seen.contains(INDEX),
+            index_keys: index_keys(names.iter().take_while(|name| name.is_empty()).count(), &seen),
             names,
             is_padded: is_padded(header),
             selected,
@@ -91,10 +99,10 @@ impl<R: Read> Table<R> {
             }
             (self.has_begun, self.totals_line) = (true, is_totals(&self.record).then_some(line));
             let values = self.record.cells.iter().map(|cell| if self.is_padded { cell.trim() } else { cell });
-            let index = values.clone().next().filter(|cell| self.has_index && !cell.chars().all(is_blank));
+            let index = self.index_keys.iter().map(String::as_str).zip(values.clone());
             let members =
                 self.names.iter().map(String::as_str).zip(values).filter(|(name, _)| !name.is_empty());
-            let members = index.map(|cell| (INDEX, cell)).into_iter().chain(members);
+            let members = index.filter(|(_, cell)| !cell.chars().all(is_blank)).chain(members);
             let mut payload = Vec::new();
             let written = serde_json::Serializer::new(&mut payload).collect_map(members);
             written.expect("strings can be written as JSON");
@@ -128,12 +136,16 @@ impl<R: Read> Table<R> {
             ));
         }
         let is_unnamed =
-            |index| self.names.get(index).is_none_or(String::is_empty) && !(index == 0 && self.has_index);
+            |index| self.names.get(index).is_none_or(String::is_empty) && index >= self.index_keys.len();
         let mut values = cells.iter().enumerate().filter(|(_, cell)| !cell.chars().all(is_blank));
         let Some((index, value)) = values.find(|(index, _)| is_unnamed(*index)) else { return Ok(()) };
+        let row_names = match !self.has_begun && cells.len() == columns + 1 {
+            true => "; if the rows begin with R's row names, write the table with col.names = NA instead",
+            false => "",
+        };
         Err(format!(
             "line {line} has \"{}\" in column {}, which has no name in line {header}; name the column, put \
-             quotes around values that contain {}, or pass --header-line if line {header} is a title",
+             quotes around values that contain {}, or pass --header-line if line {header} is a title{row_names}",
             output::cell(value),
             index + 1,
             describe(self.delimiter)

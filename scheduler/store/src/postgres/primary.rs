@@ -1,0 +1,78 @@
+//! Chooses among several hosts that accept writes. After a promotion, the old primary may start again as a
+//! primary, and a node that used it would confirm jobs which the others never see. A promotion increases the
+//! timeline, so the host with the highest one is the current primary.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::connection::Connection;
+use super::database::Database;
+
+const LOG_TARGET: &str = "windlass_scheduler::store::postgres::primary";
+
+/// How long the other hosts have to answer once one has. A dead host delays a fail-over by this much.
+const COMPARISON_WAIT: Duration = Duration::from_secs(1);
+const TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
+
+/// A server that has accepted writes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Primary {
+    /// Its index among the hosts of the URL.
+    pub(super) host: usize,
+    pub(super) addr: Option<IpAddr>,
+    /// `None` if it was not asked, or does not tell, as some managed services do not.
+    timeline: Option<u32>,
+}
+
+async fn timeline_of(connection: &Connection) -> Option<u32> {
+    let rows = connection.query(TIMELINE, &[]).await.ok()?;
+    u32::from_str_radix(rows.first()?.try_get(0).ok()?, 16).ok()
+}
+
+impl Database {
+    /// Connects to an address of a host, or to another host that has been promoted since.
+    pub(super) async fn connect_to_newest(
+        &self,
+        (host, addr): (usize, Option<IpAddr>),
+        last: Option<Primary>,
+    ) -> Result<(Primary, Connection), String> {
+        let hosts = &self.url().hosts;
+        let connection = self.connect_to(&hosts[host], addr).await?;
+        let known = last.and_then(|last| last.timeline);
+        if hosts.len() == 1 || last.is_some_and(|last| last.host == host) {
+            return Ok((Primary { host, addr, timeline: known }, connection));
+        }
+        let timeline = tokio::time::timeout(super::database::STATEMENT_WAIT, timeline_of(&connection));
+        let timeline = timeline.await.map_err(|_| "it does not answer".to_owned())?;
+        let mut newest = (Primary { host, addr, timeline }, connection);
+        let Some(timeline) = timeline else { return Ok(newest) };
+        let others = (0..hosts.len()).filter(|other| *other != host);
+        let probes = others.map(|other| tokio::time::timeout(COMPARISON_WAIT, self.probe(other)));
+        for other in futures_util::future::join_all(probes).await.into_iter().flatten().flatten() {
+            let (first, second) = (hosts[newest.0.host].to_string(), hosts[other.0.host].to_string());
+            if other.0.timeline != newest.0.timeline {
+                tracing::warn!(target: LOG_TARGET, first, second, "two database hosts accept writes; stop the old primary");
+            }
+            if other.0.timeline > newest.0.timeline {
+                newest = other;
+            }
+        }
+        if newest.0.timeline < known {
+            return Err(format!(
+                "it is an old primary, with timeline {timeline}; if the database was restored there, restart \
+                 this node"
+            ));
+        }
+        Ok(newest)
+    }
+
+    async fn probe(&self, host: usize) -> Option<(Primary, Connection)> {
+        let endpoint = &self.url().hosts[host];
+        for addr in endpoint.addrs(None).await.ok()? {
+            if let Ok(connection) = self.connect_to(endpoint, addr).await {
+                return Some((Primary { host, addr, timeline: timeline_of(&connection).await }, connection));
+            }
+        }
+        None
+    }
+}

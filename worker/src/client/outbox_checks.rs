@@ -1,0 +1,58 @@
+//! Keeps the outbox rows of a client from reaching another namespace, or no server at all.
+
+use std::sync::{Once, OnceLock};
+
+use windlass_core::access::AccessTokenText;
+use windlass_core::job::JobSpec;
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::{Request, Response};
+
+use super::Client;
+use crate::namespaces::Target;
+
+/// The server refuses a row in which this header names another namespace than that of the outbox.
+const NAMESPACE: &str = "windlass-namespace";
+
+#[derive(Debug)]
+pub(super) struct OutboxChecks {
+    namespace: OnceLock<NamespaceName>,
+    readers: Once,
+}
+
+impl OutboxChecks {
+    pub(super) fn new() -> OutboxChecks {
+        OutboxChecks { namespace: OnceLock::new(), readers: Once::new() }
+    }
+
+    /// Records the namespace that the address or the token of a client's only connection names.
+    pub(super) fn set_target(&self, target: &Target) {
+        let of_token = || AccessTokenText::namespace_of(target.token.as_ref()?);
+        if let Some(name) = target.addresses.namespace().cloned().or_else(of_token) {
+            self.namespace.get_or_init(|| name);
+        }
+    }
+}
+
+impl Client {
+    /// Names the client's namespace in the job of a row. The first call also lists the server's outboxes.
+    pub(crate) fn prepare_row(&self, job: &mut JobSpec) {
+        let checks = &self.shared.outbox;
+        if let Some(name) = checks.namespace.get() {
+            let headers = &mut job.options_mut().headers;
+            headers.retain(|(header, _)| header != NAMESPACE);
+            headers.push((NAMESPACE.to_owned(), name.to_string()));
+        }
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            checks.readers.call_once(|| drop(runtime.spawn(self.clone().warn_without_outbox())));
+        }
+    }
+
+    /// Errors are ignored, because rows are written without a server, and not every token may list outboxes.
+    async fn warn_without_outbox(self) {
+        if matches!(self.call(Request::ListOutboxes).await, Ok(Response::Outboxes(all)) if all.is_empty()) {
+            tracing::warn!(
+                "the server reads no outbox, so its rows will not become jobs; start it with --outbox"
+            );
+        }
+    }
+}
