@@ -7,7 +7,9 @@ import pytest
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Dead, StepFailed, Windlass, WindlassError, _members, current_job
+from windlass_queue._children_digest import digest_of, digests_agree
 from windlass_queue._flows import ServerFlows
+from windlass_queue._options import OutgoingJob
 from windlass_queue.testing._fake_flows import FakeFlows
 
 
@@ -157,6 +159,63 @@ def test_changed_children_are_not_added_to_a_batch_that_is_half_filled(runner, r
         runner.run_all(rows.jobs)
     runner.run_all(rows.jobs)
     assert sorted(rows.ran) == [1, 2]
+
+
+@pytest.mark.parametrize("is_half_filled", [False, True])
+def test_children_may_get_another_name_queue_and_parameter(runner, limit, is_half_filled):
+    app, versions = Windlass(), []
+
+    @app.job(queue="payments", aliases=["pay"])
+    def transfer(amount: int, currency: str = "EUR") -> int:
+        return amount
+
+    @app.job
+    def loan():
+        make = transfer.job if versions else lambda amount: OutgoingJob("pay", {"amount": amount}, queue="old")
+        versions.append(1)
+        return current_job().run_all("payout", map(make, [1, 2, 3, 4]))
+
+    handle = loan.enqueue()
+    if is_half_filled:
+        limit.update(jobs=2, requests=1)
+        with pytest.raises(OSError, match="interrupted"):
+            runner.run_all(app)
+        limit.update(requests=1000)
+        handle.retry()
+    runner.run_all(app)
+    assert handle.result() == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "agree"),
+    [
+        ([("a", {"x": [1, 2]})], [("b", {"x": [2, 1], "y": 0})], True),
+        ([("a", {"x": [{"y": 1}]})], [("a", {"x": [{"y": "1"}]})], False),
+        ([("a", None), ("b", None)], [("b", None), ("a", None)], False),
+        ([("a", {})], [("b", {}), ("b", {})], False),
+        ([("a", {"x": 1}), ("a", {})], [("a", {}), ("a", {"x": 1})], False),
+        ([("a", {"x": 1}), ("b", {})], [("a", {"x": 1}), ("b", {"x": 2})], True),
+        ([("a", {"args": [1, 2], "kwargs": {}})], [("a", {"args": [2, 1], "kwargs": {}})], False),
+        ([("a", {"args": [1], "kwargs": {}})], [("a", {"args": [1, 2], "kwargs": {}})], True),
+    ],
+)
+def test_digests_compare_only_their_common_parts(first, second, agree):
+    first, second = (digest_of([OutgoingJob(*job) for job in jobs]) for jobs in (first, second))
+    assert digests_agree(first, second) == agree
+
+
+def test_digest_is_bounded_and_agrees_with_that_of_an_older_version():
+    digest = digest_of([OutgoingJob("a", {f"field-{n}": n for n in range(500)})])
+    assert (len(digest), digests_agree("0" * 64, digest), digests_agree(None, digest)) == (1_023, True, True)
+
+
+def test_children_start_on_a_server_that_refuses_a_long_digest(proxy):
+    refusal = 422, {"code": "invalid", "detail": "a digest needs a parent, and may have 128 bytes"}
+    proxy.fault = lambda path, body: refusal if path == "/workflows" and "digest" in body["parent"] else None
+    rows = Rows(Windlass(proxy.url, timeout=DEADLINE))
+    rows.list = [1]
+    with running_worker(rows.jobs):
+        assert rows.parent.enqueue().result(DEADLINE) == [1]
 
 
 def test_order_of_keys_is_no_change_of_the_children(runner, rows):

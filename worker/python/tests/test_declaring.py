@@ -1,6 +1,7 @@
 """Mistakes in a declaration or a call are refused before any request, with their cause."""
 
 import math
+import pickle
 from datetime import datetime
 
 import pydantic
@@ -112,3 +113,11 @@ def test_payload_has_the_valid_defaults_and_any_parameter_name(app):
     def odd(self: int, _hidden: int, model_config: str = "m", json: int = sentinel): ...
 
     assert odd.job(self=1, _hidden=2).payload == {"self": 1, "_hidden": 2, "model_config": "m"}
+
+
+def test_job_type_is_pickled_by_name(app, monkeypatch):
+    monkeypatch.setitem(globals(), "send", app.job(send))
+    assert pickle.loads(pickle.dumps(send)) is send
+    with pytest.raises(pickle.PicklingError):  # The options would be lost.
+        pickle.dumps(send.using(queue="other"))
+    assert send.queue == "default"

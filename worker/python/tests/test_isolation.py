@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from apps import isolated, sample
+from apps import closing, isolated, sample
 from support import DEADLINE, is_running, started, until
 
 from windlass_queue import JobFailed
@@ -51,6 +51,25 @@ def test_failure_ends_the_process_and_a_subprocess_that_has_left_its_group(serve
     with pytest.raises(JobFailed, match="ValueError: failed"):
         sample.fail_beside_subprocess.enqueue(trace).result(DEADLINE)
     until(lambda: not any(map(is_running, started(trace, 2))))
+
+
+@pytest.mark.parametrize("env", [{}, {"SLOW_SENTRY": "1"}])
+def test_timeout_does_not_replace_an_outcome_while_its_process_ends(server, start_worker, gate, env):
+    if env:
+        pytest.importorskip("sentry_sdk")
+    start_worker(server, "apps.closing:jobs", **env)
+    dead, retried = closing.give_up.enqueue(gate), closing.come_back.enqueue(gate)
+    until(lambda: {dead.status().state, retried.status().state} <= {"dead", "retrying"})
+    assert "no such patient" in server.history(dead)[0][1] and "the clinic is closed" in server.history(retried)[0][1]
+    assert (dead.status().state, retried.status().state) == ("dead", "retrying")
+
+
+def test_stop_does_not_replace_an_outcome_while_its_process_ends(server, start_worker, gate):
+    worker = start_worker(server, "apps.closing:jobs", "--stop-timeout", "0")
+    handle = closing.give_up.using(timeout="1h").enqueue(gate)
+    until(gate.exists)
+    worker.process.terminate()
+    assert (worker.wait(), handle.status().state) == (0, "dead")
 
 
 def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worker, tmp_path):

@@ -1,5 +1,6 @@
 """The parsers of the package."""
 
+import itertools
 import json
 import random
 import re
@@ -7,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from windlass_queue._handlers import topic_matches
+from windlass_queue._handlers import topic_matches, topics_overlap
 from windlass_queue._http import Settings
 from windlass_queue._quantities import comma_separated, milliseconds, size_bytes, start_rate
 from windlass_queue._worker.deliveries import parse_fetched
@@ -48,6 +49,16 @@ def test_random_text_is_parsed_or_refused_with_a_value_error():
             except ValueError:
                 pass
         assert 0 < accepted < 3_000
+
+
+def test_patterns_overlap_if_a_topic_matches_both():
+    def joined(words, lengths):
+        return [".".join(it) for length in lengths for it in itertools.product(words, repeat=length)]
+
+    topics = joined("ab", range(1, 6))
+    matched = {it: {topic for topic in topics if topic_matches(it, topic)} for it in joined("ab*#", range(1, 4))}
+    for first, second in itertools.product(matched, repeat=2):
+        assert topics_overlap(first, second) == bool(matched[first] & matched[second]), (first, second)
 
 
 def test_topic_patterns_agree_with_a_regular_expression():

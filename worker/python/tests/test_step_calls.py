@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
+import itertools
 import logging
 import threading
+import types
 from datetime import date
 
 import pytest
@@ -594,6 +596,79 @@ def test_series_arrives_in_order_and_a_timeout_skips_nothing(runner, app, declar
     assert refused.value.code == "conflict"
 
 
+@pytest.fixture
+def reader(runner, app, declare):
+    """A job that reads a series before and in a loop. The test changes `loop` and `before` as a deployment would."""
+    code = types.SimpleNamespace(loop="months", before=0, read=[])
+
+    @declare
+    async def loan(job):
+        async def turn(n):
+            await job.astep("book", code.read.append, value := await job.areceive("payment"))
+            return None if value == "." else n + 1
+
+        first = [await job.areceive("payment") for _ in range(code.before)]
+        await job.aloop(code.loop, turn, 0)
+        return first
+
+    def send(values):
+        for value in values:
+            code.handle.send("payment", value)
+            runner.run_all(app)
+            runner.advance(1)
+
+    code.handle, code.send = loan.enqueue(), send
+    return code
+
+
+@pytest.mark.parametrize("change", ["rename", "reset"])
+def test_new_loop_continues_at_the_oldest_unread_signal(runner, app, reader, change):
+    reader.send("ab")
+    if change == "rename":
+        reader.loop = "instalments"
+    else:
+        reader.handle.reset_step("months")
+        reader.handle.retry()
+        runner.run_all(app)
+    reader.send("cdef.")
+    assert (reader.handle.status().state, "".join(reader.read)) == ("succeeded", "abcdef.")
+
+
+def test_receive_that_is_added_before_a_loop_gets_the_next_signal(reader):
+    reader.before = 1
+    reader.send("abc")
+    reader.before = 2
+    reader.send("de.")
+    assert (reader.handle.result(), "".join(reader.read)) == (["a", "d"], "bce.")
+
+
+def test_reset_receive_reads_the_same_signal_again(runner, app, reader):
+    reader.before = 3
+    reader.send("abcd")
+    reader.handle.reset_wait("payment@2")
+    reader.send("e.")
+    assert (reader.handle.result(), "".join(reader.read)) == (["a", "b", "c"], "de.")
+
+
+def test_signal_that_arrives_between_two_pages_of_steps_is_not_skipped(proxy, monkeypatch):
+    monkeypatch.setattr("windlass_queue._flows._PAGE_MAX", 1)
+    app = Windlass(proxy.url, timeout=DEADLINE)
+    handle = app.job(kind="read")(lambda: [current_job().receive("n") for _ in range(20)]).enqueue()
+    for number in range(1, 19):
+        handle.send("n", number)
+    pages = itertools.count(1)
+
+    def send_between_pages(path, body):
+        # The pages are sorted by name. The eleventh begins at `n#2`, which lies between `n#19` and `n#20`.
+        if "/steps?" in path and next(pages) == 11:
+            handle.send("n", 19)
+            handle.send("n", 20)
+
+    proxy.fault = send_between_pages
+    with running_worker(app):
+        assert handle.result(DEADLINE) == list(range(1, 21))
+
+
 def test_step_and_signal_may_share_a_name_and_a_timeout_may_be_positional(runner, app, declare):
     @declare
     async def both(job):
@@ -739,3 +814,137 @@ def test_backlog_of_a_series_does_not_count_as_steps(windlass_fake, app, monkeyp
         handle.send("n", value)
     windlass_fake.run_all(app)
     assert handle.result() == 4
+
+
+def test_backlog_of_a_series_does_not_count_as_bytes(runner, app, monkeypatch):
+    monkeypatch.setattr(_steps, "STEP_BYTES_MAX", 1_000)
+    handle = app.job(kind="drain")(lambda: current_job().loop("all", lambda _: current_job().receive("n"), 0)).enqueue()
+    for value in (*["x" * 200] * 10, None):
+        handle.send("n", value)
+    runner.run_all(app)
+    assert handle.result() == "x" * 200
+
+
+@pytest.mark.parametrize("call", ["astep", "atry_step", "aloop"])
+@pytest.mark.parametrize("waits_first", [False, True])
+def test_turn_ignores_the_step_of_an_earlier_turn(runner, app, declare, effects, call, waits_first):
+    skipped = []
+
+    @declare
+    async def billing(job):
+        async def turn(month):
+            if month == 1 and waits_first:
+                await job.asleep("first", 1)
+            if month not in skipped:
+                start = [0] if call == "aloop" else []
+                await getattr(job, call)("invoice", lambda *_: effects.append(month), *start)
+            await job.asleep("pause", 1)
+            return month + 1 if month < 2 else None
+
+        await job.aloop("months", turn, 0)
+
+    handle = billing.enqueue()
+    runner.run_all(app)
+    skipped.append(0)
+    run_for(runner, app, 5, 1)
+    assert (handle.status().state, effects) == ("succeeded", [0, 1, 2])
+
+
+@pytest.mark.parametrize("last", [0, 1])
+def test_loop_of_a_compensation_does_not_inherit_the_interrupted_turn(runner, app, declare, effects, last):
+    @declare
+    async def order(job):
+        def turn_of(action):
+            async def turn(n):
+                await job.astep("call", effects.append, f"{action} {n}")
+                await job.asleep("pause", "30d" if (action, n) == ("charge", last) else 0)
+                return n + 1 if n < last else None
+
+            return turn
+
+        async def undo():
+            await job.aloop("refunds", turn_of("refund"), 0)
+
+        await job.aon_cancel(undo)
+        await job.aloop("charges", turn_of("charge"), 0)
+
+    handle = order.enqueue()
+    runner.run_all(app)
+    runner.advance(1)
+    handle.cancel()
+    with pytest.raises(Dead, match=f"another name, or run `windlass job reset {handle.id} --wait pause`"):
+        runner.run_all(app)
+    handle.reset_wait("pause")
+    handle.retry()
+    runner.run_all(app)
+    expected = [f"{action} {n}" for action in ("charge", "refund") for n in range(last + 1)]
+    assert (handle.status().state, effects) == ("cancelled", expected)
+
+
+@pytest.mark.parametrize("finished", [0, 1])
+def test_compensation_continues_the_interrupted_turn_of_the_same_loop(runner, app, declare, effects, finished):
+    @declare
+    async def order(job):
+        async def turn(n):
+            await job.astep("call", effects.append, n)
+            await job.asleep("pause", "1m")
+            return n + 1 if n < 2 else None
+
+        async def finish():
+            await job.aloop("calls", turn, 0)
+
+        await job.aon_cancel(finish)
+        await finish()
+
+    handle = order.enqueue()
+    run_for(runner, app, finished, "1m")
+    runner.advance(1)
+    handle.cancel()
+    run_for(runner, app, 4, "1m")
+    assert (handle.status().state, effects) == ("cancelled", [0, 1, 2])
+
+
+@pytest.mark.parametrize(("turns", "state"), [(1, "succeeded"), (3, "dead")])
+def test_signal_of_an_outer_wait_is_not_delivered_in_every_turn(runner, app, declare, effects, turns, state):
+    @declare
+    async def billing(job):
+        async def turn(n):
+            effects.append((await job.await_for_first("event", ["card", "stop"])).name)
+            return n + 1 if n < turns else None
+
+        await job.await_for("card")
+        await job.aloop("events", turn, 1)
+
+    handle = billing.enqueue()
+    handle.signal("card")
+    runner.run_all(app, raise_errors=False)
+    assert (handle.status().state, effects) == (state, ["card"])
+    assert ("use a series" in handle.status().reason) == (state == "dead")
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_step_that_still_runs_ends_before_the_success(windlass_fake, app, effects, is_async):
+    began, tasks = threading.Event(), []
+
+    def book():
+        began.set()
+        threading.Event().wait(0.3)
+        effects.append("booked")
+
+    def in_thread():
+        threading.Thread(target=current_job().step, args=("hotel", book)).start()
+        began.wait(DEADLINE)
+
+    async def in_task():
+        tasks.append(asyncio.create_task(current_job().astep("hotel", book)))
+        await asyncio.to_thread(began.wait, DEADLINE)
+
+    @contextlib.contextmanager
+    def around():
+        yield
+        effects.append("ended")
+
+    app.around.append(around)
+    handle = app.job(kind="trip")(in_task if is_async else in_thread).enqueue()
+    windlass_fake.run_all(app)
+    assert (handle.status().state, effects) == ("succeeded", ["booked", "ended"])

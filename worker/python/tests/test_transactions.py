@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import importlib.util
 import json
 import os
 import sqlite3
@@ -21,7 +22,7 @@ from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
-from windlass_queue import Windlass, WindlassError, current_job
+from windlass_queue import Unique, Windlass, WindlassError, current_job
 from windlass_queue._statements import is_write
 from windlass_queue.testing import windlass_server
 
@@ -252,6 +253,19 @@ def test_idempotency_key_gives_one_job_with_and_without_a_transaction(database, 
     assert notes == ["once"]
 
 
+def test_handle_of_a_row_does_not_cancel_the_job_of_another_kind_with_its_key(database, relay, note):
+    @note.app.job
+    def refund(): ...
+
+    direct = note.using(idempotency_key="order 7").enqueue("once")
+    with psycopg.connect(database) as connection:
+        handle = refund.using(idempotency_key="order 7", queue=direct.queue, tx=connection).enqueue()
+        connection.rollback()
+    with pytest.raises(WindlassError, match="has the kind"):
+        handle.cancel()
+    assert direct.status().state == "ready"
+
+
 def test_row_passes_the_hooks_and_becomes_a_job(database, relay, note):
     outcomes = []
     note.app.before_enqueue.append(lambda job: job.tags.append("hooked"))
@@ -332,6 +346,31 @@ def test_pools_and_engines_are_refused(database, windlass_server, note):
                 await note.using(tx=pool).aenqueue("x")
 
     asyncio.run(main())
+
+
+def test_run_all_runs_the_ready_jobs_while_rows_wait_for_a_full_queue(relay, database, note, notes):
+    relay.request("PUT", "/queues/notes/length", {"max_length": 2})
+    with psycopg.connect(database) as tx:
+        for text in "abcde":
+            note.using(tx=tx).enqueue(text)
+    relay.advance(1)
+    relay.run_all()
+    assert notes == list("abcde")
+
+
+@pytest.mark.parametrize("driver", [psycopg, psycopg2, asyncpg])
+def test_run_all_keeps_one_connection_and_replaces_a_broken_one(relay, database, note, monkeypatch, driver):
+    find_spec, connect, opened = importlib.util.find_spec, driver.connect, []
+    others = {"psycopg", "psycopg2", "asyncpg"} - {driver.__name__}
+    with psycopg.connect(database, autocommit=True) as admin:
+        monkeypatch.setattr(importlib.util, "find_spec", lambda name, *rest: name not in others and find_spec(name))
+        monkeypatch.setattr(driver, "connect", lambda url: opened.append(url) or connect(url))
+        for text in "abc":
+            note.enqueue(text)
+        assert (relay.run_all(), len(opened)) == (3, 1)
+        reader = "datname = current_database() AND query LIKE 'SELECT seq, refused FROM%'"
+        admin.execute(f"SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE {reader}")
+        assert (relay.run_all(), len(opened)) == (0, 2)
 
 
 def test_other_databases_are_refused(windlass_server, note):
@@ -557,6 +596,12 @@ def test_progress_is_not_saved_over_uncommitted_writes(windlass_fake, database, 
     )
 
 
+def test_definitions_are_writes_unless_they_may_be_temporary():
+    for statement in ("CREATE TABLE t AS SELECT 1", "REFRESH MATERIALIZED VIEW v", "SET ROLE r; alter table t"):
+        assert is_write(statement) and not is_write(statement, with_definitions=False)
+    assert not is_write("DROP TABLE IF EXISTS t; CREATE TEMP TABLE t (a int); CREATE UNIQUE INDEX ON t (a)")
+
+
 def test_writes_are_recognised_among_other_words():
     writes = [
         "/* app */ -- x\n INSERT INTO t VALUES (1)",
@@ -575,3 +620,80 @@ def test_writes_are_recognised_among_other_words():
 def test_text_in_a_string_is_never_a_write(text):
     assert isinstance(is_write(text), bool)
     assert not is_write("SELECT '" + text.replace("'", "''") + "'")
+
+
+def test_row_names_the_namespace_of_its_client():
+    def headers_of(headers, url="http://127.0.0.1:1/n/acme", unique=None, **options):
+        row = Windlass(url, **options).message_row("news", headers=headers, unique=unique)
+        return json.loads(row.job).get("headers", {})
+
+    inherited, full = {"windlass-namespace": "other"}, {f"h{n}": "" for n in range(32)}
+    assert (
+        headers_of(inherited) == headers_of({}, "http://127.0.0.1:1", spread="acme") == {"windlass-namespace": "acme"}
+    )
+    assert headers_of({}, "http://127.0.0.1:1") == headers_of({}, "http://127.0.0.1:1", spread="a,b") == {}
+    assert headers_of(full) == full
+    large = {"h": "x" * 8_100}
+    assert headers_of(large | inherited, unique=Unique(key="k" * 60)) == large
+
+
+def test_row_with_a_namespace_becomes_a_job(database, start_server, caplog):
+    server = start_server("--outbox", database)
+    server.request("PUT", "/namespaces/acme", {})
+    own, other = (Windlass(f"{server.url}/n/{name}").job(kind="k")(lambda: None) for name in ("default", "acme"))
+
+    async def enqueue():
+        async with await psycopg.AsyncConnection.connect(database) as tx:
+            await other.using(tx=tx).aenqueue()
+            cursor = await tx.execute("SELECT job->'headers' FROM windlass_outbox")
+            assert await cursor.fetchall() == [({"windlass-namespace": "acme"},)]
+            await tx.rollback()
+
+    asyncio.run(enqueue())
+    until(lambda: "the namespace acme of the server" in caplog.text and '"acme/NAME URL" to' in caplog.text)
+    with psycopg.connect(database) as tx:
+        handle = own.using(tx=tx).enqueue()
+        assert tx.execute("SELECT job->'headers' FROM windlass_outbox").fetchone() == (
+            {"windlass-namespace": "default"},
+        )
+    until(lambda: "default" in [queue["name"] for queue in server.request("GET", "/queues")] and server.jobs())
+    assert handle.status().state == "ready"
+
+
+@pytest.mark.parametrize("source", ["argument", "variable", "file"])
+def test_row_names_the_namespace_of_its_token(source, monkeypatch, tmp_path):
+    def namespace_of(token, url="http://127.0.0.1:1", **options):
+        if source == "argument":
+            options["token"] = token
+        elif source == "variable":
+            monkeypatch.setenv("WINDLASS_ACCESS_TOKEN", token)
+        else:
+            (tmp_path / "token").write_text(f"{token}\n")
+            monkeypatch.setenv("WINDLASS_ACCESS_TOKEN_FILE", str(tmp_path / "token"))
+        jobs = Windlass(url, **options)
+        rows = jobs.message_row("news"), jobs.job(kind="k")(lambda: None).row()
+        [name] = {json.loads(row.job).get("headers", {}).get("windlass-namespace") for row in rows}
+        return name
+
+    plain = f"wl_{'0' * 16}_{'a' * 64}"
+    assert namespace_of(f"{plain}.acme.eu") == "acme.eu"
+    assert namespace_of(f"{plain}.acme", "http://127.0.0.1:1/n/shop") == "shop"
+    assert namespace_of(plain) is namespace_of("wl_an_admin.secret") is None
+    assert namespace_of(f"{plain}.a,{plain}.b", spread="a,b") is None
+
+
+def test_outbox_of_another_namespace_refuses_the_rows_of_a_token(database, start_server, caplog):
+    admin = "the-admin-token-of-this-test-server"
+    server = start_server("--outbox", database, env={"WINDLASS_ADMIN_TOKEN": admin})
+    server.request("PUT", "/namespaces/acme", {})
+    acme = Windlass(f"{server.url}/n/acme", token=admin, timeout=DEADLINE).server
+    jobs = Windlass(server.url, token=acme.request("POST", "/tokens", {"name": "app", "role": "admin"})["secret"])
+    job = jobs.job(kind="k")(lambda: None)
+    for opener in (open_dbapi(psycopg.connect, database), open_sqlalchemy(database, "psycopg", orm.Session)):
+        with opener as (tx, _):
+            job.using(tx=tx).enqueue()
+            jobs.publish("news", tx=tx)
+            tx.commit()
+    with psycopg.connect(database, autocommit=True) as connection:
+        until(lambda: connection.execute("SELECT count(refused) FROM windlass_outbox").fetchone() == (4,))
+    until(lambda: "the namespace acme of the server" in caplog.text)

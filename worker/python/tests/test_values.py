@@ -29,6 +29,7 @@ from pydantic import (
     Field,
     PrivateAttr,
     RootModel,
+    SecretStr,
     field_serializer,
     field_validator,
 )
@@ -290,6 +291,64 @@ def test_strict_values_accept_cached_properties_and_forms_without_repeated_keys(
     scaled = Scaled(2)
     assert scaled.text == send(Scaled, scaled, strict=True).text
     assert send(dict[str, str], Query(a="b"), strict=True) == {"a": "b"}
+
+
+@dataclass
+class Chunks:
+    items: Iterable[str | bytes]
+
+
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Iterable, [1]),
+        (Iterable[bytes], [b"\xff"]),
+        (Iterable[Patch] | None, [Patch(shop_id=7)]),
+        (Iterable[str] | str, "abc"),
+        (dict[str, Iterable[Iterable[date]]], {"a": [[date.min]]}),
+        (Annotated[Iterable[int], Field(max_length=2)], [1]),
+    ],
+)
+def test_value_for_iterable_arrives_equal(annotation, value, strict):
+    codec = Codec(annotation, "result", strict=strict)
+    assert send(annotation, value, strict) == codec.decode(codec.encode(value)) == value
+
+
+def test_other_iterables_arrive_as_lists():
+    assert send(Iterable[str] | None, {"a": 1}) == ["a"]
+    assert send(list[int] | list[str], iter("ab")) == ["a", "b"]
+    assert list(send(Chunks, Chunks(["a"])).items) == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "problem"),
+    [
+        (Iterable[str | bytes], [b"hello"], "would arrive"),
+        (Chunks, Chunks([b"hello"]), "would arrive"),
+        (Iterable[SecretStr], [SecretStr("a")], "asterisks"),
+        (Iterable[float | None], [math.nan], "nan"),
+        (Any, {"a": iter([math.nan])}, "nan"),
+        (list[float], iter([2**62 + 1]), "would arrive"),
+        (list[bytes], iter(["abcd"]), "Base64"),
+        (Any, (1 / n for n in [0]), "ZeroDivisionError"),
+    ],
+)
+def test_items_of_iterables_are_checked(annotation, value, problem):
+    with pytest.raises(TypeError, match=problem):
+        send(annotation, value)
+
+
+@pytest.mark.parametrize(("annotation", "key"), [(Any, Path), (Any, str), (dict[str, int], str)])
+def test_key_with_a_lone_surrogate_is_refused(annotation, key):
+    with pytest.raises(TypeError, match="surrogate"):
+        send(annotation, {key("caf\udce9"): 1})
+    assert send(annotation, {key("caf\ufffd"): 1}) == {"caf\ufffd": 1}
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_parameter_with_an_alias_arrives(strict):
+    assert send(Annotated[bytes, Field(alias="Body")], b"\xff", strict) == b"\xff"
 
 
 def test_iterators_and_ambiguous_times_arrive():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import functools
 import os
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -25,6 +26,7 @@ from ._hints import CeleryHints
 from ._http import Settings, in_thread
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
+from ._origin import Origin
 from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
 from ._rules import queue_name
 from ._search import ListedJob, Search, SearchOptions, listed
@@ -86,7 +88,9 @@ class Windlass(CeleryHints):
         - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves
           all of them. `token` is then a cluster token, or a token of each namespace with commas between them.
         - `token`: an access token. Defaults to the contents of the file in `WINDLASS_ACCESS_TOKEN_FILE`, or
-          `WINDLASS_ACCESS_TOKEN`.
+          `WINDLASS_ACCESS_TOKEN`. If the token is unknown, expired or revoked, the file is read again, and the request
+          is repeated once if the file has another token of the same namespace. A worker then goes on, but loses the
+          jobs that it fetched with the old token.
         - `tls_ca`: a PEM file with the trusted authorities, for `https://` URLs. Defaults to `WINDLASS_TLS_CA`, or
           those of the system.
         - `timeout`: how long a request is retried before it fails with `Unreachable`. A number is in seconds.
@@ -125,11 +129,12 @@ class Windlass(CeleryHints):
         hook is only logged.
         """
         self.handlers = Registry()
-        self.declarations = Declarations(name)
         self._settings = url, token, tls_ca, seconds(timeout, "timeout")
         if self._settings[3] == 0:
             raise ValueError("timeout must be longer than zero")
         self._spread = None if spread is None else namespace_names(spread)
+        self._origin = Origin(functools.partial(_namespaces, self._settings, self._spread))
+        self.declarations = Declarations(name, self._origin)
         self._backend: Server | Spread | None = None
         instances.add(self)
 
@@ -198,6 +203,8 @@ class Windlass(CeleryHints):
         | raises `Retry` | runs again, and uses an attempt |
         | raises `Dead` | is dead at once |
         | raises `Snooze` or `Throttle` | runs again later, and uses no attempt |
+        | raises `StoreFull` or `QueueFull` | is snoozed if its run is safe to repeat; see `StoreFull` |
+        | raises an `ExceptionGroup` of only these | ends as for one: `Dead` first, then `Retry`, then a snooze |
         | raises anything else | is retried with backoff |
         | returns an exception or its class | ends as if the handler had raised it |
 
@@ -308,7 +315,11 @@ class Windlass(CeleryHints):
         number of words. `filter` is a filter such as `args.total>100`, and must be the same for all subscribers of a
         queue. `isolate` is as in `Windlass.job`.
 
-        The subscription is stored when a worker starts, or by `apply`.
+        A queue gets one copy of a message, so only one of its subscribers is called: the one with the exact topic, or
+        else the one with the longest matching pattern. Overlapping topics in one queue are logged as a warning. To call
+        several functions, give each its own queue.
+
+        A starting worker adds the topics to the queue's subscription. Only `apply` removes the other topics.
         """
         if not isinstance(topic, str):
             raise TypeError('subscribe takes topics, as in @jobs.subscribe("orders.*", "refunds.#", queue="billing")')
@@ -429,8 +440,8 @@ class Windlass(CeleryHints):
         """Publishes up to 10,000 messages and 16 MiB in one request, all or none.
 
         It takes the options of `publish`. A message is `(topic, payload)`, or `(topic, payload, options)` to replace
-        some of them, as in `("orders.paid", 7, {"idempotency_key": "order-7"})`. A stream recognises a repeated call
-        only if all its messages have the same keys in the same order.
+        some of them, as in `("orders.paid", 7, {"idempotency_key": "order-7"})`. A stream recognises a message
+        by its idempotency key, also in another call.
 
         The call cannot be part of a transaction; inside Django's `atomic()`, pass `tx=False`. A client with `spread`
         refuses it.
@@ -472,12 +483,14 @@ class Windlass(CeleryHints):
             raise ValueError("a row is inserted by the caller, so it cannot have the option tx")
         # The hooks and the id change a copy of the job, which the last hook captures.
         submitted: list[OutgoingJob[Any]] = []
-        submission = Submission(self.backend, [*self.before_enqueue, submitted.append], self.after_enqueue)
+        before = [*self.before_enqueue, submitted.append]
+        submission = Submission(self.backend, self._origin, before, self.after_enqueue)
         submission.send([dataclasses.replace(job, tx=InsertedByCaller())])
-        return row_of(submitted[0])
+        backend = self.backend
+        return row_of(submitted[0], backend.settings.namespace if isinstance(backend, Server) else None)
 
     def _submission(self, tx: object = None) -> Submission:
-        return Submission(self.backend, self.before_enqueue, self.after_enqueue, tx, self.strict_values)
+        return Submission(self.backend, self._origin, self.before_enqueue, self.after_enqueue, tx, self.strict_values)
 
     def schedule(
         self,
@@ -553,6 +566,9 @@ class Windlass(CeleryHints):
         - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
+        Only `apply` ends the pause of a kind or group whose stored `at_once` is 0, or turns off a stored `in_order` or
+        `dead_blocks`. A new pattern for some of the groups of such a setting counts as the same change. A starting
+        worker logs a warning if it removes any other stored value.
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
         of_groups = {"weight": weight, "in_order": in_order or None, "dead_blocks": dead_blocks or None}
@@ -566,7 +582,8 @@ class Windlass(CeleryHints):
         ```
 
         `max_bytes` is a number of bytes or a string. The call sets both limits, so one that you omit is removed. The
-        limits are stored when a worker starts, or by `apply`.
+        limits are stored when a worker starts, or by `apply`. Only `apply` raises or removes a stored `max_length`
+        of 0, which drains the queue. A starting worker logs a warning if it removes another stored limit.
         """
         self.declarations.limit_length(queue, max_length, max_bytes)
 
@@ -579,7 +596,8 @@ class Windlass(CeleryHints):
 
         `succeeded`, `cancelled`, `expired` and `dead` are durations, and `max_bytes` is a number of bytes or a string.
         An absent setting stays as it is on the server, and `None` restores its default. The retention is stored when a
-        worker starts, or by `apply`.
+        worker starts, or by `apply`. Only `apply` lowers a stored value, because that can delete jobs. That includes
+        the first `dead` of a queue that has dead jobs, and the first `max_bytes` of one that has stored jobs.
         """
         self.declarations.retain(queue, retention)
 
@@ -762,6 +780,10 @@ def _messages(
             raise TypeError(f"a message must be (topic, payload) or (topic, payload, options), not {message!r:.80}")
         own = message[2] if len(message) == 3 else {}
         yield _message(app, message[0], message[1], exchange, must_route, {**options, **own})
+
+
+def _namespaces(settings: tuple[Any, ...], spread: list[str] | None) -> list[str]:
+    return spread or [Settings.resolve(*settings).namespace or "default"]
 
 
 def _message(

@@ -8,6 +8,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -59,6 +60,8 @@ class Receipt(NamedTuple):
     deferred: bool = False
     #: The kind of the job that already has the idempotency key, if it is another kind.
     other_kind: str | None = None
+    #: Gets the server's receipt, if this process sends the job after the commit.
+    after_commit: Future[Receipt] | None = None
 
     def error_for(self, job: OutgoingJob[Any]) -> WindlassError | None:
         """Returns the error if the job was not stored because its idempotency key belongs to another kind."""
@@ -168,9 +171,10 @@ class Server(Connection):
         if _has_unusual_queue(batch):
             self._require_queue(batch[0].job.queue)
         if isinstance(tx, CustomTransaction):
-            tx.defer(partial(self._post_after_commit, batch, time.monotonic()))
-        else:
-            self._check_outbox(batch, insert(tx, (prepared.job for prepared in batch)))
+            later: list[Future[Receipt]] = [Future() for _ in batch]
+            tx.defer(partial(self._post_after_commit, batch, later, time.monotonic()))
+            return [Receipt(it.id, deferred=True, after_commit=sent) for it, sent in zip(batch, later, strict=True)]
+        self._check_outbox(batch, insert(tx, (it.job for it in batch), self._namespace_of(batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
@@ -181,8 +185,12 @@ class Server(Connection):
             return self.enqueue(batch)
         if _has_unusual_queue(batch):
             await in_thread(self._require_queue, batch[0].job.queue)
-        self._check_outbox(batch, await ainsert(tx, (prepared.job for prepared in batch)))
+        self._check_outbox(batch, await ainsert(tx, (it.job for it in batch), self._namespace_of(batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
+
+    def _namespace_of(self, batch: Sequence[Prepared]) -> str | None:
+        """The rows of a client with `spread` may reach any of its namespaces."""
+        return self.settings.namespace if batch[0].backend is self else None
 
     def _check_outbox(self, batch: Sequence[Prepared], destination: Destination) -> None:
         # If the jobs are spread, any of the namespaces may read the outbox.
@@ -217,7 +225,9 @@ class Server(Connection):
             if error.code == "not_found":
                 raise undeclared_queue(queue) from None
 
-    def _post_after_commit(self, batch: Sequence[Prepared], deferred_at: float) -> None:
+    def _post_after_commit(
+        self, batch: Sequence[Prepared], later: Sequence[Future[Receipt]], deferred_at: float
+    ) -> None:
         """Logs errors, because an exception would cancel the remaining jobs and callbacks of the commit."""
         # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
         has_waited = getattr(self._gave_up, "at", 0.0) > deferred_at
@@ -227,13 +237,15 @@ class Server(Connection):
             else:
                 receipts = outlast(self, lambda: self._store(batch))
             errors = [receipt.error_for(prepared.job) for prepared, receipt in zip(batch, receipts, strict=True)]
+            for sent, receipt in zip(later, receipts, strict=True):
+                sent.set_result(receipt)
         except WindlassError as error:
             if is_transient(error):
                 self._gave_up.at = time.monotonic()
             elif len(batch) > 1:
                 # The server refuses a whole batch because of one job.
-                for prepared in batch:
-                    self._post_after_commit([prepared], deferred_at)
+                for prepared, sent in zip(batch, later, strict=True):
+                    self._post_after_commit([prepared], [sent], deferred_at)
                 return
             errors = [error] * len(batch)
         for (job, id, *_), problem in zip(batch, errors, strict=True):

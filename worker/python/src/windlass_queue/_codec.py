@@ -7,11 +7,13 @@ import contextlib
 import inspect
 import logging
 import math
+import re
 import sys
 import types
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from pathlib import PurePath
 from typing import Any
 
 import pydantic
@@ -20,6 +22,7 @@ from pydantic.fields import FieldInfo
 from typing_extensions import NotRequired, TypedDict
 
 from ._comparison import Comparison, at, check_validated, class_of, fingerprint
+from ._iterables import read_iterators, with_lists
 from ._models import adjust, validation_paths
 from ._positions import Position
 from ._sets import sort_sets
@@ -36,8 +39,9 @@ _CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 _ERRORS_SHOWN_MAX = 5
 #: How deep an invalid argument is searched for a placeholder. It may contain itself.
 _SEARCH_DEPTH_MAX = 8
-#: What pydantic writes in place of NaN, infinity and secrets.
-_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********")
+#: What pydantic writes in place of NaN, infinity, secrets and the lone surrogates of keys.
+_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********", "\ufffd".encode())
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 #: The number of unknown keys that are logged for one function.
 _WARNINGS_MAX = 20
 
@@ -58,6 +62,7 @@ class Codec:
     def __init__(self, annotation: Any, subject: str, *, strict: bool = False, for_others: bool = False) -> None:
         self._subject, self._strict, self._for_others = subject, strict, for_others and not strict
         self._comparison = Comparison(strict)
+        annotation = with_lists(annotation)
         try:
             # The tuple lets the configuration apply to models and dataclasses too, which refuse one of their own.
             self._adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(tuple[annotation], config=_CONFIG)
@@ -73,6 +78,8 @@ class Codec:
     def _encode(self, value: Any) -> tuple[Any, Any]:
         """Returns the validated value too."""
         try:
+            if not self._strict and fingerprint(value) is None:
+                value = read_iterators(value)
             valid = self._adapter.validate_python((value,))
             data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
             plain = pydantic_core.from_json(data)[0]
@@ -153,6 +160,8 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
         raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
     if isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            if isinstance(key, (str, PurePath)) and _SURROGATE.search(str(key)):
+                raise ValueError(at(path, f"the key {key!r} has a lone surrogate, which UTF-8 cannot represent"))
             _refuse_lossy(key, path)
             _refuse_lossy(item, (*path, key))
 
@@ -225,9 +234,12 @@ class Signature:
         for name, parameter in self.parameters.items():
             if name in omitted:
                 continue
-            hint = self._hints.get(name, Any)
+            hint = with_lists(self._hints.get(name, Any))
             fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
         annotation = TypedDict("Payload", fields)  # type: ignore[misc]
+        if self._aliases - {""}:
+            # The caller passes each argument under the name of its parameter.
+            pydantic.with_config({**_CONFIG, "populate_by_name": True})(annotation)
         return Codec(annotation, f"arguments of {self._name}", strict=self._strict)
 
     @cached_property

@@ -108,6 +108,8 @@ class Comparison:
             self._check_mapping(sent, arrived, position, path)
         elif isinstance(sent, _LISTS) and isinstance(arrived, _LISTS):
             self._check_list(sent, arrived, position, path)
+        elif isinstance(sent, _LISTS) and isinstance(arrived, Iterator) and not self._strict:
+            self._check_list(sent, list(arrived), position, path)  # A field of a dataclass is an `Iterable`.
         elif position.is_untyped and isinstance(sent, io.IOBase):
             raise ValueError(at(path, "a file would arrive as a list of lines; pass its path or its content"))
         elif position.is_untyped and not self._strict:

@@ -11,6 +11,7 @@ from ._errors import WindlassError
 from ._foreign import ForeignTask, is_task, job_of
 from ._http import Connection, is_transient, segment
 from ._options import OutgoingJob, refuse_unknown, without_none
+from ._origin import Origin
 from ._quantities import Duration, milliseconds, size_bytes, start_rate
 from ._rules import check_range, queue_name
 from ._workflow import Workflow
@@ -31,20 +32,23 @@ class Retention(TypedDict, total=False):
     max_bytes: int | str | None
 
 
-class _Declaration(NamedTuple):
+class Declaration(NamedTuple):
     path: str
     body: dict[str, Any]
 
 
 class Declarations:
-    """The settings that an application declares. Each is stored with one `PUT`, which is safe to repeat."""
+    """The settings that an application declares. Each is stored with one request, which is safe to repeat."""
 
-    def __init__(self, name: str | None = None) -> None:
+    def __init__(self, name: str | None = None, origin: Origin | None = None) -> None:
         if name is not None and not (isinstance(name, str) and name.strip() and name.isprintable()):
             raise ValueError(f"the name of an application must be a line of text such as 'shop', not {name!r}")
         self.name = name and name.strip()
+        self._origin = origin or Origin()
+        #: They are compared with `_origin` only when they are stored, because the environment may be loaded late.
+        self._scheduled_jobs: list[OutgoingJob[Any]] = []
         #: The key describes the declaration in messages.
-        self._declared: dict[str, _Declaration] = {}
+        self._declared: dict[str, Declaration] = {}
         #: The topics and the filter of each queue that has subscribers.
         self.subscriptions: dict[str, dict[str, Any]] = {}
 
@@ -55,11 +59,11 @@ class Declarations:
     def _add(self, description: str, path: str, body: dict[str, Any]) -> None:
         if description in self._declared:
             raise ValueError(f"{description} is declared twice")
-        self._declared[description] = _Declaration(path, body)
+        self._declared[description] = Declaration(path, body)
 
     def subscribe(self, queue: str, topics: list[str], filter: str) -> None:
         # The server keeps one list of topics and one filter for each queue.
-        first = _Declaration(f"/subscriptions/{segment(queue)}", {"topics": [], "filter": filter})
+        first = Declaration(f"/subscriptions/{segment(queue)}", {"topics": [], "filter": filter})
         body = self._declared.setdefault(f"the subscription of the queue {queue}", first).body
         if body["filter"] != filter:
             raise ValueError(f"all subscribers of the queue {queue} must have the same filter; use another queue")
@@ -76,6 +80,8 @@ class Declarations:
             for marked in _jobs_of(body):
                 marked["headers"] = {**marked.get("headers", {}), _DECLARED_BY: self.name}
         self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body | without_none(timing))
+        jobs = [node._job for node in job._nodes] if isinstance(job, Workflow) else [job]
+        self._scheduled_jobs += [it for it in jobs if isinstance(it, OutgoingJob)]
 
     def limit(
         self, queue: str, kind: str | None, group: str | None, rate: str | None, burst: int | None, **limits: Any
@@ -117,32 +123,28 @@ class Declarations:
         queue = queue_name(queue)
         self._add(f"the retention of the queue {queue}", f"/queues/{segment(queue)}/retention", body)
 
-    def store(self, server: Connection, *, is_first: bool, skip_denied: bool = False) -> list[str]:
-        """Stores the declarations and returns their descriptions. `skip_denied` turns status 403 into one warning.
+    def listed(self, is_first: bool) -> list[tuple[str, Declaration]]:
+        """A schedule must fire only once, so it is stored only in the first of an application's namespaces."""
+        for job in self._scheduled_jobs:
+            self._origin.warn_if_foreign(job.kind, job._origin)
+        return [it for it in self._declared.items() if is_first or not it[1].path.startswith("/schedules/")]
 
-        A schedule must fire only once, so it is stored only in the first of an application's namespaces.
-        """
-        stored, denied = [], []
+    def store(self, server: Connection, *, is_first: bool) -> list[str]:
+        """Stores the declarations and returns their descriptions."""
+        stored = []
         if is_first:
-            self._warn_about_foreign_schedules(server)
-        for description, (path, body) in self._declared.items():
-            if path.startswith("/schedules/") and not is_first:
-                continue
+            self.warn_about_foreign_schedules(server)
+        for description, (path, body) in self.listed(is_first):
             try:
                 server.request("PUT", path, body)
                 stored.append(description)
             except WindlassError as error:
                 if is_transient(error):
                     raise
-                if error.status != 403 or not skip_denied:
-                    raise WindlassError(f"cannot store {description}: {error}", error.code, error.status) from None
-                denied.append(description)
-        if denied:
-            advice = "run `windlass-worker --apply` with an operator's token when you deploy"
-            log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
+                raise refusal_of(description, error) from None
         return stored
 
-    def _warn_about_foreign_schedules(self, server: Connection) -> None:
+    def warn_about_foreign_schedules(self, server: Connection) -> None:
         paths = {path for path, _ in self._declared.values() if path.startswith("/schedules/")}
         if self.name is None or not paths:
             return
@@ -153,6 +155,10 @@ class Declarations:
                 if others and f"/schedules/{segment(schedule['name'])}" in paths:
                     text = "the schedule %s of the application %s is replaced by that of %s; rename one of them"
                     log.warning(text, schedule["name"], others.pop(), self.name)
+
+
+def refusal_of(description: str, error: WindlassError) -> WindlassError:
+    return WindlassError(f"cannot store {description}: {error}", error.code, error.status)
 
 
 def _owners_of(schedule: dict[str, Any]) -> set[str | None]:

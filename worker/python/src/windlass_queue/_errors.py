@@ -41,6 +41,10 @@ class StoreFull(Unreachable):
     The namespace has reached its quota, the disk is low, or the database takes no writes. It is raised after the
     timeout of the `Windlass`, also inside a handler at a quota or on a low disk. If an earlier try may have been
     stored, a plain `Unreachable` is raised instead.
+
+    If it leaves a handler, the job is snoozed for a quarter of its age, between 5 s and 10 minutes, and uses no
+    attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since
+    its last step, because it would enqueue them again.
     """
 
     #: Whether the cause is an unavailable database, which ends without anyone making room.
@@ -77,7 +81,7 @@ class QueueFull(WindlassError):
 
     `limit` is `"max_length"` or `"max_bytes"`, and `max` is its value. A single job over `max_bytes` raises
     `WindlassError` with the code `too_large` instead. With `tx`, nothing is raised, and the row waits in the outbox
-    until the queue has room.
+    until the queue has room. If the error leaves a handler, the job is snoozed as for `StoreFull`.
     """
 
     def __init__(

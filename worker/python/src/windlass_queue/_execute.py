@@ -17,7 +17,7 @@ from ._errors import Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
-from ._outcome import RELEASED, SUCCEEDED, SUSPENDED, Outcome, failure, success
+from ._outcome import RELEASED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
 from ._running import running
 from ._steps import TURN_POLL, Ending
 from ._tracing import current_spans
@@ -60,10 +60,11 @@ def execute(
                     with ending_forks():
                         result = call.invoke()
                     call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
+                    call.check_awaited()
                 except Exception:
-                    while call.has_running_step():
-                        time.sleep(TURN_POLL)
+                    call.finish_steps()
                     raise
+                call.finish_steps()
     return call.finish()
 
 
@@ -84,10 +85,11 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                     try:
                         with ending_forks():
                             call.result = await call.invoke()
+                        call.check_awaited()
                     except Exception:
-                        while call.has_running_step():
-                            await asyncio.sleep(TURN_POLL)
+                        await call.afinish_steps()
                         raise
+                    await call.afinish_steps()
     return call.finish()
 
 
@@ -120,8 +122,20 @@ class _Call:
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
 
-    def has_running_step(self) -> bool:
-        """After an error, the running steps must be saved, or the next attempt would repeat them."""
+    def check_awaited(self) -> None:
+        if (steps := self.jobs[0]._steps) is not None and steps.ending is None:
+            steps.check_awaited()
+
+    def finish_steps(self) -> None:
+        """A step that outlives its handler would be repeated by the next attempt, or act after the job's success."""
+        while self._has_running_step():
+            time.sleep(TURN_POLL)
+
+    async def afinish_steps(self) -> None:
+        while self._has_running_step():
+            await asyncio.sleep(TURN_POLL)
+
+    def _has_running_step(self) -> bool:
         return (steps := self.jobs[0]._steps) is not None and steps.is_finishing()
 
     @contextlib.contextmanager
@@ -135,8 +149,6 @@ class _Call:
                 raise
             self._has_unwound = True
         else:
-            if job._steps is not None and job._steps.ending is None:
-                job._steps.check_awaited()
             check_none_dropped(job)
 
     def _record_suspension(self, job: Job, ending: Ending) -> None:
@@ -164,7 +176,7 @@ class _Call:
                     raise self._error
                 self._record_results()
             except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
-                self._outcomes.update(dict.fromkeys(self.jobs, failure(self.jobs, error)))
+                self._outcomes.update(outcomes_of(self.jobs, error))
             finally:
                 running.reset(token)
                 job = self.jobs[0]
@@ -199,8 +211,10 @@ class _Call:
             advice = "return a list with one outcome for each job, or None if all succeeded"
             raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
         for job, value in zip(self.jobs, result, strict=True):
-            error = _as_error(handler, value)
-            self._outcomes[job] = success(job, value, handler.encode_result) if error is None else failure([job], error)
+            if (error := _as_error(handler, value)) is None:
+                self._outcomes[job] = success(job, value, handler.encode_result)
+            else:
+                self._outcomes.update(outcomes_of([job], error))
 
     def finish(self) -> list[Outcome]:
         """Ends the spans of the jobs, and returns their outcomes."""

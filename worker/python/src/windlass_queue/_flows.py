@@ -10,6 +10,7 @@ from ._http import Connection, malformed, query, segment
 from ._options import OutgoingJob, encode_json, without_none
 from ._outages import outlast
 from ._outages import persist as persist  # noqa: PLC0414
+from ._step_series import gap_test
 from ._versions import needs_0_1_2
 
 if TYPE_CHECKING:
@@ -123,7 +124,14 @@ class ServerFlows:
         return count
 
     def steps(self, job: Job) -> list[dict[str, Any]]:
-        return persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
+        def read() -> list[dict[str, Any]]:
+            return persist(job, lambda: self._pages(f"/jobs/{job.id}/steps", "steps", queue=job.queue))
+
+        entries = read()
+        # Of the signals that arrive between two pages, only some may be listed, and `receive` would skip the others.
+        if len(entries) > _PAGE_MAX and (is_in_gap := gap_test(entries)):
+            entries += filter(is_in_gap, read())
+        return entries
 
     def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
         more = b"" if forget is None else b',"forget":%b' % encode_json(forget)

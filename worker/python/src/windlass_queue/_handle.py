@@ -89,7 +89,8 @@ class Handle(CeleryHints, Generic[R_co]):
     duplicate: bool
     """Whether a job with this id, idempotency key or unique key already existed. `id` is then that job's id.
 
-    It is always false in a transaction.
+    It is always false in a transaction. If Django sends the job on commit, without an outbox, and another job holds its
+    unique key, then `id` and `duplicate` change at the commit.
     """
     _backend: Backend = dataclasses.field(repr=False)
     _decode: Callable[[Any], R_co] = dataclasses.field(repr=False)
@@ -273,6 +274,10 @@ class Handle(CeleryHints, Generic[R_co]):
     def _request(self, method: Callable[..., T], *args: object) -> T:
         """Calls a method of the backend with the job's id and queue."""
         try:
+            # The server could not refuse an idempotency key of another kind, because it never saw the enqueue.
+            is_unchecked = self._deferred and not self.duplicate and method != self._backend.get
+            if is_unchecked and (stored := self._backend.get(self.id, self.queue)):
+                self._check_kind(stored)
             return method(self.id, self.queue, *args)
         except WindlassError as error:
             self._relocate(error)

@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+import itertools
+import logging
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from ._codec import Arguments
+
+log = logging.getLogger("windlass")
 
 
 class Many(NamedTuple):
@@ -62,7 +66,19 @@ class Registry:
             if (other := self._handlers.get(key)) is not None:
                 advice = "give one of them another queue" if handler.is_subscriber else "give one of them kind=..."
                 raise ValueError(f"{other.name} and {handler.name} both handle {key[1]!r}; {advice}")
+        if handler.is_subscriber:
+            self._warn_of_overlap(handler)
         self._handlers.update(dict.fromkeys(keys, handler))
+
+    def _warn_of_overlap(self, new: Handler) -> None:
+        for other in (it for it in self.all() if it.is_subscriber and it.queue == new.queue):
+            pairs = itertools.product(other.kinds, new.kinds)
+            if pair := next((it for it in pairs if topics_overlap(*it)), None):
+                text = (
+                    "%s (%r) and %s (%r) can match the same message in the queue %s, but only one of them gets it; %s"
+                )
+                advice = "to call both, give one of them another queue"
+                log.warning(text, other.name, pair[0], new.name, pair[1], new.queue, advice)
 
     def all(self) -> list[Handler]:
         return list(dict.fromkeys(self._handlers.values()))
@@ -87,3 +103,20 @@ def topic_matches(pattern: str, topic: str) -> bool:
         else:
             matched = {count + 1 for count in matched if count < len(words) and part in ("*", words[count])}
     return len(words) in matched
+
+
+def topics_overlap(first: str, second: str) -> bool:
+    """Whether some topic matches both patterns."""
+    left, right = first.split("."), second.split(".")
+    # The numbers of parts of the two patterns that can have matched the same words.
+    reached = {(0, 0)}
+    for i, j in itertools.product(range(len(left) + 1), range(len(right) + 1)):
+        if (i, j) not in reached:
+            continue
+        parts = left[i : i + 1] + right[j : j + 1]
+        if "#" in parts:
+            # The `#` ends here, or it matches the other pattern's part.
+            reached |= {(i + 1, j), (i, j + 1)}
+        elif len(parts) == 2 and ("*" in parts or parts[0] == parts[1]):
+            reached.add((i + 1, j + 1))
+    return (len(left), len(right)) in reached

@@ -7,6 +7,7 @@ import base64
 import contextvars
 import dataclasses
 import json
+import math
 import os
 import random
 import re
@@ -25,6 +26,7 @@ from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
 from ._response import Response
+from ._tokens import namespace_of, read_token, token_for
 
 T = TypeVar("T")
 #: Additional headers of one request.
@@ -46,8 +48,6 @@ _TIMEOUT_MIN = PAUSE_MAX = 0.5
 _DOWNLOAD_STALL_MAX = 300
 #: How long a worker repeats a request that a proxy refuses, in seconds. After that, its content is the likely cause.
 PROXY_REFUSAL_TIME = 60.0
-#: A larger token file is probably the wrong file.
-_TOKEN_FILE_BYTES_MAX = 64 * 1024
 #: A segment of a path with a character that has a meaning once a proxy has decoded it: one of `/\%?#;`, or a leading `+`.
 _FRAGILE_SEGMENT = re.compile(r"(?<=/)(?:%2B|[^/]*%(?:2F|5C|25|3F|23|3B))[^/]*", re.IGNORECASE)
 
@@ -61,6 +61,28 @@ class Settings:
     tls_ca: str | None = None
     #: The time after which a request fails with `Unreachable`, in seconds.
     timeout: float = 5.0
+    #: The absolute path of the file from which the token was read.
+    token_file: str | None = None
+    #: Whether this is one of the namespaces in `spread`, so that the file may list a token for each.
+    is_spread: bool = False
+
+    @property
+    def namespace(self) -> str | None:
+        """The namespace that all URLs name, or else the token. Without one, a proxy may select any namespace."""
+        paths = (re.search(r"[^/]/n/([^/]+)$", url) for url in self.urls)
+        names = {path and urllib.parse.unquote(path[1]) for path in paths}
+        return (names.pop() if len(names) == 1 else None) or namespace_of(self.token)
+
+    def with_current_token(self) -> Settings:
+        """Reads the token file again. Raises `ValueError` if its contents cannot replace the token."""
+        if self.token_file is None:
+            return self
+        token = _checked_token(read_token(self.token_file))
+        current = dataclasses.replace(self, token=token_for(self.namespace or "", token) if self.is_spread else token)
+        # The ids and leases of this process belong to its namespace, and its jobs must not reach another tenant.
+        if current.namespace != self.namespace:
+            raise ValueError("the token file now has a token of another namespace, which needs a restart")
+        return current
 
     @classmethod
     def resolve(
@@ -71,14 +93,19 @@ class Settings:
         addresses = comma_separated((_variable("WINDLASS_URL") or DEFAULT_URL) if url is None else url)
         if not addresses:
             raise ValueError(f"the URL of the server is empty; write it as {DEFAULT_URL}")
+        file = _variable("WINDLASS_ACCESS_TOKEN_FILE") if token is None else None
         if token is None:
-            file = _variable("WINDLASS_ACCESS_TOKEN_FILE")
-            token = _read_token(file) if file else _variable("WINDLASS_ACCESS_TOKEN")
-        token = _clean(token or "")
-        if not (token.isascii() and token.isprintable()):
-            raise ValueError("the access token has characters that no token has; copy it again")
+            token = read_token(file) if file else _variable("WINDLASS_ACCESS_TOKEN")
         urls = tuple(_base_url(address, "https" if tls_ca else "http") for address in addresses)
-        return cls(urls, token or None, tls_ca, timeout)
+        # Links are not resolved, because a rotation may replace one.
+        return cls(urls, _checked_token(token), tls_ca, timeout, file and str(Path(file).absolute()))
+
+
+def _checked_token(text: str | None) -> str | None:
+    token = _clean(text or "")
+    if not (token.isascii() and token.isprintable()):
+        raise ValueError("the access token has characters that no token has; copy it again")
+    return token or None
 
 
 def _clean(text: str) -> str:
@@ -88,18 +115,6 @@ def _clean(text: str) -> str:
 
 def _variable(name: str) -> str | None:
     return _clean(os.environ.get(name, "")) or None
-
-
-def _read_token(file: str) -> str:
-    try:
-        with Path(file).open("rb") as stream:
-            text = stream.read(_TOKEN_FILE_BYTES_MAX).decode("utf-8-sig").strip()
-    except (OSError, UnicodeDecodeError) as error:
-        cause = error if isinstance(error, OSError) else "it is not UTF-8"
-        raise ValueError(f"the file in WINDLASS_ACCESS_TOKEN_FILE cannot be read: {cause}") from None
-    if not text or text.startswith("{"):
-        raise ValueError("the file in WINDLASS_ACCESS_TOKEN_FILE is empty or JSON; it must hold only the token")
-    return text.splitlines()[0]
 
 
 def _base_url(address: str, default_scheme: str) -> str:
@@ -155,6 +170,11 @@ def malformed(problem: str, status: int = 200) -> WindlassError:
     return WindlassError(f"{problem}; check the URL of the server", "malformed_response", status)
 
 
+def _refuses_token(error: WindlassError) -> bool:
+    """A request that is waiting when its token ends gets 403. Any other 403 means that the token is still valid."""
+    return error.status == 401 or (error.status == 403 and "token has expired or was revoked" in str(error))
+
+
 def _had_no_effect(error: WindlassError) -> bool:
     """Whether an error is transient and rules out an effect. A server that is stopping rules out none."""
     if isinstance(error, StoreFull):
@@ -168,9 +188,10 @@ class Connection:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self._headers = {"Content-Type": "application/json", "User-Agent": CLIENT_NAME}
-        if settings.token:
-            self._headers["Authorization"] = f"Bearer {settings.token}"
-        self._encoded_headers = ""
+        #: A token, and the lines of the headers with it. Threads replace both at once.
+        self._encoded_headers: tuple[str | None, str] = None, ""
+        #: The monotonic time at which the token was last replaced by the one in its file.
+        self.token_changed_at = -math.inf
         self._node = 0
         #: The monotonic time of the last response that was not a transient error.
         self.responded_at = 0.0
@@ -280,11 +301,40 @@ class Connection:
         self, method: str, path: str, body: bytes | None, timeout: float, headers: Headers
     ) -> tuple[Node, socket.socket, Response]:
         """Returns a successful response whose body is unread."""
+        token = self.settings.token
+        try:
+            return self._open_with(self._header_lines(token, headers), method, path, body, timeout)
+        except WindlassError as error:
+            if not _refuses_token(error) or not self._replace_token(token, error):
+                raise
+        return self._open_with(self._header_lines(self.settings.token, headers), method, path, body, timeout)
+
+    def _replace_token(self, refused: str | None, error: WindlassError) -> bool:
+        """Returns whether there is another token to try. Another thread may have read it already."""
+        try:
+            current = self.settings.with_current_token()
+        except ValueError as problem:
+            raise WindlassError(f"{error}; {problem}", error.code, error.status) from None
+        if current.token == refused:
+            return False
+        self.token_changed_at, self.settings = time.monotonic(), current
+        return True
+
+    def _header_lines(self, token: str | None, headers: Headers) -> str:
+        encoded_for, lines = self._encoded_headers
+        if headers or not lines or encoded_for != token:
+            authorization = {"Authorization": f"Bearer {token}"} if token else {}
+            lines = encode_headers({**self._headers, **authorization, **(headers or {})})
+            if not headers:
+                self._encoded_headers = token, lines
+        return lines
+
+    def _open_with(
+        self, lines: str, method: str, path: str, body: bytes | None, timeout: float
+    ) -> tuple[Node, socket.socket, Response]:
         self._check_process()
         node = self._nodes[self._node]
         connect = min(timeout, _FAILOVER_TIMEOUT if len(self._nodes) > 1 else max(self.settings.timeout, _TIMEOUT_MIN))
-        self._encoded_headers = self._encoded_headers or encode_headers(self._headers)
-        lines = encode_headers({**self._headers, **headers}) if headers else self._encoded_headers
         try:
             connection, response = node.open(method, path, lines, body, timeout, connect)
         except OSError as cause:

@@ -67,8 +67,8 @@ class Job:
     - A wait ends the run by raising `Suspended`. So does the next step in a stopping worker, and the job then continues
       on another worker without using an attempt.
     - Once `stop` is set, the next step raises `asyncio.CancelledError`, also in a `def` handler.
-    - Steps may run concurrently, for example with `asyncio.gather`. A wait or an error of the handler lets running
-      steps finish first.
+    - Steps may run concurrently, for example with `asyncio.gather`. A wait, an error or the return of the handler
+      lets running steps finish first.
     - A wait cannot be inside a step. Concurrent waits are served one after the other, so use `wait_for_first` and not
       `asyncio.wait`.
 
@@ -108,6 +108,8 @@ class Job:
         self._watches_stop = False
         #: Set before the worker kills the handler's subprocesses. Whatever returns afterwards may lack its effect.
         self._has_lost_subprocesses = False
+        #: Whether this run has enqueued or published something since its last new step.
+        self._has_enqueued = False
         self._delivery = delivery
         self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None
@@ -240,7 +242,8 @@ class Job:
 
         It calls the function up to `attempts` times. In between it suspends the job, first for `backoff` (1 s by
         default) and then twice as long each time, up to an hour. This uses none of the job's attempts. `Dead` from the
-        function ends the tries, and `Retry(after=...)` replaces the backoff.
+        function ends the tries, and `Retry(after=...)` replaces the backoff. An error that snoozes the job, such as
+        `Snooze` or `StoreFull`, is not saved and passes through.
 
         To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
         """
@@ -285,6 +288,9 @@ class Job:
         After each turn it saves the state, which gets the function's return type, and deletes the steps, waits and
         signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
         `contextvars.copy_context().run`.
+
+        A step that was saved before the turn began runs again. The job is dead if a turn reaches a wait that began
+        before it and has no signal, or if the loop goes on after taking a signal that a wait outside it also uses.
         """
         state: T = Loop(self._blocking("loop"), name, function, start).run()
         return state
@@ -398,7 +404,8 @@ class Job:
     def receive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`.
 
-        Calls for one series must not overlap.
+        Calls for one series must not overlap. After a deployment or a reset, a call that has no saved outcome continues
+        at the oldest unread value.
         """
         return Receive(self._blocking("receive"), name, *_type_and_timeout(of, timeout)).run()
 
@@ -445,8 +452,9 @@ class Job:
         A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give
         `None`.
 
-        Every run must pass the same jobs in the same order, or the attempt fails. Their kinds, queues and payloads are
-        compared. The order of a dict's keys does not count, and an argument that is annotated as a set is sorted.
+        Every run must pass the same jobs in the same order, or the attempt fails. Their number, the order of their
+        kinds, and the values of up to 62 fields of their payloads are compared. A deployment may add or remove a field,
+        rename a kind or change a queue, but must not change a value. The order within a list or dict does not count.
         """
         return Children(self._blocking("run_all"), name, jobs, on).run()
 

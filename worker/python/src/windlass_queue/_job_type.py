@@ -58,6 +58,16 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     def __repr__(self) -> str:
         return f"<job type {self.kind} in the queue {self.queue}>"
 
+    def __reduce__(self) -> str:
+        """Pickles the job type by its name, like the function that it replaces, for example for a process pool."""
+        return self.function.__qualname__
+
+    def __copy__(self) -> Self:
+        # Because of `__reduce__`, `copy.copy` would otherwise return the same object.
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
     def _set_options(self, options: Mapping[str, Any]) -> None:
         self._options = options
         self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
@@ -93,8 +103,9 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return self._job_with(self._signature.encode_arguments(args, kwargs))
 
     def _job_with(self, payload: Any) -> OutgoingJob[R]:
+        decode, origin = self._signature.decode_result, self.app._origin
         return OutgoingJob(
-            self.kind, payload, decode_result=self._signature.decode_result, aliases=self.aliases, **self._options
+            self.kind, payload, decode_result=decode, aliases=self.aliases, _origin=origin, **self._options
         )
 
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ._errors import WindlassError
 from ._flows import Flows, Member
+from ._headers import drop_forwarded_unique
 from ._http import in_thread
 from ._options import OutgoingJob, encode_json
 from ._outages import persist
@@ -64,14 +65,16 @@ class Hooks(Submission):
     """The hooks and spans of the jobs in one request. These jobs get their ids from the server."""
 
     def __init__(self, app: Windlass) -> None:
-        super().__init__(app.backend, app.before_enqueue, app.after_enqueue)
+        super().__init__(app.backend, app._origin, app.before_enqueue, app.after_enqueue)
 
     def prepare(self, original: OutgoingJob[Any]) -> tuple[OutgoingJob[Any], dict[str, Any]]:
         """Returns a copy of the job as the hooks have changed it, and its body."""
+        self._origin.warn_if_foreign(original.kind, original._origin)
         job = dataclasses.replace(original)
         self._unconfirmed[job] = (0, False)
         for hook in self._before:
             call_hook(hook, job)
+        drop_forwarded_unique(job)
         body = check_member(job).body()
         return job, self._trace(job) or body
 

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
 from ._ids import derived_id, time_ordered_id
+from ._origin import Origin
 from ._quantities import Duration, milliseconds, names, timestamp_ms
 from ._rules import check_body, queue_name
 
@@ -119,6 +120,9 @@ class Options(JobOptions, MessageOptions, total=False):
       also ignores Django's `atomic()`. In a transaction, an `id` of version 7 raises `ValueError` because the outbox
       refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page "Python".
 
+    A handler may pass on `current_job().headers`. The running job's header `windlass-unique` is then left out, unless
+    the new job has the same kind and no `unique` of its own.
+
     The package checks the options and the payload's size against the server's limits, and raises `TypeError` or
     `ValueError`. It checks at the declaration, in `using`, and after the `before_enqueue` hooks. It also refuses a job
     that would expire before it is due. A queue name that is not plain is checked only at the call, because an AMQP
@@ -203,6 +207,8 @@ class OutgoingJob(Generic[R_co]):
     decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
     #: The other kinds whose results `decode_result` can read.
     aliases: Sequence[str] = dataclasses.field(default=(), repr=False)
+    #: The namespaces of the client on which the job was declared.
+    _origin: Origin | None = dataclasses.field(default=None, repr=False)
 
     def __post_init__(self) -> None:
         if (type(self.needs), type(self.tags), type(self.headers)) != (list, list, dict):

@@ -31,12 +31,15 @@ def find_problem(server: Connection, database: str | None = None) -> str | None:
         errors = [(it["database"], it["error"]) for it in outboxes]
     except (WindlassError, TypeError, KeyError):
         return None
-    subject = f"the server at {server.settings.urls[0]}"
+    subject, advice = f"the server at {server.settings.urls[0]}", ADVICE
+    if (namespace := server.settings.namespace) is not None:
+        subject = f"the namespace {namespace} of {subject}"
+        advice = f'add the line "{namespace}/NAME URL" to --outbox-file, for a table that no other namespace reads'
     if not errors:
-        return f"{subject} reads no outbox; {ADVICE}"
+        return f"{subject} reads no outbox; {advice}"
     own = [error for url, error in errors if database is None or url.rpartition("/")[2] == database]
     if not own:
-        return f"{subject} reads the outbox of {', '.join(url for url, _ in errors)}, and not of {database}; {ADVICE}"
+        return f"{subject} reads the outbox of {', '.join(url for url, _ in errors)}, and not of {database}; {advice}"
     return f"{subject} cannot read the outbox: {own[0]}" if all(own) else None
 
 

@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 
 from ._errors import Dead, Retry, Snooze, Throttle
 from ._handle import RESULT_NOT_KEPT
+from ._handler_errors import room_delay_ms, unwrapped, waits_for_room
 from ._job import Job, safe_text
 from ._options import encode_json, without_none
 from ._sentry import OF_ATTEMPT
@@ -79,13 +80,29 @@ def _without_result(problem: str) -> Outcome:
     return Outcome("ack", {"note": f"{RESULT_NOT_KEPT}: {problem}"[:_SUMMARY_CHARACTERS_MAX]})
 
 
+def outcomes_of(jobs: list[Job], error: BaseException) -> dict[Job, Outcome]:
+    """Returns the outcome that an exception of their handler gives to each of `jobs`."""
+    error = unwrapped(error)
+    waiting = [job for job in jobs if waits_for_room(job, error)]
+    outcomes = {job: Outcome("snooze", {"delay_ms": room_delay_ms(job)}, error) for job in waiting}
+    if waiting:
+        details = _subject(waiting), outcomes[waiting[0]].body["delay_ms"] / 1000, type(error).__name__, error
+        log.warning("%s is snoozed for %.0f s, because its handler has raised %s: %s", *details)
+    if others := [job for job in jobs if job not in outcomes]:
+        outcomes.update(dict.fromkeys(others, failure(others, error)))
+    return outcomes
+
+
+def _subject(jobs: list[Job]) -> str:
+    return f"job {jobs[0].id} ({jobs[0].kind})" + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
+
+
 def failure(jobs: list[Job], error: BaseException) -> Outcome:
     """Returns the outcome that an exception gives to all of `jobs`, and logs it once."""
     if isinstance(error, Snooze):
         throttle = {"throttle": True} if isinstance(error, Throttle) else {}
         return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error)
-    job = jobs[0]
-    subject = f"job {job.id} ({job.kind})" + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
+    job, subject = jobs[0], _subject(jobs)
     attempt = f"attempt {job.attempt} of {job.max_attempts}"
     if isinstance(error, asyncio.CancelledError) and job._stop.is_set():
         log.info("%s stopped in %s", subject, attempt)

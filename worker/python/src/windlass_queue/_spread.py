@@ -15,6 +15,7 @@ from ._quantities import names
 from ._rendezvous import Rendezvous, id_bytes, job_bytes
 from ._rules import stored_name
 from ._search import Search
+from ._tokens import token_for
 
 T = TypeVar("T")
 
@@ -50,19 +51,7 @@ def _in_namespace(settings: Settings, name: str) -> Settings:
         if re.search(r"[^/]/n/[^/]+$", url):
             raise ValueError(f"spread cannot be combined with the namespace in {url}; list all namespaces in spread")
     urls = tuple(f"{url}/n/{name}" for url in settings.urls)
-    return dataclasses.replace(settings, urls=urls, token=_token_for(name, settings.token))
-
-
-def _token_for(name: str, text: str | None) -> str | None:
-    """Picks a namespace's token from a list with commas. A token that names no namespace serves all the others."""
-    tokens = [token.strip() for token in (text or "").split(",") if token.strip()]
-    # The configured admin token is arbitrary text, which may contain commas.
-    if len(tokens) < 2 or not all(token.startswith("wl_") for token in tokens):
-        return text
-    by_namespace = {token.partition(".")[2]: token for token in reversed(tokens)}
-    if (token := by_namespace.get(name, by_namespace.get(""))) is None:
-        raise ValueError(f"none of the access tokens is for the namespace {name}")
-    return token
+    return dataclasses.replace(settings, urls=urls, token=token_for(name, settings.token), is_spread=True)
 
 
 class Spread:

@@ -80,7 +80,10 @@ def _count_unflushed() -> int:
 
 
 def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
-    if (written := _written.get()) is None or not is_write(statement) or not hasattr(connection, "get_transaction"):
+    if (written := _written.get()) is None or not hasattr(connection, "get_transaction"):
+        return
+    # Other databases, such as MySQL, commit a definition by themselves.
+    if not is_write(statement, with_definitions=connection.dialect.name == "postgresql"):
         return
     # SQLAlchemy keeps a transaction object in autocommit mode too.
     driver = getattr(connection.connection, "dbapi_connection", None)

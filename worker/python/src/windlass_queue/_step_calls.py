@@ -8,8 +8,9 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from ._errors import Dead, Snooze, WindlassError
+from ._errors import Dead, WindlassError
 from ._forks import ending_forks
+from ._handler_errors import is_snooze
 from ._http import in_thread
 from ._step_table import FAILED, Key
 from ._step_values import check_not_coroutine, encode, result_codec, unwrap
@@ -72,7 +73,7 @@ class StepCall:
             # The next call of the function passes its inner steps again.
             self._steps.free(self._scope)
             if self._on_error is None:
-                if self._is_outermost and not isinstance(error, Snooze):
+                if self._is_outermost and not is_snooze(self._steps.job, error):
                     self._steps.raised.add(self._name)
                 raise
             self._value, self._failure = None, self._on_error(error)

@@ -7,14 +7,14 @@ import hashlib
 from collections.abc import Iterator
 from typing import Any
 
+from ._children_digest import digest_of, digests_agree
 from ._errors import WindlassError, WorkflowFailed
 from ._http import in_thread
-from ._members import Addition, Jobs, check_member, sorted_json
+from ._members import Addition, Jobs, check_member
 from ._outages import persist
 from ._step_table import Key
 from ._step_values import NAME_BYTES_MAX, check_name
 from ._steps import Steps
-from ._versions import lacks_key
 from ._workflow_handle import WorkflowHandle
 
 #: The name of the batch.
@@ -33,10 +33,7 @@ class Children:
         self._jobs = [check_member(job) for job in jobs]
         # The server names the children after the wait, so each turn of a loop needs another name.
         self._key = Key("waits", _fitting(name + steps.scope().turns))
-        digest = hashlib.sha256()
-        for job in self._jobs:
-            digest.update(sorted_json([job.kind, job.queue, job.payload]))
-        self._digest = digest.hexdigest()
+        self._digest = digest_of(self._jobs)
 
     def run(self) -> list[Any]:
         steps = self._steps
@@ -84,7 +81,8 @@ class Children:
             try:
                 started = self._send_start({"digest": self._digest})
             except WindlassError as error:
-                if not lacks_key(error, "digest"):
+                # An older server lacks the key, or accepts only a shorter digest.
+                if error.status not in (400, 422) or "digest" not in str(error):
                     raise
                 started = self._send_start({})
         except WindlassError as error:
@@ -109,9 +107,9 @@ class Children:
             raise ValueError(
                 f"the stored results of run_all({name!r}) do not fit its {len(self._jobs)} jobs; {_ADVICE}"
             )
-        # A batch that an older version has started has no digest.
-        if signal.get("digest") not in (None, self._digest):
-            raise ValueError(f"run_all({name!r}) was started with other jobs; {_ADVICE}")
+        if not digests_agree(signal.get("digest"), self._digest):
+            other_cause = "if a deployment has changed the values that the children get, restore them for this job"
+            raise ValueError(f"run_all({name!r}) was started with other jobs; {_ADVICE}; {other_cause}")
         return [
             None if result is None and self._on == "end" else job.decode_result(result)
             for job, result in zip(self._jobs, results, strict=True)

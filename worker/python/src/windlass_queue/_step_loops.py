@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -19,6 +20,9 @@ from ._steps import TURN_POLL, Steps
 from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
 
+#: Marks a record of turn 0 whose time is not the beginning of that turn. An older version may have run a part of it.
+_PLACEHOLDER = "placeholder"
+
 
 class Loop:
     """One call of `loop`."""
@@ -29,13 +33,16 @@ class Loop:
         self._codec = result_codec(function, steps.app.strict_values)
         #: The value of the loop's step. `series` has the positions of the series that the finished turns have read.
         self._record: dict[str, Any] = {"turn": 0, "state": encode(self._codec, start)[0], "done": False, "series": {}}
+        #: The server's time at which the current turn began.
+        self._began_at = -math.inf
 
     def run(self) -> Any:
         steps, subject = self._steps, f"the loop {self._name!r}"
         check_not_async(self._function, subject, "aloop")
         with steps.claim(Key("steps", self._name)):
             steps.load()
-            self._resume()
+            if self._resume():
+                self._save_start()
             while not self._record["done"]:
                 with steps.turn(self._name):
                     scope, state = self._next_turn()
@@ -50,7 +57,8 @@ class Loop:
         steps = self._steps
         with steps.claim(Key("steps", self._name)):
             await steps.aload()
-            self._resume()
+            if self._resume():
+                await in_thread(self._save_start)
             while not self._record["done"]:
                 async with steps.aturn(self._name):
                     scope, state = self._next_turn()
@@ -61,22 +69,41 @@ class Loop:
                 await in_thread(self._save, scope, state, following)
         return self._state()
 
-    def _resume(self) -> None:
-        self._steps.check_count(key := Key("steps", self._name))
-        if (step := self._steps.table.get(key)) is None:
-            return
+    def _resume(self) -> bool:
+        """Reads the loop's record. Returns whether one must be saved before the first turn."""
+        steps, scope = self._steps, self._steps.scope()
+        steps.check_count(key := Key("steps", self._name))
+        self._began_at = scope.began_at
+        if (step := steps.table.get(key)) is None:
+            # The record tells a compensation whether it continues the job's own loop or begins another one.
+            return steps.has_compensation and not scope.turns
+        if steps.is_stale(key):
+            # The server would delete nothing at the end of a turn whose record equals the stale one.
+            return True
         if not isinstance(record := step["value"], dict) or not record.keys() >= self._record.keys():
             raise TypeError(f"the job has saved {self._name!r} as a step and not as a loop; give the loop another name")
-        self._record = record
+        if _PLACEHOLDER not in record:
+            self._record, self._began_at = record, step.get("at", math.inf)
         for series, (calls, received) in record["series"].items():
-            self._steps.advance_series(series, calls, received)
+            steps.advance_series(series, calls, received)
+        return False
+
+    def _save_start(self) -> None:
+        """A new loop of a compensation begins now, so that it does not inherit the steps of an interrupted turn."""
+        steps = self._steps
+        begins_now = steps.is_compensating() and not steps.scope().turns
+        record = self._record if begins_now else self._record | {_PLACEHOLDER: True}
+        with steps.turn():
+            steps.store(self._name, record, encode_json(record))
+        if begins_now:
+            self._began_at = math.inf
 
     def _state(self) -> Any:
         return decode(self._name, self._codec, self._record["state"])
 
     def _next_turn(self) -> tuple[Scope, Any]:
         self._steps.check_not_cancelled(self._name)
-        return self._steps.scope().for_turn(self._name, self._record["turn"]), self._state()
+        return self._steps.scope().for_turn(self._name, self._record["turn"], self._began_at), self._state()
 
     @contextlib.contextmanager
     def _calling(self, scope: Scope) -> Iterator[None]:
@@ -93,6 +120,10 @@ class Loop:
 
     def _save(self, scope: Scope, state: Any, following: Any) -> None:
         check_none_dropped(self._steps.job)
+        if following is not None and scope.kept_signal is not None:
+            problem = f"every turn of {self._name!r} would get the signal {scope.kept_signal!r} again"
+            advice = "use a series with send and receive, or give the signal another name"
+            raise Dead(f"{problem}, because a wait outside the loop has that name; {advice}")
         record = {
             "turn": self._record["turn"] + 1,
             "state": encode(self._codec, state if following is None else following)[0],
@@ -102,4 +133,4 @@ class Loop:
         with self._steps.turn():
             self._steps.store(self._name, record, encode_json(record), scope.used)
         self._steps.free(scope, are_deleted=True)
-        self._record = record
+        self._record, self._began_at = record, math.inf

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import Any
 
 from ._attempt_log import safe_text
-from ._errors import Dead, Retry, Snooze, StepFailed
+from ._errors import Dead, Retry, StepFailed
+from ._handler_errors import is_snooze, unwrapped
 from ._options import encode_json
 from ._quantities import Duration, milliseconds
 from ._step_calls import StepCall
@@ -60,24 +61,24 @@ class TriedStep:
         return self._outcome()
 
     def _needs_try(self) -> bool:
-        if (failure := self._steps.table.failure(self._name)) is not None:
+        if (failure := self._steps.failure(self._name)) is not None:
             return failure.wait is not None
-        return not self._steps.table.has_result(self._name)
+        return not self._steps.has_result(self._name)
 
     def _next_wait(self) -> tuple[str, int] | None:
         """Returns the name and the duration of the wait that precedes the next try."""
-        if (failure := self._steps.table.failure(self._name)) is None or failure.wait is None:
+        if (failure := self._steps.failure(self._name)) is None or failure.wait is None:
             return None
         doubled_ms = min(self._backoff_ms << min(failure.failures - 1, 32), _BACKOFF_MS_MAX)
         return failure.wait, doubled_ms if self._after_ms is None else self._after_ms
 
-    def _failure_of(self, error: Exception) -> tuple[Any, bytes]:
+    def _failure_of(self, raised: Exception) -> tuple[Any, bytes]:
         """Returns the value to save for an error of the function, or raises the error if it is no failure."""
         job = self._steps.job
         # An error after a stop is probably its consequence, such as that of a killed subprocess.
-        if isinstance(error, Snooze) or job._stop.is_set():
-            raise error
-        earlier = self._steps.table.failure(self._name)
+        if is_snooze(job, raised) or job._stop.is_set():
+            raise raised
+        error, earlier = unwrapped(raised), self._steps.failure(self._name)
         number = 1 if earlier is None else earlier.failures + 1
         is_last = number >= self._attempts or isinstance(error, Dead)
         self._after_ms = error.after_ms if isinstance(error, Retry) else None
@@ -89,7 +90,7 @@ class TriedStep:
         return plain, encode_json(plain)
 
     def _outcome(self) -> Any:
-        if (failure := self._steps.table.failure(self._name)) is None:
+        if (failure := self._steps.failure(self._name)) is None:
             return self._steps.result(self._name, self._function)
         reset = f"windlass job reset {self._steps.job.id} --step {shlex.quote(self._name)}"
         detail = f"the step {self._name!r} has failed with {failure.error}; to try it again, run `{reset}` and retry"

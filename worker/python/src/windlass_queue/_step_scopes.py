@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import math
 from collections.abc import Iterator
 from contextvars import ContextVar
 
@@ -26,10 +27,14 @@ class Scope:
     step: str | None = None
     #: Names the enclosing turns, as in `@pages:3`. It is empty outside loops.
     turns: str = ""
+    #: The server's time at which the innermost turn began. It is infinite if that was during this run.
+    began_at: float = -math.inf
     #: The names that were used here and in inner scopes. The handler's own scope keeps none.
     used: set[Key] = dataclasses.field(default_factory=set)
     #: The series that were read here and in inner scopes.
     series: set[str] = dataclasses.field(default_factory=set)
+    #: A signal that was taken here or in an inner scope, and that a wait outside this scope keeps from being deleted.
+    kept_signal: str | None = None
     #: The number of steps and waits in progress, here and in inner scopes.
     active: int = 0
     #: The idempotency keys of `add_to_batch`.
@@ -43,10 +48,10 @@ class Scope:
         return inner if inner is not None and root is self else self
 
     def for_step(self, name: str) -> Scope:
-        return Scope(self, name, self.turns)
+        return Scope(self, name, self.turns, self.began_at)
 
-    def for_turn(self, loop: str, turn: int) -> Scope:
-        return Scope(self, self.step, f"{self.turns}@{loop}:{turn}")
+    def for_turn(self, loop: str, turn: int, began_at: float) -> Scope:
+        return Scope(self, self.step, f"{self.turns}@{loop}:{turn}", began_at)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:

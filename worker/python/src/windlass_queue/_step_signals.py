@@ -9,6 +9,7 @@ from typing import Any, Generic, TypeVar
 
 from ._http import in_thread
 from ._options import encode_json
+from ._step_series import number_in
 from ._step_table import Key
 from ._step_values import TIMED_OUT, check_name, check_series_name, codec_of, decode
 from ._steps import Steps
@@ -92,28 +93,36 @@ class WaitForFirst(Wait):
 
     def _signalled(self, value: Any) -> Any:
         signal = self._winner(value)
+        self._steps.note_if_kept(Key("waits", signal.name))
         return Signal(signal.name, decode(signal.name, self._codec, signal.value))
 
 
 class Receive(Wait):
-    """One call of `receive`. Call number k is the wait `NAME@k` for the first signal `NAME#m` that is unread."""
+    """One call of `receive`. Call number k is the wait `NAME@k` for the oldest signal `NAME#m` that is unread."""
 
     #: The position that the job had reached when it was cancelled.
     _skipped = (0, 0)
 
     def run(self) -> Any:
+        self._check()
         if self._steps.is_compensating():
             self._skip_received()
+        self._steps.load()
         return super().run()
 
     async def arun(self) -> Any:
+        self._check()
         if self._steps.is_compensating():
             await in_thread(self._skip_received)
+        await self._steps.aload()
         return await super().arun()
+
+    def _check(self) -> None:
+        check_series_name(self._name)
+        self._steps.check_alive()
 
     def _skip_received(self) -> None:
         """A compensation does not replay the earlier calls. It saves their end, because its own calls move that."""
-        check_series_name(self._name)
         steps = self._steps
         with steps.turn():
             steps.load()
@@ -125,18 +134,18 @@ class Receive(Wait):
 
     @contextlib.contextmanager
     def _claim(self) -> Iterator[tuple[str, list[str]]]:
-        check_series_name(self._name)
-        calls, received = max(self._steps.series.get(self._name, (0, 0)), self._skipped)
-        key, self._expected = Key("waits", f"{self._name}@{calls + 1}"), f"{self._name}#{received + 1}"
+        calls, received = map(max, self._steps.series.get(self._name, (0, 0)), self._skipped)
+        # Another loop has left these waits behind, with its own signals and deadlines.
+        while self._steps.is_stale(key := Key("waits", f"{self._name}@{calls + 1}")):
+            calls += 1
         if self._steps.is_claimed(key):
             raise RuntimeError(f"another call is receiving from {self._name!r}; read a series in one place at a time")
         with self._steps.claim(key):
-            yield key.name, [self._expected]
+            yield key.name, [f"{self._name}#{self._steps.table.unread.next_after(self._name, received)}"]
         self._steps.advance_series(self._name, calls + 1, received)
 
     def _signalled(self, value: Any) -> Any:
         signal = self._winner(value)
         # The position moves before the value is checked, so that a handler can skip a value of the wrong type.
-        calls, received = self._steps.series[self._name]
-        self._steps.advance_series(self._name, calls, received + (signal.name == self._expected))
+        self._steps.advance_series(self._name, 0, number_in(self._name, signal.name))
         return decode(signal.name, self._codec, signal.value)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 
 from ._options import encode_json
+from ._step_series import UnreadSignals, positions_in
 
 #: The member of the value that `try_step` saves in place of a result.
 FAILED = "windlass_failed"
@@ -30,21 +31,27 @@ class Failure(NamedTuple):
 
 
 class StepTable:
-    """The entries have the form of the HTTP API. It is safe across threads."""
+    """The entries have the form of the HTTP API, but only the loaded ones have `at`. It is safe across threads."""
 
     def __init__(self, entries: Iterable[dict[str, Any]] = ()) -> None:
         self._lock = threading.Lock()
-        #: Each entry with the size of its value.
+        #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
-        #: The number of entries without the signals of series, whose backlog must not stop the job that reads them.
+        #: Like `_bytes`, it omits the signals of series, whose backlog must not stop the job that reads them.
         self.count = 0
         for entry in entries:
             self.put(Key("steps" if entry["state"] == "saved" else "waits", entry["name"]), entry)
+        self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
 
     def get(self, key: Key) -> dict[str, Any] | None:
         found = self._entries.get(key)
         return None if found is None else found[0]
+
+    def is_older(self, key: Key, time: float) -> bool:
+        """Whether an earlier run has stored the entry before this time of the server."""
+        at = (self.get(key) or {}).get("at")
+        return at is not None and at < time
 
     def failure(self, name: str) -> Failure | None:
         step = self.get(Key("steps", name))
@@ -54,12 +61,12 @@ class StepTable:
         return Failure(**failure) if isinstance(failure, dict) and failure.keys() == set(Failure._fields) else None
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
-        """Returns the calls of `receive` and the signals that they have returned, as the loops and waits show them."""
+        """Returns the calls of `receive` and the last signal that they have returned, as loops and waits show them."""
         with self._lock:
             values = [(key, entry["value"]) for key, (entry, _) in self._entries.items()]
         positions: dict[str, tuple[int, int]] = {}
         for key, value in values:
-            for series, calls, received in _positions_in(key, value if isinstance(value, dict) else {}):
+            for series, calls, received in positions_in(key.space, key.name, value):
                 known = positions.get(series, (0, 0))
                 positions[series] = max(known[0], calls), max(known[1], received)
         return positions
@@ -73,7 +80,10 @@ class StepTable:
             return self._bytes + size - sum(self._entries[it][1] for it in {key, *removed} if it in self._entries)
 
     def put(self, key: Key, entry: dict[str, Any], size: int | None = None, removed: Iterable[Key] = ()) -> None:
-        size = len(encode_json(entry["value"])) if size is None else size
+        if not _is_counted(key):
+            size = 0
+        elif size is None:
+            size = len(encode_json(entry["value"]))
         with self._lock:
             self._remove(removed)
             # Another thread may be reading the entry, so it is replaced and never absent.
@@ -87,18 +97,6 @@ class StepTable:
             if (old := self._entries.pop(key, None)) is not None:
                 self._bytes -= old[1]
                 self.count -= _is_counted(key)
-
-
-def _positions_in(key: Key, value: dict[str, Any]) -> Iterator[tuple[str, int, int]]:
-    if key.space == "waits":
-        if wait := re.fullmatch(r"(.+)@([0-9]+)", key.name):
-            signal = re.fullmatch(rf"{re.escape(wait[1])}#([0-9]+)", str(value.get("signal")))
-            yield wait[1], int(wait[2]), int(signal[1]) if signal else 0
-    elif value.keys() >= {"turn", "state", "done"} and isinstance(value.get("series"), dict):
-        for series, position in value["series"].items():
-            match position:
-                case [int(calls), int(received)]:
-                    yield series, calls, received
 
 
 def _is_counted(key: Key) -> bool:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import shlex
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Sequence
@@ -20,7 +21,7 @@ from ._http import in_thread
 from ._members import Addition, ContentKeys
 from ._step_calls import StepCall
 from ._step_scopes import Scope
-from ._step_table import Key, StepTable
+from ._step_table import Failure, Key, StepTable
 from ._step_values import (
     check_function,
     check_name,
@@ -79,11 +80,11 @@ class Steps:
         #: The names that this run has used, and whether `save` used them.
         self._used: dict[Key, bool] = {}
         self._running = 0
-        self._is_waiting = self._has_failed = False
+        self._is_waiting = self._has_ended = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
         self.raised: set[str] = set()
-        #: For each series, the number of calls of `receive` and the number of signals that they have returned.
+        #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
         self.has_compensation = False
         self.ending: Ending | None = None
@@ -125,7 +126,7 @@ class Steps:
         check_not_async(function, f"the step {name!r}", "astep")
         with self.claim(Key("steps", name)), self.turn(name):
             self.load()
-            if not self.table.has_result(name):
+            if not self.has_result(name):
                 StepCall(self, name, function).run(partial(function, *args, **kwargs))
             return self.result(name, function)
 
@@ -134,17 +135,28 @@ class Steps:
         with self.claim(Key("steps", name)):
             async with self.aturn(name):
                 await self.aload()
-                if not self.table.has_result(name):
+                if not self.has_result(name):
                     await StepCall(self, name, function).arun(partial(function, *args, **kwargs))
                 return self.result(name, function)
+
+    def is_stale(self, key: Key) -> bool:
+        """Whether an entry is from before the caller's turn, as after a deployment or in a compensation."""
+        return self.table.is_older(key, self.scope().began_at)
+
+    def has_result(self, name: str) -> bool:
+        return self.table.has_result(name) and not self.is_stale(Key("steps", name))
+
+    def failure(self, name: str) -> Failure | None:
+        return None if self.is_stale(Key("steps", name)) else self.table.failure(name)
 
     def result(self, name: str, function: Callable[..., Any]) -> Any:
         return self._decode(name, result_codec(function, self.app.strict_values))
 
     def is_finishing(self) -> bool:
-        """Starts no further step, and returns whether one is still running. The handler must have failed."""
-        self._has_failed = True
-        return self._running > 0 and not self.job._stop.is_set()
+        """Starts no further step, and returns whether one is still running. The handler must have ended."""
+        with self._lock:
+            self._has_ended = True
+            return self._running > 0 and not self.job._stop.is_set()
 
     def save(self, name: str, value: object) -> None:
         with self.claim(Key("steps", name), by_save=True), self.turn():
@@ -178,7 +190,7 @@ class Steps:
     def check_alive(self) -> None:
         if self.ending is not None:
             raise Suspended(self.ending.name)
-        if self.job._stop.is_set() or self.job._has_returned or (self._has_failed and self.scope().step is None):
+        if self.job._stop.is_set() or self.job._has_returned or (self._has_ended and self.scope().step is None):
             raise asyncio.CancelledError
 
     @contextlib.contextmanager
@@ -223,6 +235,12 @@ class Steps:
             if signal not in self._used:
                 self.scope().use(signal)
 
+    def note_if_kept(self, signal: Key) -> None:
+        """Follows `consume`, and tells the turns that cannot delete the signal."""
+        for scope in self.scope().chain():
+            if signal not in scope.used:
+                scope.kept_signal = signal.name
+
     def free(self, scope: Scope, *, are_deleted: bool = False) -> None:
         """Allows the names of a scope to be used again."""
         with self._lock:
@@ -233,7 +251,9 @@ class Steps:
                     outer.used -= scope.used
 
     def advance_series(self, name: str, calls: int, received: int) -> None:
-        self.series[name] = calls, received
+        """Never moves back. A call that a deployment has added before a loop may be ahead of the loop's record."""
+        known = self.series.get(name, (0, 0))
+        self.series[name] = max(known[0], calls), max(known[1], received)
         for scope in self.scope().chain():
             scope.series.add(name)
 
@@ -352,6 +372,7 @@ class Steps:
             self.stop_after(error, name)
         if self.table.get(key) is None or forget is not None:
             self.job.attempt = 1  # This is progress, so the server no longer counts the earlier failures.
+            self.job._has_enqueued = False
         self.table.put(key, {"state": "saved", "value": plain}, len(data), removed)
 
     def stop_after(self, error: WindlassError, name: str) -> NoReturn:
@@ -368,6 +389,11 @@ class Steps:
     def _answer(self, name: str) -> dict[str, Any] | None:
         self.check_count(key := Key("waits", name))
         wait = self.table.get(key)
+        # A signal may arrive before its turn. Any other entry has the deadline or the timeout of another wait.
+        if wait is not None and wait["state"] != "signalled" and self.is_stale(key):
+            reset = f"windlass job reset {self.job.id} --wait {shlex.quote(name)}"
+            advice = f"give the wait another name, or run `{reset}` and retry"
+            raise Dead(f"the wait {name!r} began before this turn of its loop; {advice}")
         if wait is not None and wait["state"] in ("signalled", "timed_out"):
             return wait
         self.check_not_cancelled(name)
@@ -406,7 +432,7 @@ class Steps:
             if wait["state"] == "saved":
                 raise Dead(f"a step and a wait are both named {name!r}, which needs a server of version 0.1.2 or later")
             if wait["state"] in ("signalled", "timed_out"):
-                self.table.put(Key("waits", name), wait)
+                self.table.put(Key("waits", name), {"state": wait["state"], "value": wait["value"]})
             else:
                 self.ending = Ending("suspended", name, time.monotonic())
                 self._warn_of_caught_error()
@@ -414,7 +440,7 @@ class Steps:
             self._is_waiting = False
 
     def _warn_of_caught_error(self) -> None:
-        if self.raised and not self._has_failed and self.job.kind not in _warned_kinds:
+        if self.raised and not self._has_ended and self.job.kind not in _warned_kinds:
             _warned_kinds.add(self.job.kind)
             advice = "the step runs again after the wait; to save the error instead, use try_step"
             log.warning("%s has caught an error of the step %r, so %s", self.job.kind, min(self.raised), advice)

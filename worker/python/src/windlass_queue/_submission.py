@@ -5,14 +5,19 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 from ._backend import Backend, Prepared, Receipt, Server
 from ._errors import QueueFull, StoreFull, WindlassError
 from ._handle import Handle, Published, PublishedMany
+from ._headers import drop_forwarded_unique
 from ._http import in_thread
 from ._options import OutgoingJob, encode_json
+from ._origin import Origin
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
+from ._running import running
 from ._spread import Spread
 from ._tracing import current_spans
 from ._transaction import CustomTransaction, resolve
@@ -37,12 +42,13 @@ class Submission:
     def __init__(
         self,
         backend: Backend,
+        origin: Origin,
         before: Sequence[BeforeEnqueue],
         after: Sequence[AfterEnqueue],
         tx: object = None,
         strict: bool = False,
     ) -> None:
-        self._strict = strict
+        self._origin, self._strict = origin, strict
         self._backend, self._before, self._after, self._tx = backend, before, after, tx
         self._results: list[Any] = []
         #: For each job without a receipt: its index in the results, and whether its id was generated.
@@ -142,6 +148,7 @@ class Submission:
     def _prepare(self, original: OutgoingJob[Any]) -> Prepared:
         if not isinstance(original, OutgoingJob):
             raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
+        self._origin.warn_if_foreign(original.kind, original._origin)
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
         job = original._copy()
         if self._tx is not None:
@@ -153,6 +160,7 @@ class Submission:
         self._unconfirmed[job] = (index, False)
         for hook in self._before:
             call_hook(hook, job)
+        drop_forwarded_unique(job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
         job.tx = resolve(job.tx)
         if job.topic is None:
@@ -212,9 +220,14 @@ class Submission:
                     receipt.deferred,
                     _strict=self._strict,
                 )
+                if receipt.after_commit is not None:
+                    receipt.after_commit.add_done_callback(partial(_follow_holder, result))
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result
+            if not (isinstance(result, Handle) and result.duplicate):
+                for caller in running.get(((), False))[0]:
+                    caller._has_enqueued = True
             self._notify(job, result)
         if errors:
             raise errors[0]
@@ -234,6 +247,12 @@ class Submission:
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
+
+
+def _follow_holder(handle: Handle[Any], sent: Future[Receipt]) -> None:
+    """A job whose unique key was held at the commit is never stored, so its handle moves to the job that holds it."""
+    if (id := sent.result().id) != handle.id:
+        handle.id, handle.duplicate = id, True
 
 
 def _split_or_raise(batch: list[Prepared], error: WindlassError) -> list[list[Prepared]]:

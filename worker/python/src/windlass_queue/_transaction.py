@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from . import _driver_blocks, _sqlalchemy_blocks
 from ._errors import WindlassError
+from ._headers import with_namespace
 from ._options import OutgoingJob, encode_json, without_none
 
 
@@ -37,14 +38,15 @@ class Destination(NamedTuple):
     is_autocommit: bool = False
 
 
-def row_of(job: OutgoingJob[Any]) -> Row:
+def row_of(job: OutgoingJob[Any], namespace: str | None) -> Row:
     """Returns the row for a job or message that has its id."""
     if job.must_route:
         raise ValueError("must_route cannot be used in a transaction, because the message is routed after the commit")
     if uuid.UUID(str(job.id)).version == 7:
         advice = "pass it as idempotency_key instead of id"
         raise ValueError(f"the outbox refuses the id {job.id}, because it is a UUID of version 7; {advice}")
-    body = job.body() | without_none({"publish": job.topic, "exchange": job.exchange})
+    body = job.body() if namespace is None else with_namespace(job.body(), namespace)
+    body |= without_none({"publish": job.topic, "exchange": job.exchange})
     return Row(str(job.id), encode_json(body).decode())
 
 
@@ -282,22 +284,22 @@ def _explaining_missing_table() -> Iterator[None]:
         raise
 
 
-def _columns(jobs: Iterable[OutgoingJob[Any]]) -> _Columns:
-    rows = [row_of(job) for job in jobs]
+def _columns(jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> _Columns:
+    rows = [row_of(job, namespace) for job in jobs]
     return [row.id for row in rows], [row.job for row in rows]
 
 
-def insert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> Destination:
+def insert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> Destination:
     """Inserts the jobs in order, in the transaction that is open on `tx`. Nothing is committed."""
     driver, connection = _find_driver(tx, is_async=False)
     with _explaining_missing_table():
-        destination: Destination = driver(connection, _columns(jobs))
+        destination: Destination = driver(connection, _columns(jobs, namespace))
     return destination
 
 
-async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]]) -> Destination:
+async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> Destination:
     """Like `insert`, for an asynchronous session or connection."""
     driver, connection = _find_driver(tx, is_async=True)
     with _explaining_missing_table():
-        destination: Destination = await driver(connection, _columns(jobs))
+        destination: Destination = await driver(connection, _columns(jobs, namespace))
     return destination

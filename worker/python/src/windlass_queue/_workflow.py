@@ -176,7 +176,8 @@ class Workflow(Generic[R]):
         If a workflow with this name is kept, nothing is started and the handle refers to that one.
 
         A workflow cannot join a transaction, and starts at once even inside Django's `atomic()`. Use
-        `transaction.on_commit(flow.start)` there.
+        `transaction.on_commit(flow.start)` there. The enqueue hooks then run at the commit. If they read context
+        variables, such as a tenant, pass `functools.partial(contextvars.copy_context().run, flow.start)` instead.
         """
         hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
         with hooks.reporting_errors():

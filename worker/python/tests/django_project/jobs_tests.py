@@ -326,3 +326,11 @@ def test_outbox_that_no_server_reads_is_reported(set_options, monkeypatch, caplo
             until(lambda: warning.msg in caplog.messages)
     finally:
         plain.kill()
+
+
+def test_handle_follows_the_job_that_holds_its_unique_key_at_the_commit():
+    unique = echo.using(queue="unserved", unique=Unique(key="held"))
+    holder = unique.enqueue("first")
+    with transaction.atomic():
+        handle = unique.enqueue("second")
+    assert (handle.id, handle.duplicate, handle.status().state) == (holder.id, True, "ready")

@@ -9,12 +9,14 @@ import uuid
 from datetime import timedelta
 
 import pytest
+from django.contrib.auth.models import Group
 from django.core import checks
 from django.db import connection, transaction
 from django.tasks import default_task_backend, signals, task
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist, TaskResultMismatch
 from django.utils import timezone
 from shop import django_tasks as tasks
+from shop import transactions
 from shop.jobs import jobs
 from shop.tasks import database_process, echo
 from support import DEADLINE, running_worker, until
@@ -69,6 +71,18 @@ def test_row_in_the_outbox_is_a_ready_task(set_options):
         result = tasks.add.get_result(tasks.add.enqueue(1, b=2).id)
         transaction.set_rollback(True)
     assert (result.status, result.args, result.kwargs) == ("READY", [1], {"b": 2})
+
+
+of_acme = Windlass("http://127.0.0.1:1", token=f"wl_{'0' * 16}_{'a' * 64}.acme")
+
+
+def test_row_in_the_outbox_names_the_namespace_of_the_token(set_options):
+    set_options(outbox="default", windlass=f"{__name__}.of_acme")
+    with transaction.atomic(), connection.cursor() as cursor:
+        id = tasks.add.enqueue(1, b=2).id
+        cursor.execute("SELECT job->'headers'->>'windlass-namespace' FROM windlass_outbox WHERE id = %s", [id])
+        assert cursor.fetchone() == ("acme",)
+        transaction.set_rollback(True)
 
 
 def test_error_of_a_task_has_no_log_lines(worker):
@@ -283,3 +297,21 @@ def test_result_needs_no_right_to_read_the_outbox(set_options):
         cursor.execute(f"CREATE ROLE {role}; GRANT INSERT ON windlass_outbox TO {role}; SET LOCAL ROLE {role}")
         assert tasks.add.get_result(result.id).status == "READY"
         transaction.set_rollback(True)
+
+
+@pytest.mark.parametrize("worker", [{"CONN_MAX_AGE": "600"}], indirect=True)
+def test_transaction_that_a_job_leaves_open_is_rolled_back(worker):
+    for add in (transactions.add_group, transactions.add_group_isolated, transactions.add_group_async):
+        for begin, raises in (("sql", True), ("sql", False), ("atomic", False)):
+            with pytest.raises(JobFailed, match="its own error" if raises else "its writes are lost"):
+                add.enqueue("lost", begin, raises).result(DEADLINE)
+            add.enqueue("kept", "", False).result(DEADLINE)
+            assert [group.name for group in Group.objects.all()] == ["kept"]
+            Group.objects.all().delete()
+        add.enqueue("committed", "manual", False).result(DEADLINE)
+        assert Group.objects.all().delete()[0] == 1
+
+
+def test_session_state_does_not_reach_the_next_job_by_default(worker):
+    for swap in (transactions.swap_search_path, transactions.swap_search_path_isolated):
+        assert "acme" not in [swap.enqueue("acme").result(DEADLINE) for _ in range(2)]

@@ -168,7 +168,8 @@ class Calls:
     def _run(self, call: Call) -> None:
         if call.is_isolated:
             assert self._supervision is not None
-            self._finish(call, self._supervision.pool.run(call.handler, functools.partial(self._begin, call)))
+            begin, decide = functools.partial(self._begin, call), functools.partial(self._decide, call)
+            self._finish(call, self._supervision.pool.run(call.handler, begin, decide))
             return
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
         context = self._context.copy()
@@ -244,6 +245,16 @@ class Calls:
             call.jobs = [job for job in jobs if not job.has_ended]
             return call.jobs
 
+    def _decide(self, call: Call, outcomes: list[Outcome]) -> None:
+        """Keeps the outcomes of an isolated handler, so that no timeout or stop replaces them while its process ends."""
+        with self._changed:
+            for job, outcome in zip(call.jobs, outcomes, strict=True):
+                if not job.has_ended:
+                    job.pending_outcome = self._overrule(job, outcome)
+                if not job._has_timed_out():
+                    job._first_deadline = math.inf
+            self._leases.share(call.jobs)
+
     def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
         with self._changed:
             may_be_partial = call.can_notice_stop()
@@ -257,6 +268,8 @@ class Calls:
 
     def _overrule(self, job: LeasedJob, outcome: Outcome, *, may_be_partial: bool = True) -> Outcome:
         """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
+        if job.pending_outcome is not None:
+            return job.pending_outcome
         if outcome.action == "suspended":
             return outcome
         if job._has_timed_out():

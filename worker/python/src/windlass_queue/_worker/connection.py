@@ -6,8 +6,9 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from .._errors import WindlassError
-from .._http import Connection, Settings, malformed
+from .._errors import StoreFull, WindlassError
+from .._http import Connection, Settings, is_transient, malformed
+from .._node import Node
 
 #: The server's limit for the leases in one heartbeat.
 _HEARTBEAT_LEASES_MAX = 1_000
@@ -21,6 +22,32 @@ class WorkerConnection(Connection):
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
         self._headers["Windlass-Timeouts"] = "worker"
+        #: Set when the server says that the namespace does not exist. If it is created again, it is empty.
+        self.was_deleted = False
+
+    def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
+        if lacks_namespace(error):
+            self.was_deleted = True
+        elif error.status == 403 and "omit the worker id" in str(error):
+            # The server's advice is meant for programs that choose the id themselves.
+            error = WindlassError("the server still lists this worker under its previous token", error.code, 403)
+        return super()._after_error(node, error)
+
+    def request_if_room(self, method: str, path: str, body: Any) -> Any:
+        """Like `request`, but does not wait for room, which may not return until this worker takes jobs."""
+        return self._repeat(
+            lambda timeout: self.send(method, path, body, timeout),
+            may_repeat=lambda error: is_transient(error) and not lacks_room(error),
+        )
+
+
+def lacks_namespace(error: WindlassError) -> bool:
+    return error.code == "unknown_namespace"
+
+
+def lacks_room(error: WindlassError) -> bool:
+    """Whether the cause is a quota or a low disk, and not an outage of the database."""
+    return isinstance(error, StoreFull) and not error._is_outage
 
 
 def entries_of(response: Any, key: str, count: int, field: str) -> list[dict[str, Any]]:

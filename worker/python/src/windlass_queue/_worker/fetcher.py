@@ -6,7 +6,7 @@ import dataclasses
 import logging
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from pydantic_core import to_json
@@ -44,6 +44,9 @@ START_WAIT_MAX, _PROCESS_WAIT_MAX = 10.0, 45.0
 _BURST_PAUSE = 0.02
 #: The pause after a failed fetch, in seconds.
 _RETRY_PAUSE = 0.5
+#: How long a fetch may be denied after the token has changed, in seconds. The worker's id belongs to the old token
+#: until the server has removed the workers of that token.
+_TOKEN_CHANGE_TIME = 10.0
 #: Returns a job without a handler to its queue for five seconds, after which another worker may take it.
 _NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000})
 
@@ -96,12 +99,13 @@ class Fetcher:
         #: The most jobs that the next fetch asks for, if the worker has several processes.
         self._share = 1
 
-    def run(self) -> None:
+    def run(self, before_fetch: Callable[[], None]) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
         try:
             while not self.calls.is_closed:
                 for handler in [handler for handler, gathering in self._gatherings.items() if gathering.is_due()]:
                     self.calls.start([self._gatherings.pop(handler).call])
+                before_fetch()
                 if not self._step():
                     return
         finally:
@@ -205,7 +209,8 @@ class Fetcher:
         # Once a fetch has worked, only the server itself can refuse the worker, and only because of its token.
         is_refusal = 300 <= error.status < 500 and error.status not in (408, 429)
         is_denied = error.status in (401, 403) and not is_from_proxy(error)
-        if is_denied or (not self._has_fetched and (is_refusal or error.code == "tls")):
+        awaits_id = error.status == 403 and time.monotonic() < self.server.token_changed_at + _TOKEN_CHANGE_TIME
+        if not awaits_id and (is_denied or (not self._has_fetched and (is_refusal or error.code == "tls"))):
             raise WindlassError(f"cannot fetch jobs: {error}", error.code, error.status)
         self._failures += 1
         # The first failure may only be an idle connection that was closed.

@@ -138,8 +138,15 @@ class _Process:
             if call.task is not None and any(outcome.action in ("fail", "snooze") for outcome in outcomes):
                 cancel_branches(self._loop, call.leftovers)
             _capture_failures(call, outcomes)
+            has_events = any(job._is_captured for job in call.jobs)
+            # An interrupted process is killed once it has reported. In any other, Sentry must not use up the timeout.
+            is_interrupted = any(job._stop.is_set() or job._has_timed_out() for job in call.jobs)
+            if has_events and is_interrupted:
+                _sentry.flush()
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
+            if has_events and not is_interrupted:
+                _sentry.flush()
 
     async def _keep_lifespan(self) -> None:
         async with contextlib.AsyncExitStack() as stack:
@@ -239,14 +246,12 @@ def _state_of(job: Job) -> JobState:
 
 
 def _capture_failures(call: _Call, outcomes: list[Outcome]) -> None:
-    """Only this process has the exception and the handler's scope, and it may be killed once it has reported."""
+    """Only this process has the exception and the handler's scope."""
     for job, outcome in zip(call.jobs, outcomes, strict=True):
         if job._has_timed_out() and outcome.action != "suspended":
             _sentry.capture(job, endings.timed_out(job._timeout_ms))
         elif not job._stop.is_set():
             _sentry.capture(job, outcome)
-    if any(job._is_captured for job in call.jobs):
-        _sentry.flush()
 
 
 def _is_pooled(thread: threading.Thread) -> bool:

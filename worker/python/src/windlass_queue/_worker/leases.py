@@ -14,6 +14,7 @@ from .._errors import WindlassError
 from .._flows import Flows
 from .._http import Connection
 from .._job import Job
+from .._outcome import Outcome
 from .connection import HEARTBEAT_TIMEOUT, heartbeat
 from .options import DEFAULT_LEASE_MS
 from .status import SharedLease, SharedStatus
@@ -41,6 +42,8 @@ class LeasedJob(Job):
         self.thread = 0
         #: Whether the outcome is decided. A handler's later outcome is ignored.
         self.has_ended = False
+        #: The outcome of an isolated handler that has ended. It is reported once its process has ended too.
+        self.pending_outcome: Outcome | None = None
         #: Why the worker has interrupted the handler through no fault of the job, as at its stop timeout.
         self.interruption: str | None = None
         #: The seconds for which other jobs have kept this one from the event loop and from the GIL.

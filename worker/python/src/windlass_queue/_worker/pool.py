@@ -98,8 +98,13 @@ class Pool:
         self._lingering = threading.Semaphore(self._options.concurrency)
         self._is_closed = False
 
-    def run(self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]]) -> list[Outcome]:
-        """Runs one call. `begin` returns its jobs, and is told whether a process is ready to start them."""
+    def run(
+        self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]], decide: Callable[[list[Outcome]], None]
+    ) -> list[Outcome]:
+        """Runs one call. `begin` returns its jobs, and is told whether a process is ready to start them.
+
+        `decide` gets the outcomes as soon as the handler has ended, which may be seconds before they are returned.
+        """
         try:
             process = self._take(handler)
         except (ProcessEnded, OSError) as error:
@@ -115,6 +120,7 @@ class Pool:
             filter_logs()
             log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
+        decide(outcomes)
         if any(job._stop.is_set() or job._has_timed_out() for job in jobs):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)

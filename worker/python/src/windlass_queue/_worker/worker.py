@@ -24,12 +24,13 @@ from typing_extensions import Self
 from .._codec import signature_of
 from .._errors import WindlassError
 from .._handlers import Handler, Registry
-from .._http import CLIENT_NAME, in_thread, is_from_proxy, is_transient
+from .._http import CLIENT_NAME, in_thread
 from .._quantities import Duration
 from . import endings
 from .allowance import Allowance
 from .calls import Call, Calls
 from .connection import WorkerConnection, leave
+from .declarer import Declarer, is_outage
 from .fetcher import Fetcher
 from .green_threads import refuse_green_threads
 from .leases import TICK, Leases
@@ -49,6 +50,8 @@ REPORT_GRACE = 5.0
 _CANCEL_GRACE = 1.0
 #: How long all handlers may wait for other jobs before the worker warns, in seconds.
 DEADLOCK_TIME = 10.0
+#: The pause between two tries of the declarations for which the server has no room, in seconds.
+DECLARE_PAUSE = 5.0
 
 log = logging.getLogger("windlass")
 
@@ -82,8 +85,8 @@ class Worker:
         self._apps, self._options, self._supervision = apps, options, supervision
         self._status = None if supervision is None else supervision.status
         self._servers = [WorkerConnection(server.settings) for server in apps[0]._servers()]
-        #: For each namespace, the applications whose declarations it does not have yet.
-        self._undeclared = [list(apps) if declare else [] for _ in self._servers]
+        declared = [app.declarations for app in apps if declare]
+        self._declarers = [Declarer(server, declared, is_first=n == 0) for n, server in enumerate(self._servers)]
         self._handlers = Registry()
         self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
         for handler in self._app_of:
@@ -159,20 +162,40 @@ class Worker:
 
     def _declare(self, namespace: int) -> bool:
         """Stores the declarations in one namespace. Returns `False` if its server is away."""
-        undeclared = self._undeclared[namespace]
         try:
-            while undeclared:
-                undeclared[0].declarations.store(self._servers[namespace], is_first=namespace == 0, skip_denied=True)
-                del undeclared[0]
+            self._declarers[namespace].store()
         except WindlassError as error:
-            if not is_transient(error) and not (is_from_proxy(error) and error.status >= 500):
+            if not is_outage(error):
                 raise
             if self._exit_stack is None:
                 log.warning("cannot store the subscriptions, schedules and limits (%s); retrying", error)
             return False
-        if self._status is not None and not any(self._undeclared):
-            self._status.has_declared = True
+        self._note_if_declared()
         return True
+
+    def _declare_again(self, namespace: int) -> None:
+        """Stores the declarations in a namespace that was deleted, as soon as it exists again."""
+        server = self._servers[namespace]
+        if server.was_deleted:
+            server.was_deleted = False
+            # Even a process that has not stored them at its start does so, because the one that has may be gone.
+            declared = [app.declarations for app in self._apps]
+            self._declarers[namespace] = Declarer(server, declared, is_first=namespace == 0)
+        declarer = self._declarers[namespace]
+        if not declarer.has_tried_all and declarer.restore() and not declarer.is_done:
+            self._spawn("declarer", partial(self._declare_later, declarer))
+
+    def _declare_later(self, declarer: Declarer) -> None:
+        while not declarer.is_done and not self.finished.wait(DECLARE_PAUSE) and not self._calls.is_closed:
+            if declarer not in self._declarers:
+                return
+            declarer.retry()
+        self._note_if_declared()
+
+    def _note_if_declared(self) -> None:
+        """Until then, a process that replaces this one stores the declarations too."""
+        if self._status is not None and all(declarer.is_done for declarer in self._declarers):
+            self._status.has_declared = True
 
     def _start(self) -> None:
         options, handlers = self._options, self._handlers.all()
@@ -253,7 +276,9 @@ class Worker:
     def _fetch(self, fetcher: Fetcher) -> None:
         while not self._calls.is_closed and not self._declare(fetcher.namespace):
             time.sleep(TICK)
-        fetcher.run()
+        if not (declarer := self._declarers[fetcher.namespace]).is_done:
+            self._spawn("declarer", partial(self._declare_later, declarer))
+        fetcher.run(partial(self._declare_again, fetcher.namespace))
         self._retire()
 
     def _retire(self) -> None:

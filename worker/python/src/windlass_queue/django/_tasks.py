@@ -21,7 +21,8 @@ from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from .._errors import Dead, Snooze, Suspended, WindlassError
+from .._errors import Dead, Suspended, WindlassError
+from .._handler_errors import is_snooze, unwrapped
 from .._handlers import Handler
 from .._http import in_thread
 from .._job import Job, current_job, timeout_error
@@ -150,10 +151,11 @@ class _Attempt:
     def recording_failure(self) -> Iterator[None]:
         try:
             yield
-        except (Snooze, Suspended):
-            update(self.result, status=TaskResultStatus.READY)
-            raise
-        except BaseException as error:
+        except BaseException as raised:
+            if isinstance(raised, Suspended) or is_snooze(self._job, raised):
+                update(self.result, status=TaskResultStatus.READY)
+                raise
+            error = unwrapped(raised)
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             trace = "".join(traceback.format_exception(error))
             self.result.errors.append(TaskError(exception_class_path=path, traceback=trace))

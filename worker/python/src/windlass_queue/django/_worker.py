@@ -17,6 +17,7 @@ from django.db import close_old_connections, connections, reset_queries
 from django.utils.module_loading import module_has_submodule
 
 from .._app import Windlass, instances
+from ._open_transactions import close_open_transactions
 from ._settings import BACKEND, HAS_TASKS, entries
 
 #: True while a process of the worker runs `manage.py` only for its set-up. The command then returns at once.
@@ -128,6 +129,13 @@ def _abandon_connections() -> None:
             _inherited.append(pools.pop(connection.alias, None))
 
 
+def _close_all(*, has_returned: bool) -> None:
+    try:
+        close_open_transactions(has_returned=has_returned)
+    finally:
+        connections.close_all()
+
+
 class _Connections:
     """Treats a job as Django treats a request."""
 
@@ -135,8 +143,11 @@ class _Connections:
         reset_queries()
         close_old_connections()
 
-    def __exit__(self, *exception: object) -> None:
-        close_old_connections()
+    def __exit__(self, error_type: object, *_: object) -> None:
+        try:
+            close_open_transactions(has_returned=error_type is None)
+        finally:
+            close_old_connections()
 
     async def __aenter__(self) -> None:
         # Without this, the queries of all async handlers would wait for one thread and share its connection.
@@ -145,6 +156,6 @@ class _Connections:
 
     async def __aexit__(self, *exception: object) -> None:
         try:
-            await sync_to_async(connections.close_all)()
+            await sync_to_async(_close_all)(has_returned=exception[0] is None)
         finally:
             await self._thread.__aexit__(*exception)  # type: ignore[no-untyped-call]

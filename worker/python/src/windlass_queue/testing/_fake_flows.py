@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from .._children_digest import digests_agree
 from .._errors import WindlassError
 from .._flows import Member
 from .._handle import RESULT_NOT_KEPT
@@ -292,10 +293,9 @@ class FakeFlows:
                 if waiting is not None:
                     self._children.setdefault(waiting[0], []).append(workflow)
                 self._advance(workflow)
-            elif parent and (known := self._workflows[name].parent) and known[1]["digest"] != parent["digest"]:
-                raise _conflict(
-                    f"the step {parent['step']!r} was started with other children; compute the list in a step"
-                )
+            elif (known := self._workflows[name].parent) and not digests_agree(known[1]["digest"], parent["digest"]):
+                advice = "compute the list in a step, or undo a deployment that has changed the children's values"
+                raise _conflict(f"the step {parent['step']!r} was started with other children; {advice}")
             return {"id": self._workflows[name].id, "name": name, "duplicate": duplicate}
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:

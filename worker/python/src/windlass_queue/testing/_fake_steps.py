@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import itertools
 import math
-import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from .._errors import WindlassError
+from .._step_series import place_in_series
 from .._step_table import Key
 
 
@@ -23,22 +24,24 @@ class FakeSteps:
     _series: dict[str, set[str]] = dataclasses.field(default_factory=lambda: collections.defaultdict(set))
     #: The highest number that each series has used.
     _counts: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
+    #: The times of steps and waits, but not of signals. Only their order matters, and the fake's clock stands still.
+    _times: Iterator[int] = dataclasses.field(default_factory=itertools.count)
 
     def save(self, name: str, value: Any, forget: Sequence[Key] | None) -> bool:
         """Returns whether the save counts as progress."""
         is_progress = Key("steps", name) not in self.entries or forget is not None
         for key in forget or ():
-            if key.space == "waits" and (place := _place_in_series(key.name)):
+            if key.space == "waits" and (place := place_in_series(key.name)):
                 self._counts[place[0]] = max(self._counts[place[0]], place[1])
             self.entries.pop(key, None)
-        self.entries[Key("steps", name)] = {"state": "saved", "value": value}
+        self.entries[Key("steps", name)] = {"state": "saved", "value": value, "at": next(self._times)}
         return is_progress
 
     def reset(self, key: Key) -> None:
         if key not in self.entries:
             raise WindlassError(f"the job has no {key.space[:-1]} named {key.name!r}", "conflict", 409)
         if key.space == "waits":
-            if (place := _place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
+            if (place := place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
                 raise WindlassError("the job would wait for ever at a gap in a series", "conflict", 409)
             self.entries = {it: wait for it, wait in self.entries.items() if it == key or wait.get("taken") != key.name}
         del self.entries[key]
@@ -46,17 +49,18 @@ class FakeSteps:
     def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str], now_ms: int) -> dict[str, Any]:
         deadline = math.inf if timeout_ms is None else now_ms + timeout_ms
         is_new = Key("waits", name) not in self.entries
-        wait = self.entries.setdefault(Key("waits", name), {"state": "suspended", "value": None, "deadline": deadline})
+        begun = {"state": "suspended", "value": None, "deadline": deadline, "at": next(self._times)}
+        wait = self.entries.setdefault(Key("waits", name), begun)
         if wait["state"] != "suspended":
             return wait
         wait["signals"] = list(signals)
         for key, signal in self.entries.items() if signals else ():
             if signal["state"] == "signalled" and key.name in signals and (is_new or signal["at"] < wait["deadline"]):
-                wait.update(state="signalled", value={"signal": key.name, "value": signal["value"]}, at=now_ms)
-                wait["taken"] = key.name
+                wait.update(state="signalled", value={"signal": key.name, "value": signal["value"]})
+                wait.update(taken=key.name, at=next(self._times))
                 return wait
         if wait["deadline"] <= now_ms:
-            wait["state"] = "timed_out"
+            wait.update(state="timed_out", at=next(self._times))
         return wait
 
     def signal(self, name: str, value: Any, now_ms: int) -> bool:
@@ -91,9 +95,9 @@ class FakeSteps:
         signals = (
             self.entries.get(Key("waits", name), {}) for name in (self.awaited, *(wait or {}).get("signals", ()))
         )
-        return wait is None or any(signal.get("state") == "signalled" for signal in signals)
+        return wait is None or any(signal.get("state") == "signalled" for signal in signals) or self._is_behind(wait)
 
-
-def _place_in_series(signal: str) -> tuple[str, int] | None:
-    place = re.fullmatch(r"(.*)#([0-9]+)", signal)
-    return (place[1], int(place[2])) if place else None
+    def _is_behind(self, wait: dict[str, Any]) -> bool:
+        """Whether a series has passed the awaited signal, as after the reset of a loop that has deleted it."""
+        places = filter(None, map(place_in_series, wait.get("signals", ())))
+        return any(number < self._counts[series] for series, number in places)

@@ -23,7 +23,7 @@ from .._job import Job
 from .._options import OutgoingJob
 from .._outcome import RELEASED, Outcome
 from .._quantities import Duration, milliseconds
-from ._outbox import wait_until_empty
+from ._outbox import OutboxTable
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._server_flows import LocalFlows
 
@@ -35,6 +35,9 @@ _LEASE_MS = 3_600_000
 _FETCH_JOBS_MAX = 100
 #: How long `result` waits for a worker that the test may just have started, in seconds.
 _WORKER_GRACE = 5.0
+#: How long the oldest row of the outbox must stay before it counts as held back by a full queue, in seconds.
+_HELD_AFTER = 1.0
+_OUTBOX_POLL = 0.02
 #: The name under which the server lists `run_all` as a worker.
 _RUNNER_NAME = "run_all"
 
@@ -49,12 +52,17 @@ def windlass_server(*, outbox: str | None = None) -> Iterator[LocalServer]:
     one, it raises `FileNotFoundError`.
 
     `outbox` is the URL of a PostgreSQL database whose outbox the server reads. `run_all` then waits for the committed
-    rows. With pytest, define a fixture `windlass_outbox` that returns this URL.
+    rows, and runs the ready jobs while rows wait for a full queue. With pytest, define a fixture `windlass_outbox` that
+    returns this URL.
     """
     with _process(outbox) as url:
         server = LocalServer(url, outbox)
-        with redirect(server._backend):
-            yield server
+        try:
+            with redirect(server._backend):
+                yield server
+        finally:
+            if server._outbox is not None:
+                server._outbox.close()
 
 
 def _find_binary() -> str:
@@ -116,7 +124,9 @@ class LocalServer(Runner):
     def __init__(self, url: str, outbox: str | None) -> None:
         self.url = url
         """The address of the HTTP API and the dashboard, for example as `WINDLASS_URL` of another process."""
-        self._outbox = outbox
+        self._outbox = None if outbox is None else OutboxTable(outbox)
+        #: Whether the rows of the outbox have waited for a full queue since it was last empty.
+        self._is_outbox_held = False
         self._backend = _Backend(url)
         self._worker: dict[str, str] = {}
 
@@ -126,19 +136,40 @@ class LocalServer(Runner):
 
     def advance(self, duration: Duration) -> None:
         """Moves the clock. Delayed jobs, retries, sleeps and the firings of schedules within this time become due."""
-        self._wait_for_outbox()
+        self._is_outbox_held = False  # The queue may have room by now.
+        self._wait_for_outbox(time.monotonic() + _TIMEOUT)
         self._backend.advance(milliseconds(duration, "duration"))
 
-    def _wait_for_outbox(self) -> None:
-        if self._outbox is not None:
-            wait_until_empty(self._outbox, _TIMEOUT)
+    def _wait_for_outbox(self, deadline: float) -> bool:
+        """Returns `True` when the outbox is empty, or `False` if its rows wait for a full queue."""
+        oldest, since = None, time.monotonic()
+        while self._outbox is not None and (row := self._outbox.oldest_row()) is not None:
+            if (now := time.monotonic()) > deadline:
+                advice = "check whether their queue is full, and see the server's standard error"
+                raise TimeoutError(f"the outbox still has rows after {_TIMEOUT:g} s; {advice}")
+            if row != oldest:
+                oldest, since = row, now
+            if self._is_outbox_held or (now - since > _HELD_AFTER and self._has_length_limit()):
+                self._is_outbox_held = True
+                return False
+            time.sleep(_OUTBOX_POLL)
+        self._is_outbox_held = False
+        return True
+
+    def _has_length_limit(self) -> bool:
+        limits = (self.request("GET", f"/queues/{segment(it['name'])}/length") for it in self.request("GET", "/queues"))
+        return any(it["max_length"] is not None or it["max_bytes"] is not None for it in limits)
 
     def _take(self, handlers: Handlers) -> Call | None:
-        self._wait_for_outbox()
-        if (call := self._take_ready(handlers)) is not None:
-            return call
-        self._backend.flows().settle()
-        return self._take_ready(handlers)
+        deadline = time.monotonic() + _TIMEOUT
+        while True:
+            is_empty = self._wait_for_outbox(deadline)
+            if (call := self._take_ready(handlers)) is not None:
+                return call
+            self._backend.flows().settle()
+            if (call := self._take_ready(handlers)) is not None or is_empty:
+                return call
+            time.sleep(_OUTBOX_POLL)
 
     def _take_ready(self, handlers: Handlers) -> Call | None:
         known = [handler for app in handlers.apps() for handler in app.handlers.all()]

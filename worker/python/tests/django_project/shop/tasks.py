@@ -6,6 +6,7 @@ from django.db import connection
 from .jobs import jobs
 
 if django.VERSION >= (6, 0):
+    from . import transactions  # noqa: F401
     from .django_tasks import declared_elsewhere  # noqa: F401
 
 

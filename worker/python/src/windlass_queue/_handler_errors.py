@@ -1,0 +1,56 @@
+"""Decides what an exception of a handler means for its job."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING
+
+from ._errors import Dead, QueueFull, Retry, Snooze, StoreFull, Throttle
+
+if TYPE_CHECKING:
+    from ._job import Job
+
+#: The shortest and the longest snooze of a job whose handler has found no room for new work.
+_DELAY_MS_MIN, _DELAY_MS_MAX = 5_000, 600_000
+#: The exceptions that choose an outcome. Of several in one group, the one that comes first here applies.
+_PRECEDENCE = (Dead, Retry, Throttle, Snooze, StoreFull, QueueFull)
+
+
+def unwrapped(error: BaseException) -> BaseException:
+    """Returns the deciding member of an exception group whose members all choose an outcome, or else the error."""
+    # Python 3.10 has no `ExceptionGroup`, but libraries bring their own.
+    grouped = getattr(error, "exceptions", None)
+    if not isinstance(grouped, tuple) or isinstance(error, _PRECEDENCE):
+        return error
+    members = [unwrapped(member) for member in grouped]
+    if not members or not all(isinstance(member, _PRECEDENCE) for member in members):
+        return error
+    return min(members, key=_rank)
+
+
+def _rank(error: BaseException) -> tuple[int, int]:
+    """Of two snoozes, the longer one comes first."""
+    place = next(n for n, kind in enumerate(_PRECEDENCE) if isinstance(error, kind))
+    return place, -error.delay_ms if isinstance(error, Snooze) else 0
+
+
+def waits_for_room(job: Job, error: BaseException) -> bool:
+    """Whether a quota or length limit snoozes the job.
+
+    Snoozes are not counted, so the run must be safe to repeat without end. That excludes a job with one attempt, and
+    a run that would enqueue the same jobs again.
+    """
+    is_repeatable = job.max_attempts > 1 and not job._has_enqueued
+    return isinstance(error, (StoreFull, QueueFull)) and is_repeatable and not job._stop.is_set()
+
+
+def is_snooze(job: Job, error: BaseException) -> bool:
+    """Whether the job runs again without using an attempt if the error leaves its handler."""
+    error = unwrapped(error)
+    return isinstance(error, Snooze) or waits_for_room(job, error)
+
+
+def room_delay_ms(job: Job) -> int:
+    """A snooze is not counted anywhere, so the job's age provides the backoff."""
+    age_ms = int(time.time() * 1000 - job._delivery["enqueued_at"])
+    return min(max(age_ms // 4, _DELAY_MS_MIN), _DELAY_MS_MAX)

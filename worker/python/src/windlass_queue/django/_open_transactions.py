@@ -1,0 +1,66 @@
+"""Ends the transactions that a job has left open. The next job of the thread would join them and lose its writes."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from .._job import current_jobs
+
+#: The statuses that libpq reports inside a transaction, before and after an error.
+_IN_TRANSACTION, _IN_ERROR = 2, 3
+
+log = logging.getLogger("windlass")
+
+
+def close_open_transactions(*, has_returned: bool) -> None:
+    """Raises if the handler has returned, because the job must not succeed without its writes."""
+    lost = []
+    for connection in connections.all(initialized_only=True):
+        if not _is_in_transaction(connection):
+            continue
+        if not _has_only_read(connection):
+            lost.append(connection.alias)
+        _discard(connection)
+        job, text = current_jobs()[0], "job %s (%s) has left a transaction open on the database %r; it is rolled back"
+        log.warning(text, job.id, job.kind, connection.alias)
+    if lost and has_returned:
+        problem = f"the handler has returned inside a transaction on the database {lost[0]!r}, so its writes are lost"
+        raise RuntimeError(f"{problem}; commit before returning, or use `with transaction.atomic()`")
+
+
+def _status(connection: BaseDatabaseWrapper) -> int | None:
+    return getattr(getattr(connection.connection, "info", None), "transaction_status", None)
+
+
+def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
+    """Django does not know about a `BEGIN` in raw SQL, so the drivers of PostgreSQL and SQLite are asked too."""
+    if connection.in_atomic_block or _status(connection) in (_IN_TRANSACTION, _IN_ERROR):
+        return True
+    return connection.vendor == "sqlite" and connection.connection is not None and connection.connection.in_transaction
+
+
+def _has_only_read(connection: BaseDatabaseWrapper) -> bool:
+    """Without autocommit, a mere query after the last commit opens a transaction."""
+    if connection.autocommit or connection.in_atomic_block or _status(connection) != _IN_TRANSACTION:
+        return False
+    with contextlib.suppress(Exception), connection.cursor() as cursor:
+        cursor.execute("SELECT txid_current_if_assigned()")
+        return cursor.fetchone()[0] is None
+    return False
+
+
+def _discard(connection: BaseDatabaseWrapper) -> None:
+    # An error means that the connection is broken, which ends the transaction too.
+    with contextlib.suppress(Exception):
+        # A database in memory exists only in its connection.
+        if getattr(connection, "is_in_memory_db", bool)():
+            connection.connection.rollback()
+            return
+        connection.close()
+    if connection.in_atomic_block:
+        # Django's object would refuse all queries until the block ends.
+        del connections[connection.alias]
