@@ -1,9 +1,9 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { outlastOutage, waitThroughProxy } from "./caller.js";
+import { outlastOutage, waitsThroughProxy } from "./caller.js";
 import { Connection, foreignResponse, isUnknownRoute, type Request, type Transport } from "./connection.js";
 import type { Endpoint } from "./endpoint.js";
-import { hasCode } from "./errors.js";
+import { hasCode, WindlassError } from "./errors.js";
 import { type Fetch, fetchTransport } from "./fetch-transport.js";
 import type { JobState } from "./handle.js";
 import { httpTransport } from "./http-transport.js";
@@ -119,8 +119,12 @@ export interface Backend {
   /** Returns whether the server reads any outbox. It asks only once, and briefly. */
   hasOutbox(): Promise<boolean>;
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>>;
+  /** Returns the stored settings that a declaration would replace. */
+  read(path: string): Promise<unknown>;
   /** Stores a declaration. */
-  put(path: string, body: string): Promise<void>;
+  put(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<void>;
+  /** Stores the declaration of a subscription without removing topics, and returns the number of other topics that the queue keeps. */
+  addTopics(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<number>;
 }
 
 /** The backends that test helpers have installed. The last one replaces the server of every `Windlass`, in any copy of this package. */
@@ -180,17 +184,19 @@ export class ServerBackend implements Backend {
   readonly #pool: Pool;
   readonly #enqueues: MergedEnqueues<{ id: string; body: string }, StoredJob>;
   readonly #waits: MergedWaits;
+  readonly #throughProxy: ReturnType<typeof waitsThroughProxy>;
 
   constructor(endpoint: Endpoint, giveUpMs: number, transport = defaultTransport()) {
     this.endpoint = endpoint;
     this.#connection = new Connection(endpoint, transport);
+    this.#throughProxy = waitsThroughProxy(this.#connection);
     this.#giveUpMs = giveUpMs;
     const pool = (this.#pool = new Pool(this.#connection, giveUpMs));
     this.#enqueues = new MergedEnqueues((jobs, leftMs) => this.#postJobs(jobs, leftMs), giveUpMs);
     this.#waits = new MergedWaits(pool, (id, queue, waitMs, signal) =>
       pool.wait((ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }), waitMs, signal),
     );
-    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => waitThroughProxy(endpoint.urls, pool.wait(request, waitMs, signal)));
+    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)));
   }
 
   call<Response>(method: string, path: string, body?: string, expects?: string): Promise<Response> {
@@ -245,7 +251,7 @@ export class ServerBackend implements Backend {
   }
 
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
-    return waitThroughProxy(this.endpoint.urls, this.#waits.wait(id, queue, waitMs, signal));
+    return this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal));
   }
 
   async cancel(id: string, queue: string | undefined): Promise<void> {
@@ -330,7 +336,22 @@ export class ServerBackend implements Backend {
     return this.#connection.download({ method: "GET", path: "/backup", waitMs: SLOW_REQUEST_MS_MAX, signal }, this.#giveUpMs);
   }
 
-  async put(path: string, body: string): Promise<void> {
-    await this.call("PUT", path, body);
+  read(path: string): Promise<unknown> {
+    return this.call("GET", path);
+  }
+
+  async put(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<void> {
+    await this.#call({ method: "PUT", path, body, ...options });
+  }
+
+  async addTopics(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<number> {
+    try {
+      return (await this.#call<{ count: number }>({ method: "POST", path: `${path}/topics`, body, expects: "count", ...options })).count;
+    } catch (error) {
+      if (!(error instanceof WindlassError) || ![404, 405].includes(error.status) || error.code === "unknown_namespace") throw error;
+      // An older server can only replace the topics.
+      await this.put(path, body, options);
+      return 0;
+    }
   }
 }

@@ -1,11 +1,13 @@
 // Lets a request that a handler makes outlast an outage, so that the job does not lose an attempt to it.
 
-import { hadNoEffect, pauseMs } from "./connection.js";
+import { type Connection, hadNoEffect, pauseMs } from "./connection.js";
 import { sleep } from "./duration.js";
 import { hasCode, isForeign, StoreFull, Unreachable, WindlassError } from "./errors.js";
 
 /** The running call of a handler. */
 export interface Caller {
+  /** Empty once the call has ended. */
+  readonly jobs: readonly { kind: string; headers: Readonly<Record<string, string>>; hasEnqueued: boolean }[];
   /** Whether the call's jobs come from the server at this URL. */
   isServedBy(url: string): boolean;
   /** Whether one of its jobs is still meant to run. */
@@ -20,6 +22,9 @@ const FOREIGN_MS_MAX = 300_000;
 
 /** Each copy of the worker's code adds a function here, because the main entry must not import `node:async_hooks`. */
 export const callerFinders = ((globalThis as Record<symbol, unknown>)[Symbol.for("windlass-queue.callers")] ??= []) as (() => Caller | undefined)[];
+
+/** Returns the jobs whose handler has started the running code. */
+export const callingJobs = (): Caller["jobs"] => callerFinders.flatMap((find) => find()?.jobs ?? []);
 
 /** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */
 function callerAt(urls: readonly string[]): Caller | undefined {
@@ -39,10 +44,26 @@ export function outlastOutage<Value>(urls: readonly string[], send: () => Promis
   return caller ? caller.waitForServer(repeat(caller, send, isOnceOnly)) : send();
 }
 
-/** For a wait, which its caller repeats after `Unreachable`. Inside a handler, a proxy's response becomes that error. */
-export function waitThroughProxy<Value>(urls: readonly string[], wait: Promise<Value>): Promise<Value> {
-  if (!callerAt(urls)) return wait;
-  return wait.catch((error) => Promise.reject(isForeign(error) ? new Unreachable(error.message, error) : error));
+/**
+ * Returns a wrapper for waits, which their callers repeat after `Unreachable`. A proxy's response becomes that error inside a
+ * handler. Elsewhere it does so for a limited time, and only if the URL has worked before.
+ */
+export function waitsThroughProxy(connection: Connection): <Value>(wait: Promise<Value>) => Promise<Value> {
+  let foreignSince = Infinity;
+  return async (wait) => {
+    const isInHandler = callerAt(connection.endpoint.urls) !== undefined;
+    try {
+      const value = await wait;
+      foreignSince = Infinity;
+      return value;
+    } catch (error) {
+      if (hasCode(error, "timeout")) foreignSince = Infinity;
+      if (!isForeign(error)) throw error;
+      foreignSince = Math.min(foreignSince, performance.now());
+      const mayPass = isInHandler || (connection.hasBeenServed && performance.now() - foreignSince <= FOREIGN_MS_MAX);
+      throw mayPass ? new Unreachable(error.message, error) : error;
+    }
+  };
 }
 
 async function repeat<Value>(caller: Caller, send: () => Promise<Value>, isOnceOnly: boolean): Promise<Value> {

@@ -2,7 +2,7 @@
 
 import { Countdown } from "./countdown.js";
 import { sleep, TIMER_MS_MAX } from "./duration.js";
-import type { Endpoint } from "./endpoint.js";
+import { type Endpoint, reloadToken } from "./endpoint.js";
 import { messageOf, QueueFull, StoreFull, Unreachable, WindlassError } from "./errors.js";
 import { parseResponse } from "./json.js";
 import { withoutBase64 } from "./names.js";
@@ -27,6 +27,8 @@ export interface Request {
   isList?: boolean;
   /** Whether the request must not take effect twice. It is then repeated only while it cannot have taken effect. */
   isOnceOnly?: boolean;
+  /** Whether `StoreFull` is thrown without retries, unless its cause is an outage. */
+  failsIfFull?: boolean;
   /** A member of the server's response, by which it differs from a successful response of a proxy. */
   expects?: string;
 }
@@ -76,6 +78,8 @@ export function pauseMs(failures: number): number {
 
 export class Connection {
   readonly endpoint: Endpoint;
+  /** Whether a call has succeeded, which shows that the URL is right. */
+  hasBeenServed = false;
   readonly #transport: Transport;
   #node = 0;
 
@@ -91,12 +95,12 @@ export class Connection {
 
   /** Sends a request and decodes the response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
   async call<Response>(request: Request, giveUpMs: number): Promise<Response> {
-    return decode(request, (await this.#repeat(request, giveUpMs)).text);
+    return this.#decode(request, (await this.#repeat(request, giveUpMs)).text);
   }
 
   /** Like `call`, but tries only once. */
   async callOnce<Response>(request: Request, timeoutMs: number): Promise<Response> {
-    return decode(request, (await this.#exchange(request, timeoutMs)).text);
+    return this.#decode(request, (await this.#exchange(request, timeoutMs)).text);
   }
 
   /** Like `call`, but returns the body of a binary response as soon as it begins. */
@@ -104,7 +108,13 @@ export class Connection {
     return (await this.#repeat({ ...request, isDownload: true }, giveUpMs)).stream as ReadableStream<Uint8Array>;
   }
 
-  async #exchange(request: Request, timeoutMs: number): Promise<Reply> {
+  #decode<Response>(request: Request, text: string): Response {
+    const response = decode<Response>(request, text);
+    this.hasBeenServed = true;
+    return response;
+  }
+
+  async #exchange(request: Request, timeoutMs: number, mayReloadToken = true): Promise<Reply> {
     const { urls, headers: common } = this.endpoint;
     const headers = request.idempotencyKey === undefined ? common : { ...common, "idempotency-key": request.idempotencyKey };
     const node = this.#node;
@@ -121,10 +131,23 @@ export class Connection {
       error = new Unreachable(`${urls[node]}: ${messageOf(cause) || cause?.code}${portHint(urls[node])}`, failure);
     }
     if (isUnknownRoute(error) && withoutBase64(request.path) !== request.path) {
-      return this.#exchange({ ...request, path: withoutBase64(request.path) }, timeoutMs);
+      return this.#exchange({ ...request, path: withoutBase64(request.path) }, timeoutMs, mayReloadToken);
     }
+    // A request that is waiting when its token expires or is revoked ends with `denied` instead of status 401.
+    const mayBeStaleToken = error.status === 401 || (error.code === "denied" && request.waitMs !== undefined && !request.isOnceOnly);
+    if (mayBeStaleToken && mayReloadToken && this.#replaceToken(common.authorization, error)) return this.#exchange(request, timeoutMs, false);
     if ((error.code === "http" || isTransient(error)) && node === this.#node) this.#node = (node + 1) % urls.length;
     throw error;
+  }
+
+  /** Returns whether there is another token to try. A concurrent request may have read it already. */
+  #replaceToken(refused: string | undefined, error: WindlassError): boolean {
+    try {
+      reloadToken(this.endpoint);
+    } catch (problem) {
+      throw new WindlassError(error.code, `${error.message}; ${messageOf(problem)}`, { status: error.status });
+    }
+    return this.endpoint.headers.authorization !== refused;
   }
 
   async #repeat(request: Request, giveUpMs: number): Promise<Reply> {
@@ -155,7 +178,7 @@ export class Connection {
         const isRefused = error.code === "store_full" && !doubt;
         // If the last try were cut short, the caller could no longer be told that nothing was stored.
         timeoutMinMs = isRefused ? Math.min(shareMs, 2_000) : 1;
-        if (pause >= countdown.leftMs) {
+        if (pause >= countdown.leftMs || (isRefused && request.failsIfFull && !(error instanceof DatabaseAway))) {
           if (isRefused) throw new StoreFull(error.message, error, error instanceof DatabaseAway);
           // The server's refusal says that nothing was stored, which is true only of the last try.
           const last = error.code === "store_full" && doubt ? `an earlier try may have taken effect: ${doubt.message}; now the store takes no writes` : error.message;

@@ -77,7 +77,7 @@ export interface RetentionOptions {
 
 const ENDED_STATES = ["succeeded", "cancelled", "expired", "dead"] as const;
 
-/** A `PUT` request. */
+/** A request that stores a setting, by default with `PUT`. */
 export interface Declaration {
   /** Describes it in messages, such as `the schedule nightly`. */
   name: string;
@@ -85,6 +85,12 @@ export interface Declaration {
   body: string;
   /** Only a schedule has it. It validates the payloads before they are stored. */
   checkPayloads?: () => Promise<void>;
+  /** The jobs that a schedule enqueues. */
+  drafts?: Draft[];
+  /** Whether the topics of a subscription are added to the stored ones, instead of replacing them. */
+  addsTopics?: boolean;
+  /** Is logged once the declaration has been stored. */
+  warning?: string;
 }
 
 export class Declarations {
@@ -113,6 +119,11 @@ export class Declarations {
     return this.#scheduleNames.has(name);
   }
 
+  removeSchedule(name: string): void {
+    this.#scheduleNames.delete(name);
+    this.#others.delete(`the schedule ${name}`);
+  }
+
   /** `owner` is the application's name. */
   schedule(name: string, work: Draft | Workflow, options: ScheduleOptions, owner: string | undefined): void {
     checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
@@ -123,7 +134,7 @@ export class Declarations {
       every_ms: every === undefined ? undefined : milliseconds("every", every),
       zone,
       catch_up: catchUp,
-      catch_up_max: catchUpMax,
+      catch_up_max: optionalCount("catchUpMax", catchUpMax),
       overlap,
       spread_ms: spread === undefined ? undefined : milliseconds("spread", spread),
       from: from === undefined ? undefined : instant("from", from),
@@ -135,6 +146,7 @@ export class Declarations {
       path: `/schedules/${segment(name)}`,
       body: isJob ? withPayload({ ...scheduledJob(name, work, owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
       checkPayloads: () => (isJob ? checkPayload(work) : work.checkPayloads()),
+      drafts: isJob ? [work] : work.drafts,
     });
     this.#scheduleNames.add(name);
   }
@@ -144,11 +156,14 @@ export class Declarations {
     const own = group !== undefined ? ["group", "weight", "inOrder", "deadBlocks"] : ["kind", "group"];
     checkKeys(`limit() ${group === undefined ? "without" : "with"} a group`, options, [...own, "atOnce", "rate", "burst"]);
     if (burst !== undefined && rate === undefined) throw new TypeError("burst needs the option rate");
-    const limits = { at_once: atOnce, rate: rate === undefined ? undefined : { ...parseRate(rate), burst } };
+    const limits = {
+      at_once: optionalCount("atOnce", atOnce),
+      rate: rate === undefined ? undefined : { ...parseRate(rate), burst: optionalCount("burst", burst) },
+    };
     const add = (of: string, route: string, body: object): void =>
       this.#add({ name: `the limit of ${of}the queue ${queue}`, path: `/queues/${segment(queue)}/${route}`, body: JSON.stringify(body) });
     if (group !== undefined) {
-      add(`the group ${group} in `, "groups", { groups: group, ...limits, weight, in_order: inOrder, dead_blocks: deadBlocks });
+      add(`the group ${group} in `, "groups", { groups: group, ...limits, weight: optionalCount("weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
     } else if (kind !== undefined) {
       add(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
     } else {
@@ -185,6 +200,11 @@ export class Declarations {
     if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
     this.#others.set(declaration.name, declaration);
   }
+}
+
+/** JSON has null for NaN and Infinity, which the server takes for an absent setting. The server checks the exact range. */
+function optionalCount(name: string, value: number | undefined): number | undefined {
+  return value === undefined || value === null ? value : wholeNumber(name, value, 0, Number.MAX_SAFE_INTEGER);
 }
 
 /** Returns the keys that describe the job of a schedule, except its payload. */

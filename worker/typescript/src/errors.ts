@@ -48,6 +48,10 @@ export class Unreachable extends WindlassError {
 /**
  * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the disk is
  * low, or the database takes no writes. The client has retried for `giveUpAfter`. The code is `unreachable`.
+ *
+ * If this error or {@link QueueFull} escapes from a handler, also as the cause of {@link PartlyEnqueued}, the job is snoozed for a
+ * quarter of its age, from 5 s to 10 minutes, and uses no attempt. The attempt fails instead if the job has `maxAttempts: 1`, or if the
+ * handler has enqueued other jobs since its last step, because it would enqueue them again.
  */
 export class StoreFull extends Unreachable {
   static { brand(this, "StoreFull"); }
@@ -65,6 +69,7 @@ export class StoreFull extends Unreachable {
  * A queue has reached a length limit, and has refused the request. The code is `queue_full`. `enqueue`, `enqueueMany` and
  * `publish` throw it at once, without a retry. If `enqueueMany` has already stored some jobs, it is the `cause` of
  * {@link PartlyEnqueued}. With `tx` there is no error, and the row waits in the outbox until the queue has room.
+ * If it escapes from a handler, the job is snoozed as with {@link StoreFull}.
  */
 export class QueueFull extends WindlassError {
   static { brand(this, "QueueFull"); }

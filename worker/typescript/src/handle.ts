@@ -79,6 +79,8 @@ export interface HandleSource {
   rules?: JsonOptions;
   /** Whether the job is a row of the outbox, which the server may not have read yet. */
   isInOutbox: boolean;
+  /** Set for a row with an idempotency key, whose id may belong to a job of another kind. The server then refuses the row. */
+  otherKindError?: ((kind: string) => Error) | undefined;
   /** Whether the queue of the handle is only the most likely one. */
   searchesAllQueues?: boolean;
 }
@@ -125,6 +127,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     checkKeys("result()", options, ["timeout", "signal"]);
     const timeoutMs = options.timeout === undefined ? Infinity : milliseconds("timeout", options.timeout);
     const { state, kind, reason, result } = await this.#ended(timeoutMs, options.signal);
+    this.#checkKind(kind);
     if (state !== "succeeded") throw new JobFailed(this.id, state, reason);
     // A job has no kind once the server keeps only its final state.
     if (kind === "") throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
@@ -244,6 +247,11 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     return json;
   }
 
+  #checkKind(kind: string): void {
+    const { otherKindError, type } = this.#source;
+    if (otherKindError && kind !== "" && !type.kinds.includes(kind)) throw otherKindError(kind);
+  }
+
   /** Sends a request about the job to its queue, and then to all queues if it may be in another. */
   async #find<Response>(request: (queue: string | undefined) => Promise<Response>): Promise<Response> {
     try {
@@ -258,6 +266,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     const deadline = performance.now() + ARRIVAL_MS_MAX;
     for (let failures = 1; ; failures++) {
       try {
+        if (this.#source.otherKindError) this.#checkKind((await this.#source.backend.get(this.id, this.queue)).kind);
         return await this.#find(request);
       } catch (error) {
         if (!hasCode(error, "not_found") || !this.#source.isInOutbox) throw error;

@@ -48,7 +48,7 @@ export interface Job extends StepMethods {
   readonly signal: AbortSignal;
   /**
    * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`. Rejects only if
-   * the worker has lost the job's lease.
+   * the worker has lost the job's lease. You need not await it: while one value is being sent, only the latest further one is kept.
    */
   progress(percent: number, message?: string): Promise<void>;
   /**

@@ -44,8 +44,11 @@ export class Draft {
   readonly options: MergedOptions;
   readonly type: HandleType;
   readonly rules: JsonOptions | undefined;
+  /** The client on which the job was declared. */
+  readonly origin: Producer | undefined;
 
-  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: JsonOptions) {
+  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: JsonOptions, origin?: Producer) {
+    this.origin = origin;
     this.type = type;
     this.rules = rules;
     this.kind = kind;
@@ -261,6 +264,6 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options);
+    return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options, this.#producer);
   }
 }

@@ -122,6 +122,12 @@ export function checkHeaders(given: Readonly<Record<string, string>>, stored: Re
   }
 }
 
+/** Returns whether the server surely accepts these headers. Unlike `checkHeaders`, it errs on the strict side. */
+export function fitsHeaders(headers: Record<string, string>): boolean {
+  const sizes = Object.entries(headers).map(([name, value]) => byteLength(name + value));
+  return sizes.length <= HEADERS_MAX && sizes.reduce((sum, size) => sum + size, 0) <= HEADERS_BYTES_MAX;
+}
+
 export function backoff(name: string, value: string): string {
   if (typeof value === "string" && isBackoff(value)) return value;
   throw new TypeError(

@@ -2,6 +2,7 @@
 
 import { checkKeys, flag, texts, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
+import { tagOf } from "./json.js";
 import { backoff, boundedDuration, checkHeaders, DELAY_MS_MAX, groupName, labelNames, sizedText, tagNames, UNIQUE_KEY_BYTES_MAX } from "./limits.js";
 
 /** The options that a job type can set for all of its jobs. */
@@ -34,7 +35,10 @@ export interface JobDefaults<Payload = unknown> {
   needs?: readonly string[] | undefined;
   /** Up to 32 tags of 128 bytes each, for searching. Those of a job are added to those of its type. */
   tags?: readonly string[] | undefined;
-  /** Up to 32 headers with 8 KiB in total, which the handler gets. Those of a job are added to those of its type. */
+  /**
+   * Up to 32 headers with 8 KiB in total, which the handler gets. Those of a job are added to those of its type. The header
+   * `windlass-unique` is left out if the job has the option `unique`, or if a handler passes on that of its job to another kind.
+   */
   headers?: Readonly<Record<string, string>> | undefined;
   /** Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. */
   unique?: Unique<Payload> | boolean | undefined;
@@ -115,6 +119,10 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
     if (value !== undefined) (merged as Record<string, unknown>)[key] = value;
   }
   if (typeof merged.unique === "object") merged.unique = structuredClone(merged.unique);
+  for (const key of ["runAt", "expiresAt"] as const) {
+    const date = merged[key];
+    if (date && tagOf(date) === "Date") merged[key] = new Date(date.getTime());
+  }
   if (merged.needs) merged.needs = texts("needs", merged.needs);
   const tags = [...new Set([...texts("tags", defaults.tags ?? []), ...texts("tags", options.tags ?? [])])];
   return Object.assign(merged, { tags, headers: { ...plainHeaders(defaults.headers), ...plainHeaders(options.headers) } });

@@ -1,9 +1,13 @@
 // Enqueues inside the application's PostgreSQL transaction, by inserting rows that the server reads later.
 
 import type { Backend, EncodedJob } from "./backend.js";
+import { namespaceOf } from "./endpoint.js";
 import { withPayload } from "./json.js";
+import { fitsHeaders } from "./limits.js";
 import type { Log } from "./log.js";
 import type { MergedOptions } from "./options.js";
+
+const NAMESPACE_HEADER = "windlass-namespace";
 
 /**
  * Runs a statement with the parameters `$1`, `$2`, … inside a transaction, and returns its promise.
@@ -27,6 +31,8 @@ export interface TransactionOption {
    *
    * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. That needs a
    * token that may read all queues. The row is written in any case.
+   *
+   * If the client's URL or token names a namespace, so does the row, and an outbox that feeds another namespace refuses it.
    *
    * Only the server can detect an unknown `exchange`, or an idempotency key of another kind. `windlass outbox list` shows the
    * rows that it has refused.
@@ -68,6 +74,20 @@ export function publishFields(kind: string, { queue, exchange }: MergedOptions):
   return queue === undefined ? { publish: kind, exchange } : {};
 }
 
+/** Returns the headers of a row with the name of its namespace, so that the outbox of another one refuses it. The name is left out if it does not fit. */
+export function headersOfRow(fields: Record<string, unknown>, namespace: string): Record<string, string> {
+  const { headers, group, needs, unique } = fields as { headers?: Record<string, string>; group?: string; needs?: string[]; unique?: { rerun?: true } };
+  const own = Object.fromEntries(Object.entries(headers ?? {}).filter(([name]) => name !== NAMESPACE_HEADER));
+  const named = { ...own, [NAMESPACE_HEADER]: namespace };
+  const stored = {
+    ...(group && { "windlass-group": group }),
+    ...(needs?.length && { "windlass-needs": needs.join(",") }),
+    // The server adds `until` to `rerun`.
+    ...(unique && { "windlass-unique": JSON.stringify(unique.rerun ? { ...unique, until: "start" } : unique) }),
+  };
+  return fitsHeaders({ ...named, ...stored }) ? named : own;
+}
+
 export function rowOf({ id, fields, payload, outgoing }: EncodedJob): OutboxRow {
   return { id, job: withPayload({ ...fields, ...publishFields(outgoing.kind, outgoing) }, payload) };
 }
@@ -89,6 +109,10 @@ export async function warnIfUnread(members: readonly Backend[], log: Log): Promi
   asked.add(members[0]);
   const answers = await Promise.all(members.map((member) => member.hasOutbox().catch(() => undefined)));
   if (answers.every((answer) => answer === false)) {
-    log("warn", `a job was written to the outbox, but ${members[0].endpoint.urls[0]} reads none; the row waits until a server is started with --outbox`);
+    const [url] = members[0].endpoint.urls;
+    const namespace = namespaceOf(members[0].endpoint);
+    const subject = namespace === undefined ? url : `the namespace ${namespace} at ${url}`;
+    const advice = `start the server with --outbox in the form NAMESPACE/NAME URL, as in "${namespace ?? "default"}/main postgres://…"`;
+    log("warn", `a job was written to the outbox, but ${subject} reads none; ${advice}; one table can feed only one namespace`);
   }
 }

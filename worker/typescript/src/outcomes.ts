@@ -13,6 +13,14 @@ export class Dead extends Error {
   override name = "Dead";
 }
 
+/**
+ * Quotes a name for a command in a message.
+ * @internal
+ */
+export function shellWord(name: string): string {
+  return /^\w[\w.:@/-]*$/.test(name) ? name : `'${name.replaceAll("'", "'\\''")}'`;
+}
+
 /** The last attempt of a `tryStep` has failed, in this run or an earlier one. If the handler does not catch it, the job is dead. */
 export class StepFailed extends Dead {
   static { brand(this, "StepFailed"); }
@@ -23,8 +31,7 @@ export class StepFailed extends Dead {
   readonly error: string;
 
   constructor(step: string, error: string, jobId = "ID") {
-    const argument = /^\w[\w.:@/-]*$/.test(step) ? step : `'${step.replaceAll("'", "'\\''")}'`;
-    super(`the step ${JSON.stringify(step)} has failed: ${error}; to run it again, use \`windlass job reset ${jobId} --step ${argument}\` and retry the job`);
+    super(`the step ${JSON.stringify(step)} has failed: ${error}; to run it again, use \`windlass job reset ${jobId} --step ${shellWord(step)}\` and retry the job`);
     this.step = step;
     this.error = error;
   }

@@ -1,18 +1,20 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
 import { type Backend, type EncodedJob, messageBodyOf, redirects, type StoredJob } from "./backend.js";
+import { callingJobs } from "./caller.js";
 import { text, trimmedName } from "./check.js";
 import { milliseconds } from "./duration.js";
-import { findEndpoint } from "./endpoint.js";
+import { findEndpoint, namespaceOf } from "./endpoint.js";
 import { isTooLarge, messageOf, PartlyEnqueued, WindlassError } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { Draft, draftOf, type JobRequest, type MessageRequest } from "./job-type.js";
-import { byteLength, parseValue } from "./json.js";
+import { byteLength, parseValue, toJson } from "./json.js";
 import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
-import { encodeOptions, type MergedOptions } from "./options.js";
-import { type OutboxRow, type Query, queryOf, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
+import { encodeOptions, JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS } from "./options.js";
+import { warnIfForeign } from "./origin.js";
+import { headersOfRow, type OutboxRow, type Query, queryOf, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
 import { variable } from "./runtime.js";
 import { validate } from "./schema.js";
 import { type Span, Spans } from "./spans.js";
@@ -27,12 +29,14 @@ export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
 const MESSAGES_MAX = 10_000;
 const MESSAGES_BYTES_MAX = 16 * 1024 * 1024;
 const DEFAULT_EXCHANGE = "amq.topic";
+const UNIQUE_HEADER = "windlass-unique";
+const OUTGOING_KEYS = new Set(["kind", "payload", ...JOB_KEYS, ...MESSAGE_KEYS]);
 
 /** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
 export interface OutgoingJob extends MergedOptions {
   /** The job's kind, or the routing key of a message. */
   readonly kind: string;
-  /** The job's payload. For a job of a workflow, it lacks the results of other nodes. */
+  /** The job's payload, which a hook cannot change. For a job of a workflow, it lacks the results of other nodes. */
   readonly payload: unknown;
   /** The job's queue, or undefined for a message. */
   readonly queue?: string | undefined;
@@ -78,7 +82,8 @@ export class Producer {
   readonly #giveUpMs: number;
   readonly #spread: string[] | undefined;
   #server: Backend | Spread | undefined;
-  #hasWarnedOfRefuse = false;
+  #namespaces: string[] | undefined;
+  readonly #warnings = new Set<string>();
 
   constructor(options: WindlassOptions) {
     this.options = options;
@@ -106,6 +111,20 @@ export class Producer {
       return this.members[0].endpoint.urls[0];
     } catch {
       return undefined;
+    }
+  }
+
+  /** The name of the client's only namespace, if its settings give one. */
+  get #namespace(): string | undefined {
+    return this.#serverUrl !== undefined && this.members.length === 1 ? namespaceOf(this.members[0].endpoint) : undefined;
+  }
+
+  /** The namespaces that the settings select, even if a test has replaced the server. It is empty if they are invalid. */
+  get namespaces(): readonly string[] {
+    try {
+      return (this.#namespaces ??= this.#spread ? [...this.#spread].sort() : [namespaceOf(findEndpoint(this.options)) ?? "default"]);
+    } catch {
+      return (this.#namespaces = []);
     }
   }
 
@@ -232,14 +251,31 @@ export class Producer {
   }
 
   async #beforeEnqueue(draft: Draft): Promise<OutgoingJob> {
-    const outgoing = outgoingOf(draft);
+    warnIfForeign(draft, this);
+    // The caller may have reused the payload's object for its next job.
+    const isStale = (this.options.beforeEnqueue || this.options.afterEnqueue) && !isPayloadOf(draft, draft.payload);
+    const outgoing = outgoingOf(draft, isStale ? parseValue(`${draft.kind}: payload`, draft.json, draft.rules) : draft.payload);
     const returned = await this.options.beforeEnqueue?.(outgoing);
     // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
     if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.values(outgoing).includes(returned)) {
       throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
     }
     if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
+    if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing);
+    dropForwardedUnique(outgoing);
     return outgoing;
+  }
+
+  #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob): void {
+    if (!isPayloadOf(draft, job.payload)) this.#warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
+    for (const key of Object.keys(job)) {
+      if (!OUTGOING_KEYS.has(key)) this.#warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
+    }
+  }
+
+  #warnOnce(message: string): void {
+    if (!this.#warnings.has(message)) this.log("warn", message);
+    this.#warnings.add(message);
   }
 
   async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
@@ -253,6 +289,8 @@ export class Producer {
       // The server remembers random ids for long enough to recognise a row that it reads a second time.
       const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
       Object.assign(fields, this.#trace(outgoing, id));
+      const namespace = query && this.#namespace;
+      if (namespace) Object.assign(fields, { headers: headersOfRow(fields, namespace) });
       let { backend } = this;
       if (backend instanceof Spread && !query) backend = await backend.memberFor({ fields, payload: draft.json }, id);
       return { id, fields, payload: draft.json, outgoing, type: draft.type, backend };
@@ -294,6 +332,7 @@ export class Producer {
   /** Runs `afterEnqueue` for the jobs of an accepted request, and then throws the error of the first that was not stored. */
   async #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Promise<void> {
     if (this.options.afterEnqueue || this.spans) for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
+    if (outcomes.some(({ handle }) => handle && !("duplicate" in handle && handle.duplicate))) for (const job of callingJobs()) job.hasEnqueued = true;
     const refused = outcomes.find(({ handle }) => !handle);
     if (refused) throw refused.error;
   }
@@ -322,16 +361,17 @@ export class Producer {
       if (other_kind !== undefined && !job.type.kinds.includes(other_kind)) return { error: keyReused(job.outgoing, other_kind) };
       // If the server already knows an id that was generated for this call, only a response was lost.
       const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
-      return { handle: new JobHandle({ backend, type: job.type, rules: this.options, isInOutbox: query !== undefined }, id, queue, duplicate) };
+      const { idempotencyKey, kind } = job.outgoing;
+      const otherKindError = query && idempotencyKey !== undefined ? keyReused.bind(undefined, { idempotencyKey, queue, kind }) : undefined;
+      return { handle: new JobHandle({ backend, type: job.type, rules: this.options, isInOutbox: query !== undefined, otherKindError }, id, queue, duplicate) };
     });
   }
 
   #warnAboutRows(jobs: Prepared[]): void {
     // A program that only writes rows may have no server configured, and the one at the default URL would be another's.
     if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL")) void warnIfUnread(this.members, this.log);
-    if (!this.#hasWarnedOfRefuse && jobs.some(({ outgoing: { unique } }) => typeof unique === "object" && unique.onConflict === "refuse")) {
-      this.#hasWarnedOfRefuse = true;
-      this.log("warn", 'in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
+    if (jobs.some(({ outgoing: { unique } }) => typeof unique === "object" && unique.onConflict === "refuse")) {
+      this.#warnOnce('in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
     }
   }
 
@@ -352,7 +392,7 @@ export async function checkPayload({ type: { payloadSchema }, json, kind, rules 
   if (payloadSchema) await validate(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
 }
 
-function keyReused({ idempotencyKey, queue, kind }: OutgoingJob, otherKind: string): WindlassError {
+function keyReused({ idempotencyKey, queue, kind }: Pick<OutgoingJob, "idempotencyKey" | "queue" | "kind">, otherKind: string): WindlassError {
   const message = `the idempotency key ${JSON.stringify(idempotencyKey)} belongs to a job of the kind ${otherKind} in the queue ${queue}`;
   return new WindlassError("idempotency_key_reused", `${message}, so ${kind} was not enqueued; make the kind part of the key`, { status: 422 });
 }
@@ -363,9 +403,28 @@ export function checkNodeOptions(kind: string, { unique, idempotencyKey }: Merge
   if (idempotencyKey !== undefined) throw new TypeError(`${kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
 }
 
-function outgoingOf({ kind, payload, options }: Draft): OutgoingJob {
+/** A handler that passes on `job.headers` would give its own unique option to jobs of another kind, and the server would skip some of them. */
+function dropForwardedUnique(job: OutgoingJob): void {
+  const value = job.headers?.[UNIQUE_HEADER];
+  if (value === undefined) return;
+  const sources = callingJobs().filter(({ headers }) => headers[UNIQUE_HEADER] === value);
+  const isForwarded = sources.length > 0 && sources.every(({ kind }) => kind !== job.kind);
+  // A hook may have assigned the running job's own object, which must not change.
+  if (isForwarded || job.unique !== undefined) job.headers = Object.fromEntries(Object.entries(job.headers).filter(([name]) => name !== UNIQUE_HEADER));
+}
+
+/** Returns whether `payload` still has the JSON that is sent. */
+function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
+  try {
+    return typeof payload !== "object" || toJson("payload", payload, rules) === json;
+  } catch {
+    return false;
+  }
+}
+
+function outgoingOf({ kind, options }: Draft, payload: unknown): OutgoingJob {
   // A request may be sent twice, and must not keep the changes of a hook.
-  const job = { ...options, tags: [...options.tags], headers: { ...options.headers } };
+  const job = mergeOptions({}, options);
   const fixed = (value: unknown): PropertyDescriptor => ({ value, enumerable: true, writable: false });
   return Object.defineProperties(job, { kind: fixed(kind), payload: fixed(payload), queue: fixed(options.queue) }) as OutgoingJob;
 }

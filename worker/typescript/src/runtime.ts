@@ -23,6 +23,7 @@ interface Builtins {
   "node:fs": typeof import("node:fs");
   "node:http": typeof import("node:http");
   "node:https": typeof import("node:https");
+  "node:path": typeof import("node:path");
   "node:timers": typeof import("node:timers");
 }
 

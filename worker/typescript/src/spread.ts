@@ -2,7 +2,7 @@
 
 import { type Backend, type EncodedJob, type Fields, type JobJson, serverBackend } from "./backend.js";
 import { nameList } from "./check.js";
-import type { Endpoint } from "./endpoint.js";
+import { type Endpoint, inNamespace } from "./endpoint.js";
 import { hasCode, WindlassError } from "./errors.js";
 import type { Fetch } from "./fetch-transport.js";
 import { insertRows, type Query } from "./outbox.js";
@@ -29,24 +29,6 @@ export function namespaceNames(spread: string | readonly string[]): string[] {
 export function openBackend(endpoint: Endpoint, names: readonly string[] | undefined, giveUpMs: number, fetch: Fetch | undefined): Backend | Spread {
   const members = (names?.map((name) => inNamespace(endpoint, name)) ?? [endpoint]).map((own) => serverBackend(own, giveUpMs, fetch));
   return names && names.length > 1 ? new Spread(names, members) : members[0];
-}
-
-function inNamespace({ urls, headers }: Endpoint, name: string): Endpoint {
-  const named = urls.find((url) => /\/n\/[^/]+$/.test(new URL(url).pathname));
-  if (named) throw new TypeError(`spread cannot be combined with the namespace in ${named}; list all namespaces in spread`);
-  const token = headers.authorization && { authorization: `Bearer ${tokenFor(name, headers.authorization.slice("Bearer ".length))}` };
-  return { urls: urls.map((url) => `${url}/n/${name}`), headers: { ...headers, ...token } };
-}
-
-/** Picks a namespace's token from a list with commas. A token that names no namespace serves all the others. */
-function tokenFor(name: string, text: string): string {
-  const tokens = nameList("token", text);
-  // The configured admin token is arbitrary text, which may contain commas.
-  if (tokens.length < 2 || !tokens.every((token) => token.startsWith("wl_"))) return text;
-  const of = (wanted: string): string | undefined => tokens.find((token) => token.replace(/^[^.]*\.?/, "") === wanted);
-  const token = of(name) ?? of("");
-  if (token === undefined) throw new TypeError(`none of the access tokens is for the namespace ${name}`);
-  return token;
 }
 
 /** The operations that need not know a job's namespace. */

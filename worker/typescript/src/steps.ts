@@ -113,7 +113,9 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  * | `onCancel` twice, or inside a step or loop | call it once, at the start of the handler |
  * | an unfinished step or wait before `onCancel` after a cancellation | call `onCancel` first |
  * | a value that is not JSON or is over 4 MiB | store the data elsewhere |
- * | over 10,000 steps or 64 MiB in a job | use `loop` |
+ * | over 10,000 steps or 64 MiB in a job, not counting the unread signals of a series | use `loop` |
+ * | a wait in a turn with the name of one that began or timed out before the turn | use another name, or reset the wait |
+ * | `waitForFirst` takes a signal that has the name of a wait outside of the turn, and the loop goes on | use a series, or another name |
  * | a value that is unfinished work | await the work |
  * | a value that a proxy refuses, as with status 413 | raise the proxy's limit |
  *
@@ -165,7 +167,8 @@ export interface StepMethods {
    * `batch_failed` if there will be no results, as after a cancellation of the batch.
    *
    * Pass the same jobs in the same order in every run, or the attempt fails. If they depend on data that may change, read that
-   * data in a step.
+   * data in a step. A deployment may add or remove a member of the payloads, rename a kind, or change a queue, but must not
+   * change the values that the jobs get.
    */
   runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options?: { on?: "success" | undefined }): Promise<Results<Jobs, never>>;
   /** With `on: "end"`, a job that has not succeeded gives `null`, and does not keep this job waiting. */
@@ -187,8 +190,8 @@ export interface FlowMethods {
    * one then throw {@link StepFailed}, which makes the job dead unless it is caught.
    *
    * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff, up to an
-   * hour. A {@link Snooze} or a timeout of the job is not saved as a failure. Concurrent calls take turns at their backoffs, and
-   * a wait beside them begins when they have ended.
+   * hour. A {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
+   * that snoozes the job. Concurrent calls take turns at their backoffs, and a wait beside them begins when they have ended.
    */
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
   /**
@@ -241,13 +244,19 @@ export interface FlowMethods {
   ): Promise<FirstSignal<Name, Value>>;
   /** With a timeout, it returns undefined if no signal has come in time. A signal that arrives after that is kept for a later wait. */
   waitForFirst<Name extends string, Value = unknown>(name: string, signals: readonly Name[], options: WaitOptions<Value>): Promise<FirstSignal<Name, Value> | undefined>;
-  /** Returns the next value that {@link JobHandle.send} has appended to a series, and suspends the job until there is one. */
+  /**
+   * Returns the oldest unread value that {@link JobHandle.send} has appended to a series, and suspends the job until there is one.
+   * This also holds after a deployment has renamed a loop or added a call, and after the reset of a loop.
+   */
   receive<Value = unknown>(series: string, options?: WaitOptions<Value> & { timeout?: undefined }): Promise<Value>;
   /** With a timeout, it returns undefined if no value has come in time. Each call has its own timeout. */
   receive<Value = unknown>(series: string, options: WaitOptions<Value>): Promise<Value | undefined>;
   /**
    * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves the
    * new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
+   *
+   * A turn ignores a step that was saved before it began, and runs it again. A loop in the function of `onCancel` therefore does
+   * not inherit the steps of the interrupted turn. If it has the name of the interrupted loop, it continues that loop and its turn.
    */
   loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
   /** Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON. */

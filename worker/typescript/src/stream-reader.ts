@@ -3,7 +3,7 @@
 import type { Backend } from "./backend.js";
 import { isTransient } from "./connection.js";
 import { sleep } from "./duration.js";
-import { messageOf } from "./errors.js";
+import { isForeign, messageOf } from "./errors.js";
 import { type JsonOptions, received } from "./json.js";
 import type { Log } from "./log.js";
 import { segment } from "./names.js";
@@ -128,7 +128,7 @@ export class Reader<Payload> {
       else await this.#readPage();
       this.#isFailing = false;
     } catch (error) {
-      if (!follows || !isTransient(error)) throw error;
+      if (!follows || !(isTransient(error) || (this.#hasPage && isForeign(error)))) throw error;
       if (!this.#isFailing) this.#log("warn", `the stream ${stream} cannot be read, and the reader keeps trying: ${error.message}`);
       this.#isFailing = true;
       await sleep(RETRY_PAUSE_MS, signal);

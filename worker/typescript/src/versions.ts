@@ -9,6 +9,9 @@ const NEW_KEY = /there is no key "(forget|signals|digest|deadline_ms|on_failure|
 /** Returns whether the server has refused a key that version 0.1.2 has added. */
 export const lacksKey = (error: unknown): error is WindlassError => hasCode(error, "invalid") && NEW_KEY.test(error.message);
 
+/** Returns whether the server has refused a digest, as one does that accepts only 128 bytes. */
+export const refusesLongDigest = (error: unknown): boolean => hasCode(error, "invalid") && /a digest .*may have \d+ bytes/.test(error.message);
+
 /** Returns whether the server has no route for a request. */
 export const lacksRoute = (error: unknown): error is WindlassError => error instanceof WindlassError && isUnknownRoute(error);
 

@@ -15,6 +15,7 @@ import { isPlain, type JsonOptions, tagOf } from "./json.js";
 import { checkQueue, kindName } from "./limits.js";
 import type { Logger } from "./log.js";
 import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptions, type MessageOptions } from "./options.js";
+import { warnIfForeign } from "./origin.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
 import { ownersOf } from "./pruning.js";
@@ -44,7 +45,11 @@ export interface WindlassOptions extends JsonOptions {
    * is then a cluster token, or a token of each namespace with commas between them. For one namespace, end `url` with `/n/NAME`.
    */
   spread?: string | readonly string[] | undefined;
-  /** The access token. Defaults to the contents of the file that `WINDLASS_ACCESS_TOKEN_FILE` names, then to `WINDLASS_ACCESS_TOKEN`. */
+  /**
+   * The access token. Defaults to the contents of the file that `WINDLASS_ACCESS_TOKEN_FILE` names, then to `WINDLASS_ACCESS_TOKEN`.
+   * After status 401, the file is read again, and the request is repeated once if it has another token of the same namespace. A
+   * worker then continues, but loses the jobs that it fetched with the old token.
+   */
   token?: string | undefined;
   /**
    * How long a request is retried before it throws {@link Unreachable}. Defaults to 5 s. Time in which the event loop is blocked
@@ -287,7 +292,7 @@ export class Windlass {
 
   /**
    * Publishes up to 10,000 messages and 16 MiB in one request, all or none. Create them with {@link message}. A stream recognises
-   * a repeated call only if all its messages have the same `idempotencyKey` as before, in the same order.
+   * a message by its `idempotencyKey`, also in another call.
    *
    * Throws a `TypeError` beyond these limits, if the messages differ in `exchange` or `mustRoute`, or if the client has `spread`.
    * There are no options, and so there is no `tx`.
@@ -322,9 +327,11 @@ export class Windlass {
 
   /**
    * Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. A starting
-   * worker or {@link apply} stores the declaration, and the declared topics of a queue then replace its earlier ones.
+   * worker adds the topics to those of the queue, so that a worker of an older release removes none. {@link apply} replaces the
+   * topics of the queue with the declared ones.
    *
-   * If a message matches several topics of a queue, the handler with the exact name runs, or else that with the longest topic.
+   * If a message matches several topics of a queue, only one handler runs: that with the exact name, or else that with the longest
+   * topic. A starting worker warns about such handlers. Give each its own queue if all of them need the message.
    *
    * @example
    * ```ts
@@ -380,18 +387,26 @@ export class Windlass {
   }
 
   /**
-   * Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. If the schedule is still
-   * declared, the next worker or `apply()` stores it again.
+   * Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. It also removes this
+   * client's declaration of the name, even if the request fails, so that the schedule can be declared anew. A worker or `apply()`
+   * of another client that still declares it stores it again.
    */
   deleteSchedule(name: string): Promise<boolean>;
   async deleteSchedule(name: string, extra?: unknown): Promise<boolean> {
     noOptions("deleteSchedule()", extra);
-    return this.producer.members[0].deleteSchedule(trimmedName("the name of a schedule", name));
+    const exact = trimmedName("the name of a schedule", name);
+    this.declarations.removeSchedule(exact);
+    return this.producer.members[0].deleteSchedule(exact);
   }
 
   /**
    * Declares the concurrency and rate limits of a queue, or of a kind or of groups in it. A starting worker or {@link apply}
    * stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are already declared differently.
+   *
+   * Only `apply()` ends the pause of a kind or group whose stored `atOnce` is 0, or turns off a stored `inOrder` or `deadBlocks`;
+   * a starting worker logs a warning instead. This includes a new group pattern whose groups are paused or ordered by a wider one.
+   * A starting worker also skips the unchanged limits of a group, because storing them ends a throttle. It logs a warning if it
+   * removes a stored limit that the declaration lacks, such as a rate.
    */
   limit(queue: string, options: LimitOptions): void {
     this.declarations.limit(trimmedName("the queue", queue), options);
@@ -399,7 +414,8 @@ export class Windlass {
 
   /**
    * Declares how many jobs, and how many bytes, may wait in a queue. A starting worker or {@link apply} stores the declaration.
-   * It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws {@link QueueFull}.
+   * It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws {@link QueueFull}. Only `apply()`
+   * raises or removes a stored `maxLength` of 0, which drains the queue; a starting worker logs a warning instead.
    *
    * @example
    * ```ts
@@ -425,7 +441,8 @@ export class Windlass {
 
   /**
    * Declares how long a queue keeps the jobs that have ended, and how many bytes of them. A starting worker or {@link apply}
-   * stores the declaration.
+   * stores the declaration. Only `apply()` lowers a stored value, because that deletes jobs; a starting worker logs a warning
+   * instead. That includes the first `dead` of a queue that has dead jobs, and the first `maxBytes` of one that has stored jobs.
    */
   retain(queue: string, options: RetentionOptions): void {
     this.declarations.retain(trimmedName("the queue", queue), options);
@@ -434,7 +451,9 @@ export class Windlass {
   /**
    * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts. If the
    * server has tokens, all except subscriptions need an operator's token, and a worker only warns; call this with such a token
-   * when you deploy. It deletes nothing whose declaration was removed.
+   * when you deploy. It deletes nothing whose declaration was removed. Unlike a worker, it also removes the other topics of
+   * a subscribed queue, lowers a stored retention, and ends the pause of a kind or group, the order of a group, and the drain of
+   * a queue.
    */
   apply(): Promise<void>;
   /**
@@ -535,10 +554,17 @@ export class Windlass {
   }
 
   /** @internal */
-  async store({ name, path, body, checkPayloads }: Declaration, backend: Backend): Promise<void> {
+  async store({ name, path, body, checkPayloads, drafts = [], addsTopics, warning }: Declaration, backend: Backend, options?: { failsIfFull: boolean }): Promise<void> {
     await checkPayloads?.();
+    for (const draft of drafts) warnIfForeign(draft, this.producer);
     try {
-      await backend.put(path, body);
+      if (addsTopics) {
+        const others = await backend.addTopics(path, body, options);
+        if (others > 0) this.producer.log("warn", `${name} keeps topics that this worker does not declare (${others}); apply() removes them`);
+      } else {
+        await backend.put(path, body, options);
+      }
+      if (warning) this.producer.log("warn", warning);
     } catch (error) {
       if (lacksKey(error)) throw new WindlassError("unsupported", tooOld(`the deadline or onFailure() in ${name}`), { status: error.status, cause: error });
       if (!(error instanceof WindlassError) || isTransient(error as unknown)) throw error;

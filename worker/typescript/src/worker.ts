@@ -22,6 +22,9 @@ export type { WorkOptions };
  * have ended or were released. Waits while the server is unreachable, and rejects if the server refuses the worker, for example
  * because of its token. In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
  *
+ * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later. Unlike `apply()`, it
+ * removes no topic, lowers no stored retention, and ends no pause of a kind or group, no order of a group, and no drain of a queue.
+ *
  * The worker logs its start, each failure with its stack, each timeout, and the loss and return of the server.
  *
  * While the server is unreachable, the worker keeps the outcomes of its jobs and retries. Once it has reached a server, it treats

@@ -86,6 +86,10 @@ describe("declarations", { concurrency: 4 }, () => {
     assert.throws(() => jobs.schedule("a", report.job("x"), { every: "1m" }), /cannot have the option delay/);
     assert.throws(() => jobs.schedule("a", report.job("x", { delay: 0 }), {}), /either cron or every/);
     assert.throws(() => jobs.limit("a", { weight: 3 }), /without a group has no option weight/);
+    for (const wrong of [NaN, Infinity, 1.5, -1, "4"]) {
+      for (const name of ["atOnce", "burst", "weight"]) assert.throws(() => jobs.limit("a", { group: "*", rate: "5/s", [name]: wrong }), new RegExp(`TypeError: ${name} must be a whole`));
+      assert.throws(() => jobs.schedule("wrong", jobs.define("report").job(), { every: "1h", catchUpMax: wrong }), /catchUpMax must be a whole/);
+    }
     jobs.schedule("a", report.job("x", { delay: 0 }), { cron: "every day" });
     assert.throws(() => jobs.schedule("a", report.job("x", { delay: 0 }), { every: "1m" }), /schedule a is declared twice/);
     await assert.rejects(work(jobs, [report.handle(() => {})], ONCE), /cannot store the schedule a: /);

@@ -64,6 +64,34 @@ describe("hooks", { concurrency: 4 }, () => {
     for (const hook of [(job) => job, (job) => (job.tags = ["a"]), () => null]) await enqueue(hook);
   });
 
+  it("see the payload and the dates of each job, although the caller reuses their objects", async (t) => {
+    const site = await server(t);
+    const jobs = site.client({ beforeEnqueue: (job) => (job.group = job.payload.tenant) });
+    const [payload, runAt, expiresAt, now] = [{}, new Date(), new Date(), Date.now()];
+    const wanted = [["a", now + 1e7, now + 2e7], ["b", now + 3e7, now + 4e7]];
+    const requests = wanted.map(([tenant, start, expiry]) => {
+      payload.tenant = tenant;
+      runAt.setTime(start);
+      expiresAt.setTime(expiry);
+      return jobs.define("send").job(payload, { runAt, expiresAt });
+    });
+    const stored = await Promise.all((await jobs.enqueueMany(requests)).map(site.job));
+    assert.deepEqual([stored.map((job) => [job.group, job.run_at, job.expires_at]), site.logged], [wanted, []]);
+  });
+
+  it("leave no change in a request that is sent again", async (t) => {
+    const jobs = (await server(t)).client({ beforeEnqueue: (job) => (job.unique.key += ":acme") });
+    const request = jobs.define("send").job(1, { unique: { key: "sync" } });
+    for (const duplicate of [false, true]) assert.equal((await jobs.enqueueMany([request]))[0].duplicate, duplicate);
+  });
+
+  it("cause one warning for each change that is not sent", async (t) => {
+    const site = await server(t);
+    const send = site.client({ beforeEnqueue: (job) => (job.attempts = job.payload.tenant = 1) }).define("send");
+    await Promise.all([send.enqueue({}), send.enqueue({})]);
+    assert.match(site.logged.join("\n"), /^.*sent without the change.*\n.*job\.attempts.*$/);
+  });
+
   it("wrap handlers with around and aroundMany, which cannot lose an outcome", async (t) => {
     const site = await server(t);
     const context = new AsyncLocalStorage();

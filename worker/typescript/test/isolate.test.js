@@ -34,6 +34,38 @@ describe("isolate", { concurrency: 2 }, () => {
     assert.deepEqual([await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")], ["done", [0, null], 1, 1]);
   });
 
+  it("kills the subprocesses in other process groups after a crash or a stop", { skip: process.platform !== "linux" }, async (t) => {
+    const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1 });
+    const worker = start();
+    for (const [index, [prefix, end]] of [["timeout 600", "crash"], ["", "crash"], ["timeout 600", "stop"], ["setsid", "stop"]].entries()) {
+      const [handle] = await jobs.enqueueMany([job("act", ["leaveGroup", [prefix, end]])]);
+      const pid = await subprocessOf(worker, index);
+      // A cancellation stops a job as its timeout does, but cannot come before the subprocess has started.
+      if (end === "stop") await handle.cancel();
+      await gone(pid);
+    }
+  });
+
+  it("keeps a handler's failure if its process then outlasts the timeout or exits", async (t) => {
+    const { site, jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1, stuckTimeout: 200 });
+    const worker = start();
+    for (const leftover of ["block", "exit"]) {
+      const [handle] = await jobs.enqueueMany([job("act", ["deadWithLeftover", leftover], { maxAttempts: 2, timeout: "2s", backoff: "fixed:1ms" })]);
+      assert.deepEqual((await site.state(handle, "dead")).attempts.map(({ error }) => /hopeless/.test(error) || error), [true]);
+    }
+    assert.doesNotMatch(worker.errors.join("\n"), /timed out/);
+  });
+
+  it("logs a slow start, and ends a process that has not reached work with its worker", async (t) => {
+    const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1 }, "slowStart");
+    await jobs.enqueueMany([job("act", "pid")]);
+    const worker = start();
+    const pid = await subprocessOf(worker);
+    await until(() => worker.errors.some((line) => /has not reached work\(\).* after 10000 ms/.test(line)));
+    worker.kill("SIGKILL");
+    await gone(pid);
+  });
+
   it("ignores the handler's own messages, and replaces a process if a failure has left work in it", async (t) => {
     const { jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 1 });
     const enqueue = async (action) => (await jobs.enqueueMany([job("act", action)]))[0];

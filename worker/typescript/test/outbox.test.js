@@ -45,6 +45,15 @@ test("outbox", async (t) => {
     assert.equal((await handle.status()).state, "cancelled");
   });
 
+  await t.test("a handle does not act on a job of another kind that has its idempotency key", async () => {
+    const first = await echo.enqueue("first", { idempotencyKey: "shared", delay: "1h" });
+    const [own, other] = await jobs.enqueueMany([echo, jobs.define("other")].map((type) => type.job(1, { idempotencyKey: "shared" })), { tx: async () => {} });
+    for (const method of ["status", "cancel"]) await assert.rejects(other[method](), { code: "idempotency_key_reused" });
+    await own.retry();
+    assert.deepEqual([await first.result(), await own.result()], ["first", "first"]);
+    await assert.rejects(other.result(), { code: "idempotency_key_reused" });
+  });
+
   await t.test("a rollback leaves no job, also when it goes to a savepoint", async () => {
     await tx.query("BEGIN");
     await echo.enqueue("rolled back", { tx });

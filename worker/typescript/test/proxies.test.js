@@ -1,4 +1,4 @@
-// Tests of a worker behind a proxy that responds in place of the server.
+// Tests of a worker and a client behind a proxy that responds in place of the server.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
@@ -110,5 +110,37 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
     const front = await proxy(t, {}, () => RESPONSES[404]);
     const jobs = (await server(t)).client({ url: front.url });
     await assert.rejects(work(jobs, [jobs.define("main").handle(() => {})], { handleSignals: false }), { code: "http", status: 404 });
+  });
+});
+
+describe("a client behind a proxy", () => {
+  async function start(t) {
+    const [site, responses] = [await server(t), []];
+    const { url } = await proxy(t, site, (_, forward) => responses.shift() ?? forward());
+    return { site, responses, jobs: site.client({ url }) };
+  }
+
+  it("keeps waiting for a job or workflow, but only if its URL has worked before", async (t) => {
+    const { site, responses, jobs } = await start(t);
+    const main = jobs.define("main");
+    responses.push(RESPONSES[404]);
+    await assert.rejects(jobs.getWorkflow("order").wait(WAIT), { code: "http" });
+    startWorker(t, site.client(), [main.handle(() => "done")]);
+    for (const handle of [await main.enqueue(), await jobs.chain(main.job()).start()]) {
+      responses.push(RESPONSES[404], { status: 500 }, RESPONSES[401]);
+      assert.equal(await handle.result(WAIT), "done");
+    }
+  });
+
+  it("keeps following a stream", async (t) => {
+    const { responses, jobs } = await start(t);
+    await jobs.stream("sales").set({ topics: ["sale"] });
+    await jobs.publish("sale", 1);
+    for await (const { payload } of jobs.stream("sales").read({ from: "first", follow: true })) {
+      if (payload === 2) break;
+      await jobs.publish("sale", 2);
+      responses.push(RESPONSES[404]);
+    }
+    assert.deepEqual(responses, []);
   });
 });

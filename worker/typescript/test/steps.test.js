@@ -205,6 +205,15 @@ describe("steps", { concurrency: 3 }, () => {
     assert.deepEqual(await run.signal("idle", "go"), { duplicate: false });
   });
 
+  it("start children without a digest if the server accepts only a short one", async (t) => {
+    const site = await server(t);
+    const refusal = { status: 422, body: JSON.stringify({ code: "invalid", detail: "a digest needs a parent, and may have 128 bytes" }) };
+    const jobs = site.client({ url: (await proxy(t, site, ({ body }, forward) => (body.includes('"digest"') ? refusal : forward()))).url });
+    const [echo, main] = ["echo", "main"].map((kind) => jobs.define(kind, { maxAttempts: 1 }));
+    startWorker(t, jobs, [echo.handle((n) => n), main.handle((_, job) => job.runAll("all", [echo.job(7)]))]);
+    assert.deepEqual(await (await main.enqueue()).result(WAIT), [7]);
+  });
+
   it("are refused in a handler for many jobs", async (t) => {
     const jobs = (await server(t)).client();
     const main = jobs.define("main", { maxAttempts: 1 });

@@ -14,6 +14,7 @@ import type { OutgoingJob } from "../producer.js";
 import type { ScheduleJson } from "../pruning.js";
 import type { ListedJson, Search } from "../search.js";
 import { attempt } from "../worker/attempt.js";
+import { NoRoom } from "../worker/no-room.js";
 import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
@@ -222,8 +223,16 @@ class MemoryBackend implements Backend {
     throw new Error("a backup needs a real server, but fake() is active; use startServer()");
   }
 
+  async read(): Promise<undefined> {
+    return undefined;
+  }
+
   async put(): Promise<void> {
     // The fake has no routing, schedules or limits.
+  }
+
+  async addTopics(): Promise<number> {
+    return 0;
   }
 }
 
@@ -235,6 +244,8 @@ class MemoryBackend implements Backend {
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
+ * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel` unless the
+ *   handler has called `onCancel`. Test these with `startServer`.
  * - It also records a job whose unique key is held. `find` returns the newest such job, and ignores `for`.
  * - Streams, backups, filters and `work` throw an error. `result()` throws if its job is still waiting.
  */
@@ -345,8 +356,10 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
       const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
       Object.assign(job, { state: "succeeded", result: decode(json), reason: note });
     } else {
-      errors.push(outcome.error);
-      Object.assign(job, { state: "dead", reason: messageOf(outcome.error) });
+      // The fake imitates no snoozes, so a test gets the handler's own error.
+      const error = outcome.error instanceof NoRoom ? outcome.error.cause : outcome.error;
+      errors.push(error);
+      Object.assign(job, { state: "dead", reason: messageOf(error) });
     }
   });
   if (errors.length === 0) return;

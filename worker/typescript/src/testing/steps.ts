@@ -14,6 +14,8 @@ interface Step {
   signals?: string[] | undefined;
   /** When a signal has arrived. */
   at?: number;
+  /** The number of the write that has saved a step or begun a wait. It replaces the server's time, because the fake's stands still. */
+  write?: number;
   /** The signal that has ended a wait for several. */
   taken?: string;
 }
@@ -23,7 +25,7 @@ export const conflict = (message: string): WindlassError => new WindlassError("c
 /** Keeps large integers, as a response of the server does. */
 export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
 
-const view = (name: string, { state, json }: Step): StepJson => ({ name, state, value: decode(json) });
+const view = (name: string, { state, json, write }: Step): StepJson => ({ name, state, value: decode(json), at: write });
 
 export const staleLease = (): WindlassError => new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
 
@@ -40,7 +42,7 @@ export class MemorySteps {
   /** The header `windlass-on-cancel`. */
   onCancel: "wake" | "woken" | undefined;
   readonly #job: JobJson;
-  readonly #saved = new Map<string, string>();
+  readonly #saved = new Map<string, Step>();
   /** The waits and signals. The signals are in the order of their arrival. */
   readonly #waits = new Map<string, Step>();
   /** The idempotency keys of each series. */
@@ -50,13 +52,14 @@ export class MemorySteps {
   /** The name of the wait at which the job is suspended. */
   #awaited = "";
   #isCancelRequested = false;
+  #writes = 0;
 
   constructor(job: JobJson) {
     this.#job = job;
   }
 
   load(): StepJson[] {
-    return [...[...this.#saved].map(([name, json]) => view(name, { state: "saved", json })), ...[...this.#waits].map(([name, wait]) => view(name, wait))];
+    return [...this.#saved, ...this.#waits].map(([name, step]) => view(name, step));
   }
 
   save(name: string, json: string, forget: Forget | undefined): void {
@@ -68,15 +71,17 @@ export class MemorySteps {
       if (number > this.#countOf(series)) this.#counts.set(series, number);
       this.#waits.delete(wait);
     }
-    this.#saved.set(name, json);
+    this.#saved.set(name, { state: "saved", json, write: ++this.#writes });
     if (this.wakeIfCancelled()) throw staleLease();
   }
 
   wait(name: string, timeoutMs: number | undefined, signals: string[] | undefined, now: number): StepJson {
     if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
     const known = this.#waits.get(name);
-    const wait = known ?? { state: "suspended", json: "null", deadline: now + (timeoutMs ?? Infinity), signals };
+    const wait = known ?? { state: "suspended", json: "null", deadline: now + (timeoutMs ?? Infinity), signals, write: ++this.#writes };
     this.#waits.set(name, wait);
+    // A later run may wait for another signal of a series.
+    if (wait.state === "suspended") wait.signals = signals;
     const first = this.#firstSignal(wait, known?.deadline);
     if (first) endWith(wait, first[0], first[1].json);
     if (hasTimedOut(wait, now)) wait.state = "timed_out";
@@ -98,6 +103,8 @@ export class MemorySteps {
       this.#waits.set(name, { state: "signalled", json, at: now });
     }
     this.wakeIfDue(now);
+    // A job that waits for an earlier signal of the series has lost its position, and finds it again when it runs.
+    if (this.#job.state === "scheduled" && this.#waits.get(this.#awaited)?.signals?.some((awaited) => precedes(awaited, name))) this.#makeReady();
     return { duplicate: false };
   }
 
@@ -158,6 +165,11 @@ export class MemorySteps {
 function placeInSeries(signal: string): [series: string, number: number] {
   const [, series = "", number = 0] = /^(.*)#(\d+)$/s.exec(signal) ?? [];
   return [series, Number(number)];
+}
+
+function precedes(first: string, second: string): boolean {
+  const [[series, number], [otherSeries, otherNumber]] = [placeInSeries(first), placeInSeries(second)];
+  return series === otherSeries && number < otherNumber;
 }
 
 function endWith(wait: Step, signal: string, json: string): void {

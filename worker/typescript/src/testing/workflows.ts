@@ -6,6 +6,7 @@ import { timeOrderedId } from "../ids.js";
 import { stringifyExactly } from "../json.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type { Addition, Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
+import { digestsAgree } from "../workflow/digest.js";
 import type { BatchCounts, EdgeKind, WorkflowFailure } from "../workflow/nodes.js";
 import { cancelJob, conflict, decode, type MemorySteps } from "./steps.js";
 
@@ -104,7 +105,7 @@ export class MemoryWorkflows implements WorkflowBackend {
     const holder = this.#flows.get(name);
     // Children that were cancelled for a compensation give up their name.
     const known = isOfCompensation && holder?.failure && !holder.isOfCompensation ? undefined : holder;
-    if (known && known.parent?.digest !== parent?.digest) throw conflict("the job has started other children");
+    if (known && !digestsAgree(known.parent?.digest ?? "", parent?.digest ?? "")) throw conflict("the job has started other children");
     if (known) return { id: known.id, duplicate: true };
     const nodeOf = (spec: NodeSpec): Node => ({ spec, state: spec.batch ? "running" : "held", members: [], isOpen: !!spec.batch, keys: new Map(), signals: new Map() });
     const nodes = new Map(specs.map((spec) => [spec.name, nodeOf(spec)]));

@@ -8,6 +8,7 @@ import { validate } from "../schema.js";
 import { unfinishedIn } from "../unfinished.js";
 import { runAs } from "./blocking.js";
 import { CallContext } from "./call-context.js";
+import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost } from "./stop-reasons.js";
@@ -25,7 +26,8 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   const { payloadSchema, resultSchema, producer } = handler.source;
   if (all.length === 0) return;
   const telemetry = Telemetry.of(handler, all);
-  const end = (job: RunningJob, outcome: Outcome): void => {
+  const end = (job: RunningJob, own: Outcome): void => {
+    const outcome: Outcome = !own.ok && waitsForRoom(job, own.error) ? { ok: false, error: new NoRoom(job, own.error) } : own;
     telemetry?.end(job, outcome);
     report(job, outcome);
   };

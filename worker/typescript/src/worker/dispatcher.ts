@@ -46,7 +46,7 @@ export class Dispatcher {
     this.#onFailure = onFailure;
     const call: JobCall = (name, ...args) => network.call(name, ...args);
     this.#link = linkTo(call);
-    this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call);
+    this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call, log);
   }
 
   /** The number of jobs that have arrived and not ended. */
@@ -100,16 +100,17 @@ export class Dispatcher {
     }
     const jobs = this.#start(handler, fetched, true);
     if (jobs.length > 0) {
-      const cancel = this.#whenStuck(jobs, this.#settings.killTimeoutMs, () => void host.kill(), (job, reason) => host.stop(job, reason));
+      const cancel = this.#whenStuck(jobs, this.#settings.killTimeoutMs, () => void host.kill(), host);
       const startedAt = new Date();
       const reports = await host.run(handler, jobs, this.#isStopping);
       cancel();
       // A process that has ended could not record the outcome itself.
-      const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease)) : [];
+      const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease)) : [];
       const telemetry = unrecorded.length > 0 ? Telemetry.of(handler, unrecorded, startedAt) : undefined;
       for (const job of jobs) {
         telemetry?.end(job, { ok: false, error: job.firstStopReason ?? new Error(reports as string) });
         if (typeof reports !== "string") this.#report(job, reports.get(job.lease));
+        else if (host.decided.has(job.lease)) this.#report(job, host.decided.get(job.lease));
         else if (job.firstStopReason) this.end(job, { ok: false, error: job.firstStopReason }, reports);
         else this.end(job, { ok: false, error: reports });
       }
@@ -132,15 +133,16 @@ export class Dispatcher {
   }
 
   /** Calls `onStuck` this long after all jobs of a call were told to stop. Returns a function that prevents it. */
-  #whenStuck(jobs: RunningJob[], ms: number, onStuck: () => void, onStop?: (job: RunningJob, reason: Error) => void): () => void {
+  #whenStuck(jobs: RunningJob[], ms: number, onStuck: () => void, host?: JobProcess): () => void {
     let timer: NodeJS.Timeout | undefined;
     const check = (): void => {
       if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) timer ??= setTimeout(onStuck, Math.min(ms, TIMER_MS_MAX)).unref();
     };
     for (const job of jobs) {
       job.onStop = (reason) => {
-        if (reason instanceof TimedOut) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
-        onStop?.(job, reason);
+        // Once the outcome is decided, the timeout only limits the time in which the process cleans up.
+        if (reason instanceof TimedOut && !host?.decided.has(job.lease)) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
+        host?.stop(job, reason);
         check();
       };
     }

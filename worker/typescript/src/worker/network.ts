@@ -12,6 +12,8 @@ const EXIT_WAIT_MS = 1_000;
 export interface NetworkEvents {
   log: Log;
   onLease(lease: string, state: LeaseState): void;
+  /** The namespace with this index does not exist. If it is created again, it is empty. */
+  onDeleted(namespace: number): void;
   /** The stop timeout has passed since a signal, which a blocked event loop may have received late. */
   onOverdue(): void;
   /** The thread has ended, so leases are no longer renewed. */
@@ -32,6 +34,7 @@ export class Network {
     this.#thread.on("message", (message: FromThread) => {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
+      if (message.type === "deleted") return events.onDeleted(message.namespace);
       if (message.type === "reply") return this.#replies.settle(message);
       // Under `node --watch`, Node sends messages of its own.
       if (message.type !== "overdue") return;

@@ -5,6 +5,7 @@ import { readdirSync, readFileSync } from "node:fs";
 export interface ProcessInfo {
   pid: number;
   parent: number;
+  session: number;
   /** Tells the process from a later one with the same id. */
   startedAt: string;
 }
@@ -12,7 +13,7 @@ export interface ProcessInfo {
 /** Returns the living descendants of these processes, parents first. */
 export function descendantsOf(roots: number[]): ProcessInfo[] {
   if (roots.length === 0) return [];
-  const all = orElse(() => readdirSync("/proc"), []).map(Number).filter(Number.isInteger).flatMap((pid) => infoOf(pid) ?? []);
+  const all = allProcesses();
   const tree = new Set(roots);
   const found: ProcessInfo[] = [];
   for (const member of tree) {
@@ -23,6 +24,11 @@ export function descendantsOf(roots: number[]): ProcessInfo[] {
     }
   }
   return found;
+}
+
+/** Returns the living processes in the session of `leader`. They stay in it when they lose their parent or change their group. */
+export function sessionOf(leader: number): ProcessInfo[] {
+  return allProcesses().filter(({ session }) => session === leader);
 }
 
 export function isAlive({ pid, startedAt }: ProcessInfo): boolean {
@@ -48,12 +54,16 @@ export function kill(id: number): void {
   }
 }
 
+function allProcesses(): ProcessInfo[] {
+  return orElse(() => readdirSync("/proc"), []).map(Number).filter(Number.isInteger).flatMap((pid) => infoOf(pid) ?? []);
+}
+
 /** Returns undefined for a process that has ended, even if its parent has not collected it. */
-function infoOf(pid: number): ProcessInfo | undefined {
+export function infoOf(pid: number): ProcessInfo | undefined {
   const stat = orElse(() => readFileSync(`/proc/${pid}/stat`, "utf8"), "");
   // The fields follow the name, which is in parentheses and may contain any character.
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  return stat === "" || fields[0] === "Z" ? undefined : { pid, parent: Number(fields[1]), startedAt: fields[19] };
+  return stat === "" || fields[0] === "Z" ? undefined : { pid, parent: Number(fields[1]), session: Number(fields[3]), startedAt: fields[19] };
 }
 
 function orElse<Value>(read: () => Value, fallback: Value): Value {

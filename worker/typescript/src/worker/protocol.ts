@@ -98,4 +98,6 @@ export type FromThread =
   | { type: "lease"; lease: string; state: LeaseState }
   /** The stop timeout has passed since a signal. */
   | { type: "overdue" }
+  /** The server has said that the namespace with this index does not exist. */
+  | { type: "deleted"; namespace: number }
   | { type: "log"; level: keyof Logger; message: string };

@@ -1,10 +1,12 @@
 // Converts the outcome of a job to its report, and logs a failure.
 
+import { messageOf } from "../errors.js";
 import type { Log } from "../log.js";
 import { Dead, Retry, Snooze, Throttle } from "../outcomes.js";
 import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
 import { describe } from "./describe.js";
+import { NoRoom } from "./no-room.js";
 import { RELEASE, type Report } from "./protocol.js";
 import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
@@ -23,6 +25,9 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
   if (outcome.ok) return success(job, outcome.result, log);
   const { error } = outcome;
   if (error instanceof Released) return RELEASE;
+  if (error instanceof NoRoom) {
+    log("warn", `${subjectOf([job])} runs again in ${Math.round(error.delayMs / 1_000)} s without using an attempt: ${messageOf(error.cause)}`);
+  }
   if (error instanceof Snooze) return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle }) };
   const subject = subjectOf([job]);
   const fail = (text: string, next?: object): Report => ({ action: "fail", body: JSON.stringify({ error: job.withLog(text), ...next }) });

@@ -16,6 +16,25 @@ export function topicMatches(topic: string, routingKey: string): boolean {
   return matched[words.length];
 }
 
+/** Returns whether any routing key matches both topics. */
+export function topicsOverlap(one: string, other: string): boolean {
+  const [a, b] = [one.split("."), other.split(".")];
+  // The pairs of positions that the same words can lead to. The iterator of a set also visits those that are added meanwhile.
+  const width = b.length + 1;
+  const reached = new Set([0]);
+  for (const pair of reached) {
+    const [i, j] = [Math.floor(pair / width), pair % width];
+    // A `#` either ends here or matches the other topic's next part.
+    if (a[i] === "#" || b[j] === "#") {
+      if (i < a.length) reached.add(pair + width);
+      if (j < b.length) reached.add(pair + 1);
+    } else if (i < a.length && j < b.length && (a[i] === b[j] || a[i] === "*" || b[j] === "*")) {
+      reached.add(pair + width + 1);
+    }
+  }
+  return reached.has(a.length * width + b.length);
+}
+
 export class Router {
   /** A job type's handler runs its jobs from any queue. */
   readonly #byKind = new Map<string, Handler>();
@@ -35,6 +54,18 @@ export class Router {
       }
     }
     for (const topics of this.#byQueue.values()) topics.sort((a, b) => byteLength(b.topic) - byteLength(a.topic));
+  }
+
+  /** Returns a warning for each topic that shares messages with an earlier topic of another handler in its queue. */
+  overlaps(): string[] {
+    return [...this.#byQueue].flatMap(([queue, topics]) =>
+      topics.flatMap(({ topic, handler }, index) => {
+        const rival = topics.slice(0, index).find((other) => other.handler !== handler && topicsOverlap(other.topic, topic));
+        if (!rival) return [];
+        const rule = "only the handler with the exact name, or else with the longest topic, gets it; use two queues if both need it";
+        return `the topics ${rival.topic} and ${topic} of the queue ${queue} can match the same message, and ${rule}`;
+      }),
+    );
   }
 
   /** An exact name takes precedence, then the longest topic. */

@@ -25,6 +25,8 @@ export interface JobLink {
   steps(job: RunningJob): StepBackend;
   /** Tells the worker of an isolated job that a request has begun or ended, because it also enforces the timeout. */
   onRequest?(lease: string, hasBegun: boolean): void;
+  /** Is called before the first abort of a job, unless that is a suspension. */
+  beforeStop?(): void;
 }
 
 /** How a run ends without its handler: with an error, or as a success after a compensation. */
@@ -57,6 +59,8 @@ export class RunningJob implements JobContext, Supervisor {
   mayHaveLostSubprocess = false;
   /** Whether this run has saved a step under a new name, or a turn of a loop. The server then counts it as the first attempt. */
   hasAdvanced = false;
+  /** Whether this run has enqueued or published something since it last advanced. */
+  hasEnqueued = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
@@ -355,6 +359,7 @@ export class RunningJob implements JobContext, Supervisor {
       this.context.wasStopped = true;
       this.context.subprocesses?.rememberDescendants();
     }
+    if (isFirst && !this.isSuspended) this.#link.beforeStop?.();
     this.#notify(this.#controller, reason);
     if (isFirst) this.onStop?.(reason);
   }

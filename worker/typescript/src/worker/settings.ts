@@ -43,6 +43,9 @@ export interface WorkOptions {
   /**
    * Runs each job in a process that runs no other job meanwhile. A call of `handleMany` runs in one process. A handler's own
    * option `isolate` takes precedence. Defaults to `false`.
+   *
+   * A timeout or crash also kills the job's subprocesses, on Linux including those in other process groups. A process that has
+   * not reached `work` is logged after 10 s, and killed after 120 s.
    */
   isolate?: boolean | undefined;
   /**

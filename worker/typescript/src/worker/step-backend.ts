@@ -13,6 +13,8 @@ export interface StepJson {
   name: string;
   state: "saved" | "suspended" | "signalled" | "timed_out";
   value: unknown;
+  /** When it was last written, in milliseconds. */
+  at?: number | undefined;
 }
 
 /** The names that a save deletes in the same commit. `waits` also names signals. */

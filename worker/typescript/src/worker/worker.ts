@@ -4,8 +4,9 @@ import { hostname } from "node:os";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import type { Backend } from "../backend.js";
 import { isTransient } from "../connection.js";
+import type { Declaration } from "../declarations.js";
 import { sleep } from "../duration.js";
-import { hasCode, messageOf } from "../errors.js";
+import { hasCode, messageOf, StoreFull } from "../errors.js";
 import type { Handler, ManyLimits } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Log } from "../log.js";
@@ -20,6 +21,7 @@ import { Router } from "./router.js";
 import type { RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import { Slots } from "./slots.js";
+import { StoredSettings } from "./stored-settings.js";
 import { watchSubprocesses } from "./subprocesses.js";
 import { runOneByOne } from "./turns.js";
 import { isWatchingUncaught, watchUncaught } from "./uncaught.js";
@@ -40,6 +42,8 @@ const REPORT_GRACE_MS = 5_000;
 const NO_HANDLER_DELAY_MS = 5_000;
 /** How long a job waits for a slot that a job of another namespace has taken. */
 const SLOT_WAIT_MS_MAX = 1_000;
+/** The pause before a declaration for which the server had no room is sent again. */
+const DECLARE_AGAIN_MS = 5_000;
 
 /**
  * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its own,
@@ -88,6 +92,8 @@ export class Worker {
   #feeds: Feed[] = [];
   /** The value of `Dispatcher.activity` at which no rate limit held jobs back. */
   #unlimitedAt = -1;
+  /** For the index of each namespace that was deleted: resolves when it exists and has the declarations again. */
+  readonly #restoring = new Map<number, Promise<void>>();
   #hasBeenServed = false;
   #failure: unknown;
 
@@ -150,6 +156,7 @@ export class Worker {
     if (!handlerQueues.some((queue) => queues.includes(queue))) {
       this.#log("warn", `the option queues (${queues.join(", ")}) has none of the handlers' queues (${handlerQueues.join(", ")})`);
     }
+    for (const warning of this.#router.overlaps()) this.#log("warn", warning);
     // A namespace that is away must not keep the worker from serving the others.
     const declared = members.map((member, index) => this.#declare(member, index === 0).catch((error) => this.#fail(error)));
     await Promise.race(declared);
@@ -163,10 +170,13 @@ export class Worker {
       this.stop();
       this.#overdue.abort();
     };
+    const onDeleted = (namespace: number): void => {
+      if (!this.#restoring.has(namespace)) this.#restoring.set(namespace, this.#declareAgain(members[namespace], namespace));
+    };
     const { handleSignals, stopTimeoutMs, releaseOnStop, stopUnconfirmed } = this.#settings;
     this.#network = new Network(
       { endpoints, stopTimeoutMs: handleSignals ? stopTimeoutMs : undefined, releaseOnStop, stopUnconfirmed },
-      { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onOverdue, onCrash },
+      { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onDeleted, onOverdue, onCrash },
     );
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
     const stopWatching = watchUncaught();
@@ -198,19 +208,63 @@ export class Worker {
     return { lane, namespace, request, hasBacklog: true, emptyAt: -1 };
   }
 
-  /** Stores the declarations in one namespace, and waits for the server if necessary. */
+  /** Stores the declarations in one namespace. Those for which it has no room follow in the background, because room may come only from running jobs. */
   async #declare(backend: Backend, isFirst: boolean): Promise<void> {
+    const warnings = new Set<string>();
+    const warnOnce = (message: string): void => {
+      if (!warnings.has(message)) this.#log("warn", message);
+      warnings.add(message);
+    };
+    const { declarations } = this.#windlass;
+    let refused = await this.#store(backend, declarations.list(isFirst), warnOnce);
+    const retry = async (): Promise<void> => {
+      while (refused.size > 0 && !this.#isStopping) {
+        await sleep(DECLARE_AGAIN_MS, this.#stopping.signal);
+        // The application may have deleted a schedule meanwhile.
+        refused = await this.#store(backend, declarations.list(isFirst).filter(({ name }) => refused.has(name)), warnOnce);
+      }
+    };
+    // `#declareAgain` stores everything if the namespace returns.
+    retry().catch((error) => hasCode(error, "unknown_namespace") || this.#fail(error));
+  }
+
+  /** Waits until a deleted namespace exists again, and stores the declarations as at the start. */
+  async #declareAgain(backend: Backend, namespace: number): Promise<void> {
+    for (let isFirstTry = true; !this.#isStopping; isFirstTry = false) {
+      try {
+        await this.#declare(backend, namespace === 0);
+        break;
+      } catch (error) {
+        if (!hasCode(error, "unknown_namespace")) this.#fail(error);
+        else if (isFirstTry) this.#log("warn", `${messageOf(error)}; retrying`);
+        await sleep(FETCH_WAIT_MS, this.#stopping.signal);
+      }
+    }
+    this.#restoring.delete(namespace);
+  }
+
+  /** Stores declarations, and waits for the server if necessary. Returns the names of those for which it has no room. */
+  async #store(backend: Backend, declarations: Declaration[], warn: (message: string) => void): Promise<Set<string>> {
+    const stored = new StoredSettings(backend, warn);
     const denied: string[] = [];
+    const refused = new Set<string>();
     let isWaiting = false;
-    for (const declaration of this.#windlass.declarations.list(isFirst)) {
+    for (const declaration of declarations) {
       while (!this.#isStopping) {
         try {
-          await this.#windlass.store(declaration, backend);
+          const safe = await stored.safePartOf(declaration);
+          if (safe) await this.#windlass.store(safe, backend, { failsIfFull: true });
           this.#hasBeenServed = true;
           break;
         } catch (error) {
           if (hasCode(error, "denied")) {
             denied.push(declaration.name);
+            break;
+          }
+          if (error instanceof StoreFull && !error.isOutage) {
+            warn(`the server has no room for ${declaration.name}; the worker takes jobs, and stores it when there is room`);
+            refused.add(declaration.name);
+            this.#hasBeenServed = true;
             break;
           }
           if (!isTransient(error) && !(this.#hasBeenServed && hasCode(error, "http"))) throw error;
@@ -220,9 +274,8 @@ export class Worker {
         }
       }
     }
-    if (denied.length > 0) {
-      this.#log("warn", `this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
-    }
+    if (denied.length > 0) warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
+    return refused;
   }
 
   /** Fetches only for free slots, so that a worker with slow jobs holds no jobs that other workers could run. */
@@ -244,6 +297,8 @@ export class Worker {
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
       if (fetched && feed.hasBacklog && reserved > 0) await this.#start(lane, lane.many ? await this.#gather(feed, lane.many, fetched) : fetched.jobs);
       lane.slots.unreserve(reserved);
+      // The limits must be stored before the first job runs.
+      await this.#restoring.get(feed.namespace);
       if (feed.hasBacklog) {
         await nextTurn();
       } else if (fetched && untilEmpty && waitMs > 0) {

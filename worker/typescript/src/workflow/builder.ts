@@ -221,7 +221,7 @@ export class Workflow<Final = unknown> {
   start(): Promise<WorkflowHandle<Final>>;
   async start(extra?: unknown): Promise<WorkflowHandle<Final>> {
     noOptions("start()", extra);
-    const drafts = this.#jobNodes().map(({ draft }) => draft);
+    const { drafts } = this;
     const isFirstStart = ++this.#starts === 1;
     await this.checkPayloads();
     const backend = this.#producer.backendOfWorkflow(this.name);
@@ -230,6 +230,11 @@ export class Workflow<Final = unknown> {
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
     return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final, id);
+  }
+
+  /** @internal */
+  get drafts(): Draft[] {
+    return this.#jobNodes().map(({ draft }) => draft);
   }
 
   /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */

@@ -102,9 +102,23 @@ const actions = {
   },
   // Unlike SIGSEGV, this signal leaves no core file.
   crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
+  /** GNU `timeout` starts a process group, and `setsid` a session. Without a prefix, the shell is detached. */
+  async leaveGroup(job, [prefix, end]) {
+    const shell = spawn(`${prefix} sh -c 'echo $$; exec sleep 600'; true`, { shell: true, signal: job.signal, detached: prefix === "" });
+    const [pid] = await once(shell.on("error", () => {}).stdout, "data");
+    say(`subprocess ${String(pid).trim()}`);
+    if (end === "crash") process.kill(process.pid, "SIGALRM");
+    await aborted(job.signal);
+    await sleep(200);
+  },
   message: () => (process.send({ type: "done" }), sleep(50, "done")),
   leftovers: (job) => (job.signal.addEventListener("abort", () => say("aborted")), spawnSleeper().then(() => raise("failed"))),
   timer: () => (setTimeout(() => {}, 600_000), raise("failed")),
+  /** The timer fires while the process waits for the leftovers of the failed handler. */
+  deadWithLeftover(_, leftover) {
+    setTimeout(() => (leftover === "exit" ? process.exit(1) : block(600_000)), 100);
+    throw new Dead("hopeless");
+  },
   fail: () => raise("failed"),
   async outage(job, serverPid) {
     const value = await job.step("a", () => (process.kill(serverPid, "SIGSTOP"), say("suspended"), "saved"));
@@ -120,6 +134,13 @@ const actions = {
     await sleep(10);
     say("cleaned up");
     return "partial";
+  },
+  async flood(job, blockMs) {
+    const calls = Array.from({ length: 3_000 }, (_, index) => job.progress(index / 30, `chunk ${index}`));
+    if (blockMs) block(blockMs);
+    await Promise.all(calls);
+    say("settled");
+    await aborted(job.signal);
   },
   async steps(job) {
     const first = await job.step("first", () => process.pid);
@@ -141,6 +162,11 @@ process.on("SIGHUP", () => (extras.includes("throw") ? raise("not of a job") : v
 if (extras.includes("listener")) process.on("unhandledRejection", ({ message }) => say(`application saw ${message}`));
 if (extras.includes("server")) createServer().listen(0, "127.0.0.1");
 if (extras.includes("shutdown")) process.once("SIGTERM", () => setTimeout(() => process.exit(7), 8_000));
+
+if (extras.includes("slowStart") && process.send) {
+  say(`subprocess ${process.pid}`);
+  block(600_000);
+}
 
 await work(jobs, handlers, JSON.parse(options));
 say("stopped");

@@ -3,12 +3,13 @@
 import { type ChildProcess, fork } from "node:child_process";
 import { Countdown } from "../../countdown.js";
 import type { Handler } from "../../handler.js";
-import { kill, killTrees } from "../process-tree.js";
+import { isAlive, kill, killTrees, type ProcessInfo, sessionOf } from "../process-tree.js";
 import type { Report } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
+import { guardStart } from "./start-guard.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -17,9 +18,13 @@ export class JobProcess {
   readonly ended: Promise<string>;
   /** The leases of the current call whose failure the process has recorded itself. */
   readonly recorded = new Set<string>();
+  /** The reports of the current call that have arrived before its end, by lease. */
+  decided = new Map<string, Report | undefined>();
   readonly #child: ChildProcess;
   readonly #call: JobCall;
   #jobs: RunningJob[] = [];
+  /** The subprocesses that may be outside of the process's session, and may lose their parent before they are killed. */
+  #remembered: ProcessInfo[] = [];
   #onReady!: () => void;
   #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
   #isAlive = true;
@@ -31,7 +36,7 @@ export class JobProcess {
     this.#call = call;
     this.ready = new Promise((resolve) => (this.#onReady = resolve));
     const env = { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) };
-    // A detached process leads a process group, which its subprocesses join, and which Ctrl-C does not reach.
+    // A detached process leads a session and a process group, which its subprocesses join, and which Ctrl-C does not reach.
     const detached = process.platform !== "win32";
     const child = fork(program, process.argv.slice(2), { env, detached, serialization: "advanced", stdio: ["ignore", "inherit", "inherit", "ipc", "pipe"] });
     this.#child = child;
@@ -42,12 +47,15 @@ export class JobProcess {
     child.on("exit", () => {
       this.#isAlive = false;
       kill(-(child.pid as number));
+      killTrees([...sessionOf(child.pid as number), ...this.#remembered.filter(isAlive)].map(({ pid }) => pid));
     });
     this.ended = new Promise((resolve) => {
       child.on("error", (error) => resolve(`its process could not be created (${error.message})`));
       child.on("close", (status, signal) => resolve(`${reason && `${reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`));
     });
     void this.ended.then((how) => this.#onCallEnd?.(how));
+    // Windows itself ends the children of a process.
+    if (detached && child.pid !== undefined) void Promise.race([this.ready, this.ended]).then(guardStart(child.pid));
   }
 
   get isAlive(): boolean {
@@ -58,6 +66,7 @@ export class JobProcess {
   async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Map<string, Report | undefined> | string> {
     this.#jobs = jobs;
     this.recorded.clear();
+    this.decided.clear();
     this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
     const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>((resolve) => (this.#onCallEnd = resolve));
     this.#jobs = [];
@@ -103,11 +112,15 @@ export class JobProcess {
   #receive(message: FromProcess | undefined): void {
     if (message?.type === "ready") {
       this.#onReady();
+    } else if (message?.type === "decided") {
+      this.decided = message.reports;
     } else if (message?.type === "done") {
       if (message.hasLeftovers) this.#idle = new Promise((resolve) => (this.#onIdle = resolve));
       this.#onCallEnd?.(message);
     } else if (message?.type === "idle") {
       this.#onIdle?.();
+    } else if (message?.type === "subprocesses") {
+      this.#remembered = [...this.#remembered.filter(isAlive), ...message.found];
     } else if (message?.type === "uncaught") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
     } else if (message?.type === "recorded") {

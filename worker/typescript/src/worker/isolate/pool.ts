@@ -1,12 +1,14 @@
 // Starts job processes on demand, and keeps the idle ones for later jobs. The worker's slots limit their number.
 
 import { Countdown } from "../../countdown.js";
+import type { Log } from "../../log.js";
 import type { Isolation } from "../settings.js";
 import { JobProcess } from "./job-process.js";
 import { type Assignment, type JobCall, keyOf } from "./protocol.js";
 
 /** How long a program may take to reach `work`. */
 const START_TIMEOUT_MS = 120_000;
+const SLOW_START_MS = 10_000;
 
 export class Pool {
   /** Whether the program has ever reached `work`. If not, a failed start is a mistake in the configuration. */
@@ -14,13 +16,15 @@ export class Pool {
   readonly #program: string;
   readonly #assignment: Assignment;
   readonly #call: JobCall;
+  readonly #log: Log;
   readonly #all = new Set<JobProcess>();
   readonly #idle = new Set<JobProcess>();
 
-  constructor({ program, handlers, maxMemoryBytes }: Isolation, releaseOnStop: boolean, call: JobCall) {
+  constructor({ program, handlers, maxMemoryBytes }: Isolation, releaseOnStop: boolean, call: JobCall, log: Log) {
     this.#program = program;
     this.#assignment = { workerPid: process.pid, handlers: [...handlers].map(keyOf), maxMemoryBytes, releaseOnStop };
     this.#call = call;
+    this.#log = log;
   }
 
   /** Returns a process that is ready for a call. Pass it to `putBack` afterwards. */
@@ -33,8 +37,11 @@ export class Pool {
     this.#all.add(started);
     void started.ended.then(() => this.#all.delete(started));
     const limit = new Countdown(START_TIMEOUT_MS, () => void started.kill());
+    const slow = `a process for isolated jobs has not reached work() in ${this.#program} after ${SLOW_START_MS} ms`;
+    const warning = new Countdown(SLOW_START_MS, () => this.#log("warn", `${slow}; its job waits, and the process is killed after ${START_TIMEOUT_MS} ms`));
     const how = await Promise.race([started.ready, started.ended]);
     limit.cancel();
+    warning.cancel();
     if (how !== undefined) throw new Error(`cannot run an isolated job: ${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms, but ${how}`);
     this.hasWorked = true;
     return started;

@@ -1,6 +1,7 @@
 // The messages between a worker and the processes that run its isolated jobs.
 
 import type { Handler } from "../../handler.js";
+import type { ProcessInfo } from "../process-tree.js";
 import type { Calls, Delivery, Report } from "../protocol.js";
 import type { Reply } from "../replies.js";
 
@@ -39,9 +40,13 @@ export type FromProcess =
   | { type: "ready" }
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
+  /** The worker kills these when the process ends. It could not find them itself once they have left the session and lost their parent. */
+  | { type: "subprocesses"; found: ProcessInfo[] }
   | { type: "uncaught"; lease: string; error: string }
   /** The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process. */
   | { type: "recorded"; lease: string }
+  /** The reports of the jobs that were not stopped. They count even if the process is killed or crashes before `done`. */
+  | { type: "decided"; reports: Map<string, Report | undefined> }
   | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean; hasLeftovers: boolean }
   /** Follows a `done` with `hasLeftovers` once that work has ended. */
   | { type: "idle" };

@@ -1,10 +1,13 @@
 // Runs inside a job process: takes one call at a time from the worker, and returns its reports.
 
+import type { ChildProcess } from "node:child_process";
+import { subscribe } from "node:diagnostics_channel";
 import { sleep } from "../../duration.js";
 import type { Handler } from "../../handler.js";
 import { Snooze } from "../../outcomes.js";
 import { attempt } from "../attempt.js";
 import { describe } from "../describe.js";
+import { descendantsOf, infoOf, leadsGroup } from "../process-tree.js";
 import type { Delivery, Report } from "../protocol.js";
 import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
@@ -51,6 +54,8 @@ class Runner {
   readonly #link: JobLink = {
     ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
     onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
+    // The signal may end a shell, after which nothing leads to its commands.
+    beforeStop: () => send({ type: "subprocesses", found: descendantsOf([process.pid]) }),
   };
   /** The memory that earlier jobs have left. The watchdog does not count it against the running one. */
   readonly #leftBytes = new BigInt64Array(new SharedArrayBuffer(8));
@@ -65,6 +70,8 @@ class Runner {
   async listen(): Promise<void> {
     const isWatched = startWatchdog(this.#assignment, this.#leftBytes);
     watchUncaught({ isAlone: true });
+    // A subprocess has no id yet when it is announced.
+    subscribe("child_process", (message) => process.nextTick(reportIfDetached, (message as { process: ChildProcess }).process));
     // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
     for (const signal of ["SIGTERM", "SIGINT"]) process.on(signal, () => {});
     process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
@@ -103,7 +110,11 @@ class Runner {
     this.#jobs = [];
     const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
-    if (wasStopped || hasFailed) await flushTelemetry(handler.source);
+    if (wasStopped || hasFailed) {
+      // The flush and the wait for leftovers may outlast the timeout, which must not replace a handler's own outcome.
+      send({ type: "decided", reports: new Map(jobs.filter(({ stopReason }) => !stopReason).map(({ lease }) => [lease, reports.get(lease)])) });
+      await flushTelemetry(handler.source);
+    }
     const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources.length)));
     const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
     Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));
@@ -127,6 +138,11 @@ async function recordEarly(handler: Handler, job: RunningJob): Promise<void> {
   job.telemetry.end(job, { ok: false, error: job.firstStopReason });
   await flushTelemetry(handler.source);
   send({ type: "recorded", lease: job.lease });
+}
+
+function reportIfDetached({ pid }: ChildProcess): void {
+  const info = pid !== undefined && leadsGroup(pid) && infoOf(pid);
+  if (info) send({ type: "subprocesses", found: [info] });
 }
 
 /** A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections would be reused. */

@@ -7,14 +7,17 @@ import { type Draft, draftOf, type JobRequest } from "../../job-type.js";
 import { byteLength } from "../../json.js";
 import { STEP_NAME_BYTES_MAX, stepName } from "../../limits.js";
 import { validate } from "../../schema.js";
-import { lacksKey } from "../../versions.js";
+import { lacksKey, refusesLongDigest } from "../../versions.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
 import type { Parent } from "../../workflow/backend.js";
-import { canonicalJson } from "../../workflow/canonical-json.js";
+import { digestOf, digestsAgree } from "../../workflow/digest.js";
 import type { Operation, StepRun } from "./run.js";
 import { outcomeOf } from "./waits.js";
 
 const NODE = "jobs";
+const OTHER_CHILDREN =
+  "has other jobs than in an earlier run, or has them in another order; compute their data in a step, " +
+  "or if a deployment has changed the values that they get, keep the old values for the jobs that have already started them";
 
 /** The server has a batch for this wait, with other jobs. */
 class OtherChildren extends Error {}
@@ -31,8 +34,7 @@ export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], 
     });
     const { on = "success" } = options;
     const digest = digestOf(drafts);
-    const failAsChanged = (cause?: unknown): Promise<never> =>
-      run.fail(new Error(`${operation.label} has other jobs than in an earlier run, or has them in another order; compute their data in a step`, { cause }));
+    const failAsChanged = (cause?: unknown): Promise<never> => run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
     const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts);
     const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
     const { result, digest: earlier, error = "the signal with this name was not sent by the batch" } = Object(signal);
@@ -41,7 +43,7 @@ export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], 
       run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${result.length}; compute their data in a step`);
     }
     // The batches of older versions have no digest.
-    if (typeof earlier === "string" && earlier !== digest) return failAsChanged();
+    if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
     return checkedResults(result, drafts, on === "end");
   });
 }
@@ -64,12 +66,6 @@ function waitNameOf(name: string, { turn }: Operation): string {
   return byteLength(whole) <= STEP_NAME_BYTES_MAX ? whole : `runAll@${createHash("sha256").update(whole).digest("hex")}`;
 }
 
-function digestOf(drafts: Draft[]): string {
-  const hash = createHash("sha256");
-  for (const { kind, options, json } of drafts) hash.update(`${JSON.stringify([kind, options.queue])}${canonicalJson(json)}\n`);
-  return hash.digest("hex");
-}
-
 /** Every request can be repeated, so a run continues where a crash has ended the one before. */
 async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[]): Promise<void> {
   for (const draft of drafts) await checkedJob(draft);
@@ -77,8 +73,8 @@ async function startChildren({ producer, backend: { workflows: backend } }: Step
   let isOldServer = false;
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
     if (hasCode(error, "conflict")) throw new OtherChildren(error.message, { cause: error });
-    if (!lacksKey(error)) throw error;
-    isOldServer = true;
+    isOldServer = lacksKey(error);
+    if (!isOldServer && !refusesLongDigest(error)) throw error;
     return backend.start({ parent: { ...parent, digest: undefined }, nodes });
   });
   try {

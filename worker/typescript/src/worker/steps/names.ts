@@ -2,7 +2,7 @@
 
 import { stepName } from "../../limits.js";
 import type { Keys } from "../../workflow/additions.js";
-import type { Table } from "./values.js";
+import type { Known, Table } from "./values.js";
 
 /** The number of names that the server deletes in one commit. */
 const TURN_NAMES_MAX = 1_000;
@@ -17,11 +17,22 @@ export class Turn {
   /** The series whose positions the loop must save. */
   readonly series = new Set<string>();
   readonly batchKeys = new Map<string, Keys>();
+  /** A signal that the turn has taken and cannot delete, so that the next turn would take it again. */
+  keptSignal: string | undefined;
   hasEnded = false;
+  readonly #beganAt: number;
 
-  constructor(outer: Turn | undefined, loop: string, number: number) {
+  /** `record` is the step of the loop, if it has one. */
+  constructor(outer: Turn | undefined, loop: string, number: number, record: Known | undefined) {
     this.outer = outer;
+    // A record that this run has saved is newer than all loaded entries.
+    this.#beganAt = record ? (record.at ?? Infinity) : outer ? outer.#beganAt : -Infinity;
     this.suffix = `${outer?.suffix ?? ""}@${loop}:${number}`;
+  }
+
+  /** Returns whether an entry is left from before this turn, as when other code has finished the turn that wrote it. */
+  isNewerThan({ at }: Known): boolean {
+    return at !== undefined && at < this.#beganAt;
   }
 
   /** Throws a `TypeError` if the turn has too many names. */
@@ -32,10 +43,12 @@ export class Turn {
   }
 }
 
-/** The number of calls of `receive`, and the number of signals that they have returned. */
+/** The number of the last wait of `receive`, and the highest number of a signal that it has returned. */
 export type SeriesPosition = [calls: number, received: number];
 
 export const isPosition = (value: unknown): value is SeriesPosition => Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
+
+export const later = (one: SeriesPosition, other: SeriesPosition): SeriesPosition => [Math.max(one[0], other[0]), Math.max(one[1], other[1])];
 
 export class Names {
   readonly #series = new Map<string, SeriesPosition>();
@@ -57,6 +70,11 @@ export class Names {
     if (!this.#methods.waits.has(signal)) turn?.add("waits", signal);
   }
 
+  /** Marks the turns that cannot delete a consumed signal. Call it after `consume`. */
+  markIfKept(signal: string, turn: Turn | undefined): void {
+    for (let own = turn; own && !own.used.waits.has(signal); own = own.outer) own.keptSignal ??= signal;
+  }
+
   free(table: Table, names: Iterable<string>): void {
     for (const name of names) this.#methods[table].delete(name);
   }
@@ -65,8 +83,9 @@ export class Names {
     return this.#series.get(series) ?? [0, 0];
   }
 
-  setPosition(series: string, position: SeriesPosition, turn: Turn | undefined): void {
-    this.#series.set(series, position);
+  /** A position never goes back. The record of a loop is behind it if a deployment has added a `receive` before the loop. */
+  advance(series: string, position: SeriesPosition, turn: Turn | undefined): void {
+    this.#series.set(series, later(this.positionOf(series), position));
     for (let own = turn; own; own = own.outer) own.series.add(series);
   }
 }

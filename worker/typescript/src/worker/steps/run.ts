@@ -14,6 +14,7 @@ import { mayBeInTransaction } from "../transactions.js";
 import { watch } from "../watched-promise.js";
 import { Names, type Turn } from "./names.js";
 import { currentPlace, type Operation, type Place } from "./place.js";
+import { UnreadSignals } from "./stored-series.js";
 import { StepValues, type Table } from "./values.js";
 
 export type { Operation };
@@ -34,6 +35,7 @@ export class StepRun {
   readonly producer: Producer;
   readonly backend: StepBackend;
   readonly values: StepValues;
+  readonly unread: UnreadSignals;
   readonly names = new Names();
   /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
   readonly batchKeys = new Map<string, Keys>();
@@ -66,6 +68,7 @@ export class StepRun {
     this.producer = producer;
     this.backend = backend;
     this.values = new StepValues(backend, "windlass-steps" in job.headers);
+    this.unread = new UnreadSignals(this.values);
     this.onCancelState = job.headers[ON_CANCEL_HEADER];
   }
 

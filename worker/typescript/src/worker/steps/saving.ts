@@ -8,13 +8,15 @@ import { lacksKey, tooOld } from "../../versions.js";
 import type { Forget } from "../step-backend.js";
 import { mayBeInTransaction, watchStep } from "../transactions.js";
 import { failureIn } from "./failure.js";
+import type { Turn } from "./names.js";
 import type { Operation, StepRun } from "./run.js";
+import type { Known } from "./values.js";
 
 export function step(run: StepRun, name: string, work: () => unknown): Promise<unknown> {
   return run.begin("step", name, async (operation) => {
     claimStep(run, operation, name, work);
     try {
-      const json = await run.exclusiveOfWaits(operation, async () => (await savedValue(run, name)) ?? runStep(run, operation, name, work));
+      const json = await run.exclusiveOfWaits(operation, async () => (await savedValue(run, name, operation.turn)) ?? runStep(run, operation, name, work));
       run.failedSteps.delete(name);
       return run.decode(name, json);
     } catch (error) {
@@ -51,13 +53,19 @@ export function claimStep(run: StepRun, operation: Operation, name: string, work
   if (typeof work !== "function") run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
 }
 
-export async function savedJson(run: StepRun, name: string): Promise<string | undefined> {
-  return (await run.values.get("steps", name))?.json;
+/** With `turn`, a step from before that turn counts as absent. */
+export async function savedStep(run: StepRun, name: string, turn?: Turn): Promise<Known | undefined> {
+  const known = await run.values.get("steps", name);
+  return known && turn?.isNewerThan(known) ? undefined : known;
+}
+
+export async function savedJson(run: StepRun, name: string, turn?: Turn): Promise<string | undefined> {
+  return (await savedStep(run, name, turn))?.json;
 }
 
 /** Like `savedJson`, but a failure of `tryStep` counts as absent. */
-async function savedValue(run: StepRun, name: string): Promise<string | undefined> {
-  const json = await savedJson(run, name);
+async function savedValue(run: StepRun, name: string, turn?: Turn): Promise<string | undefined> {
+  const json = await savedJson(run, name, turn);
   return failureIn(json) ? undefined : json;
 }
 
@@ -110,7 +118,7 @@ export async function store(run: StepRun, operation: Operation, name: string, js
     if (!hasCode(error, "http") && !hasCode(error, "too_large")) throw error;
     run.refuse(`${JSON.stringify(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
   }
-  if (forget || !run.values.hasStep(name)) run.job.hasAdvanced = true;
+  if (forget || !run.values.hasStep(name)) [run.job.hasAdvanced, run.job.hasEnqueued] = [true, false];
   if (forget) run.values.forget(forget);
   run.values.set(name, "saved", json);
 }

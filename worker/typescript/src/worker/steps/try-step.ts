@@ -7,6 +7,7 @@ import { boundedDuration } from "../../limits.js";
 import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
 import type { TryStepOptions } from "../../steps.js";
 import { describe } from "../describe.js";
+import { waitsForRoom } from "../no-room.js";
 import { encodeFailure, failureIn } from "./failure.js";
 import type { StepRun } from "./run.js";
 import { claimStep, runStep, savedJson } from "./saving.js";
@@ -31,13 +32,13 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     let afterMs: number | undefined;
     const record = (failures: number, error: unknown): string => {
       // These end the run, and say nothing about the step.
-      if (run.job.stopReason || error instanceof Snooze || hasCode(error, "stale_lease")) throw error;
+      if (run.job.stopReason || error instanceof Snooze || waitsForRoom(run.job, error) || hasCode(error, "stale_lease")) throw error;
       run.warn(`${operation.label} failed in attempt ${failures} of ${attempts}: ${describe(error)}`);
       afterMs = error instanceof Retry ? error.afterMs : undefined;
       const isLast = failures >= attempts || error instanceof Dead;
       return encodeFailure({ failures, error: textOf(error), wait: isLast ? null : `retry-${crypto.randomUUID().slice(0, 8)}` });
     };
-    for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name)); ; ) {
+    for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn)); ; ) {
       const failure = failureIn(json);
       if (json !== undefined && !failure) return run.decode(name, json);
       if (failure?.wait === null) throw new StepFailed(name, failure.error, run.job.id);

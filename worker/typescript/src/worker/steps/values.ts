@@ -14,11 +14,17 @@ export type Table = keyof Forget;
 export interface Known {
   state: StepJson["state"];
   json: string;
+  /** When it was written. Only an entry that was loaded, and that this run has not replaced, has it. */
+  at: number | undefined;
 }
+
+/** A handler cannot limit the unread signals of a series, so the server does, and they do not count here. */
+const isCounted = (table: Table, name: string): boolean => table === "steps" || !/#\d+$/.test(name);
 
 export class StepValues {
   readonly #backend: StepBackend;
   readonly #known: Record<Table, Map<string, Known>> = { steps: new Map(), waits: new Map() };
+  #count = 0;
   #bytes = 0;
   #loading: Promise<void> | undefined;
 
@@ -30,7 +36,7 @@ export class StepValues {
 
   /** Loads all steps at the first call. */
   async get(table: Table, name: string): Promise<Known | undefined> {
-    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value }) => this.set(name, state, stringifyExactly(value))));
+    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value, at }) => this.set(name, state, stringifyExactly(value), at)));
     await this.#loading;
     return this.#known[table].get(name);
   }
@@ -45,24 +51,25 @@ export class StepValues {
     return this.#known[table];
   }
 
-  set(name: string, state: Known["state"], json: string): void {
+  set(name: string, state: Known["state"], json: string, at?: number): void {
     const table = state === "saved" ? "steps" : "waits";
     this.#bytes += this.#growth(table, name, json);
-    this.#known[table].set(name, { state, json });
+    if (this.#isNew(table, name)) this.#count++;
+    this.#known[table].set(name, { state, json, at });
   }
 
   forget(names: Forget): void {
     for (const table of ["steps", "waits"] as const) {
       for (const name of names[table]) {
         this.#bytes += this.#growth(table, name, "");
-        this.#known[table].delete(name);
+        if (this.#known[table].delete(name) && isCounted(table, name)) this.#count--;
       }
     }
   }
 
   /** Throws a `TypeError` if the job has no room for this value. */
   checkRoom(table: Table, name: string, json: string): void {
-    if (!this.#known[table].has(name) && this.#known.steps.size + this.#known.waits.size >= STEPS_MAX) {
+    if (this.#isNew(table, name) && this.#count >= STEPS_MAX) {
       throw new TypeError(`${JSON.stringify(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`);
     }
     if (this.#bytes + this.#growth(table, name, json) > STEPS_BYTES_MAX) {
@@ -70,7 +77,11 @@ export class StepValues {
     }
   }
 
+  #isNew(table: Table, name: string): boolean {
+    return isCounted(table, name) && !this.#known[table].has(name);
+  }
+
   #growth(table: Table, name: string, json: string): number {
-    return byteLength(json) - byteLength(this.#known[table].get(name)?.json ?? "");
+    return isCounted(table, name) ? byteLength(json) - byteLength(this.#known[table].get(name)?.json ?? "") : 0;
   }
 }

@@ -5,12 +5,14 @@ import type { Duration } from "../../duration.js";
 import { hasCode } from "../../errors.js";
 import { stringifyExactly } from "../../json.js";
 import { boundedDuration, seriesName, stepName } from "../../limits.js";
+import { shellWord } from "../../outcomes.js";
 import type { Producer } from "../../producer.js";
 import { checkSchema, validate } from "../../schema.js";
 import type { WaitOptions } from "../../steps.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
-import { positionInCompensation } from "./series.js";
+import { nextCall, positionInCompensation } from "./series.js";
+import { numberIn } from "./stored-series.js";
 
 /** The server's limit for one wait. */
 const SIGNALS_MAX = 16;
@@ -48,6 +50,7 @@ export function waitForFirst(run: StepRun, name: string, given: readonly string[
     if (signals.length < 1 || signals.length > SIGNALS_MAX) run.refuse(`${operation.label} takes 1 to ${SIGNALS_MAX} signals, not ${signals.length}`);
     if (signals.includes(name)) run.refuse(`${operation.label} has the name of one of its signals; give the wait a name of its own`);
     const first = await firstOf(run, operation, name, signals, timeoutOf(run, operation, options));
+    if (first) run.names.markIfKept(first.signal, operation.turn);
     return first && { name: first.signal, value: await checkedValue(first.signal, first.value, options) };
   });
 }
@@ -56,11 +59,16 @@ export function receive(run: StepRun, series: string, options: WaitOptions = {})
   return run.beginWait("receive", series, async (operation) => {
     run.checked(() => seriesName(series));
     const [calls, received] = operation.isCompensation ? await positionInCompensation(run, operation, series) : run.names.positionOf(series);
-    const [name, next] = [`${series}@${calls + 1}`, `${series}#${received + 1}`];
+    const call = await nextCall(run, operation, series, calls);
+    const name = `${series}@${call}`;
     run.claim(operation, "waits", name);
-    run.names.setPosition(series, [calls + 1, received], operation.turn);
-    const first = await firstOf(run, operation, name, [next], timeoutOf(run, operation, options));
-    if (first?.signal === next) run.names.setPosition(series, [calls + 1, received + 1], operation.turn);
+    run.names.advance(series, [call, received], operation.turn);
+    // A wait that has an outcome replays it, whichever signal that is.
+    const [following, next] = [received + 1, run.unread.next(series, received)].map((number) => `${series}#${number}`);
+    // The steps are loaded in pages, which can miss a signal and include a later one.
+    const mayBeMissed = following !== next && !(await run.values.get("waits", following));
+    const first = await firstOf(run, operation, name, mayBeMissed ? [next, following] : [next], timeoutOf(run, operation, options));
+    if (first) run.names.advance(series, [call, numberIn(first.signal, `${series}#`)], operation.turn);
     return first && checkedValue(series, first.value, options);
   });
 }
@@ -69,6 +77,11 @@ export function receive(run: StepRun, series: string, options: WaitOptions = {})
 export async function outcomeOf(run: StepRun, operation: Operation, name: string, wait: Wait): Promise<unknown> {
   const known = await run.values.get("waits", name);
   if (known?.state === "signalled") return run.decode(name, known.json);
+  // The server would return the old timeout, or keep the old deadline.
+  if (known && operation.turn?.isNewerThan(known)) {
+    const advice = `give it another name, or use \`windlass job reset ${run.job.id} --wait ${shellWord(name)}\`, and retry the job`;
+    run.refuse(`${operation.label} has the name of a wait from before this turn of the loop; ${advice}`);
+  }
   if (known?.state === "timed_out") return undefined;
   run.checked(() => run.values.checkRoom("waits", name, ""));
   run.checkMayWait(operation);

@@ -12,9 +12,9 @@ import { largestBacklog, Session } from "./session.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
 // With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
-const connect = ({ urls, headers }: Endpoint): Connection => new Connection({ urls, headers: { ...headers, "windlass-timeouts": "worker" } }, httpTransport);
+const connect = (endpoint: Endpoint): Connection => new Connection({ ...endpoint, headers: { ...endpoint.headers, "windlass-timeouts": "worker" } }, httpTransport);
 const settings = workerData as ThreadSettings;
-const sessions = settings.endpoints.map((endpoint) => new Session(connect(endpoint), post, settings));
+const sessions = settings.endpoints.map((endpoint, namespace) => new Session(connect(endpoint), namespace, post, settings));
 const blockedStop = settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];

@@ -7,6 +7,7 @@ import type { Log } from "../../log.js";
 import { type Claim, createCells, take } from "../claim.js";
 import { type Backlog, type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, type ThreadSettings } from "../protocol.js";
 import { ask, isFromProxy, isRefusedForGood } from "./proxy.js";
+import { ProgressRequests } from "./progress.js";
 import { Reporter, shouldRetry } from "./reporter.js";
 
 /** Set by `build.js`. */
@@ -45,11 +46,16 @@ export function largestBacklog(all: Backlog[]): Backlog {
 
 export class Session implements Calls {
   readonly #connection: Connection;
+  /** The index of the namespace. */
+  readonly #namespace: number;
   readonly #post: (message: FromThread) => void;
   readonly #log: Log = (level, message) => this.#post({ type: "log", level, message });
   readonly #reporter: Reporter;
+  readonly #progress = new ProgressRequests();
   readonly #leases = new Map<string, Held>();
   readonly #workers = new Set<string>();
+  /** For each worker id of the main thread: the id that the server gets, and the token with which it was first used. */
+  readonly #identities = new Map<string, { id: string; token: string | undefined }>();
   readonly #settings: ThreadSettings;
   #heartbeatMs = 1_000;
   #leaseMs = 8_000;
@@ -57,7 +63,8 @@ export class Session implements Calls {
   #fetchFailures = 0;
   #isServerAway = false;
 
-  constructor(connection: Connection, post: (message: FromThread) => void, settings: ThreadSettings) {
+  constructor(connection: Connection, namespace: number, post: (message: FromThread) => void, settings: ThreadSettings) {
+    this.#namespace = namespace;
     this.#settings = settings;
     this.#connection = connection;
     this.#post = post;
@@ -70,12 +77,21 @@ export class Session implements Calls {
 
   async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
     await this.#reporter.room();
-    const body = JSON.stringify({ ...request, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
+    const { id: worker, token } = this.#identities.get(request.worker) ?? { id: request.worker, token: this.#token };
+    this.#identities.set(request.worker, { id: worker, token });
+    const body = JSON.stringify({ ...request, worker, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
     try {
       response = await ask(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS);
     } catch (error) {
-      if (!shouldRetry(error) && !(hasBeenServed && isFromProxy(error))) throw error;
+      // An id belongs to the old token until the server has removed that token's workers.
+      if (hasCode(error, "denied") && token !== this.#token) {
+        this.#identities.set(request.worker, { id: crypto.randomUUID(), token: this.#token });
+        return undefined;
+      }
+      // Before the first fetch, the cause is more likely a wrong URL.
+      const isDeleted = this.#workers.size > 0 && this.#noteIfDeleted(error);
+      if (!isDeleted && !shouldRetry(error) && !(hasBeenServed && isFromProxy(error))) throw error;
       // A single failure may be only an idle connection that was closed, or one node of several.
       if (++this.#fetchFailures > this.#connection.endpoint.urls.length && !this.#isServerAway) {
         this.#isServerAway = true;
@@ -89,14 +105,24 @@ export class Session implements Calls {
     const { text, body: fetched } = response;
     this.#heartbeatMs = fetched.heartbeat_ms;
     this.#leaseMs = fetched.lease_ms;
-    this.#workers.add(request.worker);
+    this.#workers.add(worker);
     const cells = createCells(fetched.jobs.length);
     const now = performance.now();
     for (const [index, { id, lease, timeout_ms, max_attempts }] of fetched.jobs.entries()) {
       const startBy = now + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
-      this.#leases.set(lease, { id, lease, worker: request.worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, hasOneAttempt: max_attempts === 1, isReported: false });
+      this.#leases.set(lease, { id, lease, worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, hasOneAttempt: max_attempts === 1, isReported: false });
     }
     return { text, cells };
+  }
+
+  #noteIfDeleted(error: unknown): boolean {
+    if (!hasCode(error, "unknown_namespace")) return false;
+    this.#post({ type: "deleted", namespace: this.#namespace });
+    return true;
+  }
+
+  get #token(): string | undefined {
+    return this.#connection.endpoint.headers.authorization;
   }
 
   holds(lease: string): boolean {
@@ -146,8 +172,12 @@ export class Session implements Calls {
     await Promise.allSettled([...this.#workers].map((id) => this.#connection.send(request(id), LEAVE_TIMEOUT_MS)));
   }
 
-  async progress(lease: string, percent: number, message: string): Promise<LeaseState> {
+  progress(lease: string, percent: number, message: string): Promise<LeaseState> {
     const request = { method: "POST", path: `/jobs/${this.#leases.get(lease)?.id}/progress`, body: JSON.stringify({ lease, percent, message }) };
+    return this.#progress.submit(lease, () => this.#sendProgress(request));
+  }
+
+  async #sendProgress(request: Request): Promise<LeaseState> {
     try {
       return (await ask<{ state: LeaseState }>(this.#connection, { ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)).body.state;
     } catch (error) {
@@ -253,6 +283,7 @@ export class Session implements Calls {
       }
       response.body.leases.forEach(({ state }, index) => this.#update(leases[index], state));
     } catch (error) {
+      this.#noteIfDeleted(error);
       // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may succeed.
       if (hasCode(error, "unauthenticated")) leases.forEach((held) => this.#update(held, "lost"));
     }

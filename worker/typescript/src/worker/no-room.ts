@@ -1,0 +1,26 @@
+// Lets a job wait if its handler has met a quota or a length limit, so that accepted work does not die of either.
+
+import { PartlyEnqueued, QueueFull, StoreFull } from "../errors.js";
+import { Snooze } from "../outcomes.js";
+import type { RunningJob } from "./running-job.js";
+
+const DELAY_MS_MIN = 5_000;
+const DELAY_MS_MAX = 600_000;
+
+/** Replaces the handler's error, which is its `cause`. */
+export class NoRoom extends Snooze {
+  constructor(job: RunningJob, cause: unknown) {
+    // A snooze is not counted anywhere, so the backoff grows with the job's age.
+    const quarterMs = (Date.now() - job.enqueuedAt.getTime()) / 4;
+    super(Math.min(Math.max(quarterMs, DELAY_MS_MIN), DELAY_MS_MAX), { cause });
+  }
+}
+
+/**
+ * Returns whether this error snoozes the job. Snoozes are not counted, so the run must be safe to repeat without end. That excludes
+ * a job with one attempt, and a run that would enqueue the same jobs again.
+ */
+export function waitsForRoom(job: RunningJob, error: unknown): boolean {
+  const refusal = error instanceof PartlyEnqueued ? error.cause : error;
+  return (refusal instanceof StoreFull || refusal instanceof QueueFull) && job.maxAttempts > 1 && !job.hasEnqueued && !job.stopReason;
+}

@@ -1,0 +1,58 @@
+// Describes the jobs of `runAll` in parts, so that a later run notices other jobs, but accepts a new field, kind or queue.
+//
+// A digest is `name:value` pairs, joined by commas. The server compares two digests in the same way as `digestsAgree`.
+
+import { createHash, type Hash } from "node:crypto";
+import type { Draft } from "../job-type.js";
+import { parseValue } from "../json.js";
+
+/** With the pairs for the number and the kinds, a digest then stays within the server's 1,024 bytes. */
+const PATHS_MAX = 62;
+const NAME_DIGITS = 6;
+const VALUE_DIGITS = 8;
+
+/** The salt keeps the digests of different languages from being compared, because they encode payloads differently. */
+const newHash = (): Hash => createHash("sha256").update("ts");
+
+/** Returns pairs for the number of jobs, the order of their kinds, and each path to a scalar in the payloads. */
+export function digestOf(drafts: readonly Draft[]): string {
+  const kinds = drafts.map(({ kind }) => kind);
+  const ranks = new Map([...new Set(kinds)].map((kind, rank) => [kind, rank]));
+  const paths = new Map<string, Hash>();
+  for (const [index, { kind, json }] of drafts.entries()) {
+    const scalars = new Map<string, string[]>();
+    visitScalars(parseValue("the payload", json, { bigint: true }), String(ranks.get(kind)), (path, text) => {
+      if (!paths.has(path) && paths.size < PATHS_MAX) paths.set(path, newHash());
+      if (!paths.has(path)) return;
+      if (!scalars.has(path)) scalars.set(path, []);
+      scalars.get(path)?.push(text);
+    });
+    // Sorting hides the order of an array, which may come from a set.
+    for (const [path, texts] of scalars) paths.get(path)?.update(`${index}[${texts.sort().join(",")}]`);
+  }
+  const parts: [string, Hash][] = [
+    ["count", newHash().update(String(drafts.length))],
+    [`kinds${JSON.stringify([...ranks.keys()].sort())}`, newHash().update(JSON.stringify(kinds))],
+    ...paths,
+  ];
+  // If the short names of two parts collide, only one stays. Otherwise the digest would disagree with itself.
+  const pairs = new Map(parts.map(([name, value]) => [newHash().update(name).digest("hex").slice(0, NAME_DIGITS), value.digest("hex").slice(0, VALUE_DIGITS)]));
+  return [...pairs].map((pair) => pair.join(":")).join(",");
+}
+
+/** Returns whether every name that both digests have has the same value. The digest of an older version has no pairs. */
+export function digestsAgree(stored: string, current: string): boolean {
+  const values = new Map(pairsOf(current));
+  return pairsOf(stored).every(([name, value]) => (values.get(name) ?? value) === value);
+}
+
+function pairsOf(digest: string): [name: string, value: string][] {
+  return digest.includes(":") ? digest.split(",").map((pair) => pair.split(":") as [string, string]) : [];
+}
+
+/** Visits members in sorted order. The positions in an array are not part of a path. */
+function visitScalars(value: unknown, path: string, visit: (path: string, json: string) => void): void {
+  if (typeof value !== "object" || value === null) visit(path, typeof value === "bigint" ? String(value) : JSON.stringify(value));
+  else if (Array.isArray(value)) for (const element of value) visitScalars(element, path, visit);
+  else for (const key of Object.keys(value).sort()) visitScalars(Reflect.get(value, key), path + JSON.stringify(key), visit);
+}
