@@ -14,12 +14,12 @@ from workers import LANGUAGES, Workers
 
 #: The effects that a job of each kind has had when it succeeds.
 EFFECTS = {"send": ["send"], "order": ["reserve", "charge", "ship"], "block": ["block"]}
-RETENTION_MS = 3_600_000
 
 
 class Drill:
     def __init__(self, stack: contextlib.ExitStack, binary: Path, directory: Path, needs: set[str], seed: int) -> None:
         self.random = random.Random(seed)
+        self.retention_ms = 3_600_000
         self.servers = Servers(stack, binary, directory, needs)
         nodes = self.servers.nodes
         self.proxies = [Proxy(node.http) for node in nodes] if "proxy" in needs else []
@@ -34,7 +34,7 @@ class Drill:
 
     def job(self, language: str, kind: str, ms: int, **options: Any) -> dict[str, Any]:
         payload = ms if language == "rust" else {"ms": ms}
-        return {"queue": language, "kind": kind, "payload": payload, "retention_ms": RETENTION_MS, **options}
+        return {"queue": language, "kind": kind, "payload": payload, "retention_ms": self.retention_ms, **options}
 
     def enqueue(self, jobs: list[dict[str, Any]]) -> None:
         for job in jobs:
@@ -49,7 +49,7 @@ class Drill:
             self.servers.request("PUT", f"/schedules/{language}", {"every_ms": 2_000, **self.job(language, "send", 10)})
             nodes = {"a": self.job(language, "order", 3_000), "b": self.job(language, "send", 500, after=["a"])}
             self.servers.request("POST", "/workflows", {"name": language, "nodes": nodes})
-        self._orders.place(RETENTION_MS)
+        self._orders.place(self.retention_ms)
         for delay_ms in [*range(9_000, 0, -1_500), 0, 0]:
             for language in LANGUAGES:
                 kinds = [("send", 20), ("send", 1), ("order", 20)]
@@ -65,11 +65,7 @@ class Drill:
             until(f"workflow {language} succeeds", lambda: self._state(f"/workflows/{language}") == "succeeded")  # noqa: B023
         until("all jobs have ended", lambda: all(job["state"] in ("succeeded", "dead") for job in self._jobs()))
         jobs = {job["id"]: job for job in self._jobs()}
-        ledger: dict[str, list[tuple[str, int]]] = collections.defaultdict(list)
-        for line in self.workers.ledger.read_text().splitlines():
-            id, effect, pid = line.split()
-            ledger[id].append((effect, int(pid)))
-        ended = self.workers.killed | {pid for lines in ledger.values() for effect, pid in lines if effect == "crash"}
+        ledger, ended = self.read_ledger()
         findings = [f"the confirmed job {id} is missing" for id in self._confirmed if id not in jobs]
         for id, job in jobs.items():
             about = f"{job['queue']} {job['kind']} {id}"
@@ -78,6 +74,15 @@ class Drill:
         if findings:
             raise Violation("\n".join(findings))
         return len(jobs)
+
+    def read_ledger(self) -> tuple[dict[str, list[tuple[str, int]]], set[int]]:
+        """Returns the effects of each job with their processes, and the processes that crashed or were killed."""
+        ledger: dict[str, list[tuple[str, int]]] = collections.defaultdict(list)
+        for line in self.workers.ledger.read_text().splitlines():
+            id, effect, pid = line.split()
+            ledger[id].append((effect, int(pid)))
+        crashed = {pid for lines in ledger.values() for effect, pid in lines if effect == "crash"}
+        return ledger, self.workers.killed | crashed
 
     def _state(self, path: str) -> str:
         return str(self.servers.request("GET", path)["state"])

@@ -61,7 +61,7 @@ class Orders:
         if self._orders[id].cancellation == effect:
             self._send(id, "cancel")
 
-    def check(self) -> list[str]:
+    def check(self, needs_all_endings: bool = True) -> list[str]:
         """Waits until all orders have ended, and returns the findings."""
         for request in self._requests:
             request.result()
@@ -80,7 +80,7 @@ class Orders:
             ("succeeded", "charge", "refund"),
             ("cancelled", "charge", "refund"),
         ):
-            if not endings[ending]:
+            if needs_all_endings and not endings[ending]:
                 findings.append(f"no order is {ending[0]} after {' and '.join(ending[1:])}, only {dict(endings)}")
         return findings
 

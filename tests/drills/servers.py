@@ -76,9 +76,11 @@ class Node:
             self._command += [f"--{flag}", f"127.0.0.1:{port}"]
         self.start()
 
-    def start(self) -> None:
+    def start(self, **variables: str) -> None:
         with self._log.open("a") as log:
-            self.process = subprocess.Popen(self._command, stdout=log, stderr=log, cwd=self._log.parent)
+            self.process = subprocess.Popen(
+                self._command, stdout=log, stderr=log, cwd=self._log.parent, env=os.environ | variables
+            )
         until(f"{self.name} responds", lambda: self.request("GET", "/queues", None) is not None)
 
     def kill(self) -> None:
@@ -93,12 +95,16 @@ class Node:
             with _opener.open(request, timeout=5) as response:
                 return json.load(response)
         except urllib.error.HTTPError as error:
-            if error.code < 500 and error.code != 429:
+            if error.code < 500 and error.code not in (408, 429):
                 refusal = Conflict if error.code == 409 else Violation
                 raise refusal(f"{method} {path}: {error.read().decode()}") from None
         except OSError:
             pass
         return None
+
+    def download(self, path: str) -> bytes:
+        with _opener.open(f"http://127.0.0.1:{self.http}/api/v1{path}", timeout=TIMEOUT) as response:
+            return bytes(response.read())
 
 
 class Servers:
@@ -110,7 +116,9 @@ class Servers:
         if "small disk" in needs:
             subprocess.run(["mount", "-t", "tmpfs", "-o", "size=300m", "tmpfs", self.disk], check=True)
             stack.callback(lambda: subprocess.run(["umount", self.disk], check=True))
-        stores = [["--data-dir", str(self.disk / "data")]]
+        #: Holds the embedded store, or the tables of PostgreSQL.
+        self.store_directory = directory / "postgres/base" if "cluster" in needs else self.disk / "data"
+        stores = [["--data-dir", str(self.store_directory)]]
         if "cluster" in needs:
             self.postgres = Postgres(directory)
             self.postgres.start()

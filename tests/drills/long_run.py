@@ -1,0 +1,107 @@
+"""Runs the shop at a steady load with an incident every few minutes, and checks that nothing grows.
+
+Afterwards it restarts the servers with a clock a year ahead, and checks that everything has expired. Exits with 1 if
+a check fails, and then keeps its logs, its ledger and its measurements.
+"""
+
+import argparse
+import contextlib
+import itertools
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from census import census, leftovers
+from drill import Drill
+from incidents import INCIDENTS
+from levels import Levels
+from servers import Violation, until
+from steady_load import SteadyLoad
+from workers import ROOT
+
+#: The incidents that can happen again and again.
+REPEATABLE = ["crashing-job", "killed-worker", "suspended-node", "blocking-job", "deployment"]
+
+
+def cause_incidents(drill: Drill, options: argparse.Namespace, stop: threading.Event) -> None:
+    began, seconds = time.monotonic(), options.minutes * 60
+    names = itertools.cycle(["killed-node", *REPEATABLE] + ["database-outage"] * options.cluster)
+    while (passed := time.monotonic() - began) + options.pause < seconds:
+        if stop.wait(options.pause):
+            return
+        name = next(names)
+        # A restart would hide a leak, so nodes are killed only while the levels are still rising.
+        if name != "killed-node" or passed < seconds / 4:
+            print(f"minute {(time.monotonic() - began) / 60:.0f}: {name}", flush=True)
+            INCIDENTS[name].happen(drill)
+    stop.wait(max(began + seconds - time.monotonic(), 0))
+
+
+def restart_a_year_ahead(drill: Drill) -> list[str]:
+    """Returns what is left in the store and should have expired."""
+    drill.workers.close()
+    before = census(drill.servers.owner())
+    # The command would stay the parent of the server, so only its variables are used.
+    library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
+    # The id of a dead job is remembered from the time of its deletion, so it expires only at the second restart.
+    for days in 366, 368:
+        for node in drill.servers.nodes:
+            node.process.terminate()
+            node.process.wait()
+        for node in drill.servers.nodes:
+            node.start(LD_PRELOAD=library, FAKETIME=f"+{days}d", FAKETIME_DONT_FAKE_MONOTONIC="1")
+        with contextlib.suppress(Violation):
+            until("everything has expired", lambda: not leftovers(census(drill.servers.owner())))
+    after = census(drill.servers.owner())
+    print(f"records: {before.total()} at the end, {after.total()} a year later", flush=True)
+    return leftovers(after)
+
+
+def run(directory: Path, options: argparse.Namespace) -> list[str]:
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
+        drill = Drill(stack, options.binary.resolve(), directory, {"cluster"} if options.cluster else set(), options.seed)
+        stop = threading.Event()
+        load, levels = SteadyLoad(drill, options.seed), Levels(drill.servers, directory / "levels.csv")
+        running = [threads.submit(task, stop) for task in (load.enqueue, load.place_orders, levels.measure)]
+        for task in running:
+            task.add_done_callback(lambda _: stop.set())  # A task ends early only if it fails.
+        try:
+            cause_incidents(drill, options, stop)
+        finally:
+            stop.set()
+        for task in running:
+            task.result()
+        return levels.check() + load.check() + restart_a_year_ahead(drill)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--minutes", type=float, default=120, help="the levels need an hour to settle")
+    parser.add_argument("--pause", type=float, default=180, help="the seconds between two incidents")
+    parser.add_argument("--cluster", action="store_true", help="run three nodes on PostgreSQL instead of one server")
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/release/windlass", help="the server")
+    parser.add_argument("--seed", type=int, default=int(os.environ.get("WINDLASS_SEED", "1")))
+    arguments = parser.parse_args()
+    # The ids that the load chooses would otherwise accumulate for a day.
+    os.environ["WINDLASS_REMEMBER_IDS"] = "10m"
+    directory = Path(tempfile.mkdtemp(prefix="windlass-long-run-"))
+    directory.chmod(0o755)  # PostgreSQL runs under its own account.
+    print(f"logs and measurements are in {directory}", flush=True)
+    try:
+        findings = run(directory, arguments)
+    except Violation as violation:
+        findings = [str(violation)]
+    print("\n".join(["FAILED", *findings]) if findings else "ok")
+    if not findings:
+        shutil.rmtree(directory)
+    return 1 if findings else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
