@@ -35,9 +35,7 @@ pub use cache::ChunkCache;
 pub use feed::{FeedRoom, Hold, QueueLoad};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
-pub use read::{
-    Entry, Page, PageSize, Selection, message_of_request, offset_at, read_cached_page, read_page,
-};
+pub use read::{Entry, Page, PageSize, Selection, find_in_request, offset_at, read_cached_page, read_page};
 pub use readers::{Readers, endangered_below};
 pub use retention::{Trim, expired, is_over_limits, leftovers};
 

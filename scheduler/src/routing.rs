@@ -23,6 +23,7 @@ pub(crate) mod outbox_status;
 mod publish;
 mod publish_many;
 mod publish_request;
+mod reused_keys;
 mod streams;
 mod traffic;
 pub(crate) mod workflow_inbox;

@@ -157,6 +157,22 @@ fn idempotency_key_cannot_be_used_for_another_message() {
 }
 
 #[test]
+fn idempotency_key_cannot_be_used_for_another_batch() {
+    let site = site();
+    let send = |key: &str, last: u64| {
+        // The batch fills several chunks and pages.
+        let message = |n| json!({"topic": "a", "payload": {"n": n, "text": "x".repeat(600_000)}});
+        let body = json!([0, 1, 2, 3, last].map(message));
+        site.send("POST /publish", &[("Idempotency-Key", key)], &body).unwrap().status
+    };
+    assert_eq!([4, 4, 5].map(|last| send("to a stream", last)), [201, 201, 422]);
+    assert_eq!(site.get("/streams/log")["end"], 5);
+    site.ok("DELETE /streams/log", &Value::Null);
+    site.ok("PUT /subscriptions/bound", &json!({"topics": ["a"]}));
+    assert_eq!([4, 4, 5].map(|last| send("to a queue", last)), [201, 201, 422]);
+}
+
+#[test]
 fn stream_receives_job_events_and_the_messages_of_schedules() {
     let site = site();
     site.ok("POST /exchanges/windlass.events/bindings", &json!({"queue": "log", "routing_key": "job.#"}));

@@ -286,21 +286,32 @@ pub fn offset_at(
     Ok(low)
 }
 
-/// Returns the first message of a request that was stored at the time `at`, unless it has been deleted.
+/// Returns the id of a wanted message among the `count` that start with a request, which was stored at the
+/// time `at`. Nothing is found once the request's first message has been deleted.
 ///
 /// # Errors
 /// [`ReadError`] if the store cannot be read.
-pub fn message_of_request(
+pub fn find_in_request(
     store: &dyn Store,
     (stream, bounds): (StreamNo, Bounds),
-    (request, at): (JobId, Timestamp),
-) -> Result<Option<Entry>, ReadError> {
-    let mut offsets = None;
+    (request, at, count): (JobId, Timestamp, usize),
+    is_wanted: impl Fn(&Job) -> bool,
+) -> Result<Option<JobId>, ReadError> {
+    let mut offsets = 0..0;
     each_chunk(store, stream, offset_at(store, stream, bounds, at)?..bounds.end.offset, |chunk| {
-        offsets = (chunk.request == Some(request)).then(|| chunk.first()..chunk.last + 1);
-        offsets.is_none() && chunk.at <= at
+        if chunk.request == Some(request) {
+            offsets = chunk.first()..bounds.end.offset.min(chunk.first() + count as u64);
+        }
+        offsets.is_empty() && chunk.at <= at
     })?;
-    let Some(offsets) = offsets else { return Ok(None) };
-    let size = PageSize { messages: 1, bytes: 0 };
-    Ok(read_page(store, stream, offsets, (&Selection::default(), size))?.entries.pop())
+    let size = PageSize { messages: count, bytes: crate::limits::STREAM_PAGE_BYTES_MAX };
+    while !offsets.is_empty() {
+        let page = read_page(store, stream, offsets.clone(), (&Selection::default(), size))?;
+        let found = page.entries.iter().map(Entry::job).find(|job| is_wanted(job));
+        if found.is_some() || page.entries.is_empty() {
+            return Ok(found.map(|job| job.id));
+        }
+        offsets.start = page.next;
+    }
+    Ok(None)
 }

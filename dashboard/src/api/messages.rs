@@ -10,7 +10,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
-    Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription,
+    ApiError, Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription,
     Subscribe, body,
 };
 
@@ -108,11 +108,22 @@ pub(crate) async fn publish_many(
         }
     }
     if let Some(first) = messages.jobs.first_mut().filter(|_| key.is_some()) {
-        // Streams then remember the request as a whole.
+        // The request is then compared with an earlier one, and streams remember it as a whole.
         first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     (messages.exchange, messages.must_route) = (exchange, must_route);
-    Ok(json(StatusCode::CREATED, &dashboard.call(Request::PublishMany(Box::new(messages))).await?))
+    let is_compared = key.is_some() && messages.jobs.iter().all(|job| job.unique().is_none());
+    let published = dashboard.call(Request::PublishMany(Box::new(messages))).await;
+    Ok(json(StatusCode::CREATED, &published.map_err(|error| problem_of(error, is_compared))?))
+}
+
+/// Converts the error of a publish. If its messages were compared, a conflict means that its key was reused.
+fn problem_of(error: ApiError, is_compared: bool) -> Problem {
+    if !is_compared || error.code != ErrorCode::Conflict {
+        return error.into();
+    }
+    let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The idempotency key was already used");
+    Problem::new(status, "idempotency_key_reused", title, error.message)
 }
 
 /// Publishes a message under the request's idempotency key, if it has one, and refuses the request if the key
@@ -134,13 +145,8 @@ async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Pub
         message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     // Validation is left to the backend, which also counts refused messages.
-    let published: Published = match dashboard.ask(Request::Publish(Box::new(message))).await {
-        Err(error) if is_compared && error.code == ErrorCode::Conflict => {
-            let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The idempotency key was already used");
-            return Err(Problem::new(status, "idempotency_key_reused", title, error.message));
-        }
-        published => published?,
-    };
+    let published = dashboard.ask(Request::Publish(Box::new(message))).await;
+    let published: Published = published.map_err(|error| problem_of(error, is_compared))?;
     Ok(json(StatusCode::CREATED, &published))
 }
 

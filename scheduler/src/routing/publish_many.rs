@@ -12,6 +12,7 @@ use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, T
 use windlass_core::stream::request_id;
 
 use super::publish_request::{Refused, has_job, no_destination};
+use super::reused_keys::KeyedMessages;
 use super::{MessageFacts, Outgoing, Router, Targets};
 use crate::dropped::DropReason;
 
@@ -25,18 +26,23 @@ const ROUTES_MAX: usize = 256;
 #[derive(Default)]
 struct Gathered {
     outgoing: Outgoing,
+    keyed: KeyedMessages,
     /// The routing keys of the messages that have no destination.
     unrouted: Vec<String>,
     /// The first message that a queue has no room for, with that queue's error.
     overflow: Option<(crate::queue::QueueHandle, JobSpec, ApiError)>,
 }
 
-/// Whether a client has chosen ids that it may send again in another batch. Streams must then remember each
-/// of them, which costs a chunk for each message. [`COMPARE`] marks ids that come from one idempotency key.
-fn has_chosen_ids(jobs: &[JobSpec]) -> bool {
+/// Whether the ids come from one idempotency key, which the first message shows with [`COMPARE`].
+fn has_key(jobs: &[JobSpec]) -> bool {
     let options = jobs.first().and_then(|job| job.options.as_deref());
-    options.is_none_or(|options| options.headers.iter().all(|(name, _)| name != COMPARE))
-        && jobs.iter().any(|job| job.id.is_some_and(|id| id.time().is_none()))
+    options.is_some_and(|options| options.headers.iter().any(|(name, _)| name == COMPARE))
+}
+
+/// Whether a client has chosen ids that it may send again in another batch. Streams must then remember each
+/// of them, which costs a chunk for each message.
+fn has_chosen_ids(jobs: &[JobSpec]) -> bool {
+    !has_key(jobs) && jobs.iter().any(|job| job.id.is_some_and(|id| id.time().is_none()))
 }
 
 impl Router {
@@ -59,11 +65,12 @@ impl Router {
     }
 
     async fn try_publish_many(&self, exchange: &str, request: PublishMany) -> Result<Vec<String>, Refused> {
-        let must_route = request.must_route;
-        let Gathered { outgoing, unrouted, overflow } = self.gather(exchange, request)?;
+        let (must_route, count) = (request.must_route, request.jobs.len());
+        let Gathered { outgoing, keyed, unrouted, overflow } = self.gather(exchange, request)?;
         if let Some(routing_key) = unrouted.first().filter(|_| must_route) {
             return Err((DropReason::Unroutable, no_destination(exchange, routing_key)));
         }
+        keyed.compare(self, count).await.map_err(|error| (DropReason::Invalid, error))?;
         // A repeated request adds nothing to a queue that already has its messages.
         if let Some((queue, job, error)) = overflow
             && !has_job(&queue, &job).await
@@ -88,7 +95,7 @@ impl Router {
         }
         self.check_store_room()?;
         let (request, now) = (request_id(&jobs), self.clock().now().wall);
-        let has_chosen_ids = has_chosen_ids(&jobs);
+        let (has_key, has_chosen_ids) = (has_key(&jobs), has_chosen_ids(&jobs));
         let (mut gathered, mut routes) = (Gathered::default(), BTreeMap::new());
         for (index, (routing_key, mut job)) in routing_keys.into_iter().zip(jobs).enumerate() {
             let request = if has_chosen_ids { job.id } else { request };
@@ -111,6 +118,9 @@ impl Router {
                 {
                     gathered.overflow = Some((queue.clone(), job.clone(), error));
                 }
+            }
+            if has_key {
+                gathered.keyed.add(&job, &targets, request);
             }
             let copies = self.copies(&job, &targets.queues);
             gathered.outgoing.add_with_streams(job, copies, (&targets.streams, request));

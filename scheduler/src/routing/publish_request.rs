@@ -9,16 +9,13 @@ use windlass_core::requests::{
     ApiError, ErrorCode, Publish, Published, ROUTING_KEY_BYTES_MAX, TOPIC_EXCHANGE,
 };
 use windlass_core::store::{Space, Write};
-use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
+use super::reused_keys::KeyedMessages;
 use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets};
 use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, busy, store_full};
-
-/// Maximum number of queues that are searched for an earlier message with the same idempotency key.
-const COMPARED_QUEUES_MAX: usize = 8;
 
 /// The cause that is logged for a message without a matching binding.
 const NO_QUEUE: &str = "no queue matches";
@@ -124,7 +121,11 @@ impl Router {
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, Refused> {
-        let Targets { queues, streams, .. } = self.targets_of(job)?;
+        let (targets, mut keyed) = (self.targets_of(job)?, KeyedMessages::default());
+        if is_compared {
+            keyed.add(job, &targets, request);
+        }
+        let Targets { queues, streams, .. } = targets;
         let count = u32::try_from(queues.len() + streams.len()).unwrap_or(u32::MAX);
         if count == 0 && alongside.is_empty() {
             return Ok(count);
@@ -132,10 +133,7 @@ impl Router {
         // Create the copies before the first await. Each copy records its queue's deletion count, so a
         // deletion during the await is detected.
         let copies = self.copies(job, &queues);
-        if is_compared {
-            compare_with_known(job, &queues).await.map_err(|error| (DropReason::Invalid, error))?;
-            self.compare_with_streams(job, &streams).await.map_err(|error| (DropReason::Invalid, error))?;
-        }
+        keyed.compare(self, 1).await.map_err(|error| (DropReason::Invalid, error))?;
         let mut message = Outgoing::default();
         self.check_room(job, &queues, &message)?;
         for (queue, _) in &queues {
@@ -151,18 +149,6 @@ impl Router {
             .await
             .map_err(|error| (DropReason::NotStored, error))?;
         Ok(count)
-    }
-
-    /// Like [`compare_with_known`], for the streams of a message.
-    async fn compare_with_streams(&self, job: &JobSpec, streams: &[StreamNo]) -> Result<(), ApiError> {
-        let Some(id) = job.id else { return Ok(()) };
-        for stream in streams {
-            if let Some(known) = self.known_message(*stream, id).await? {
-                let is_same = known.job().kind == job.kind && known.job().payload == job.payload;
-                return if is_same { Ok(()) } else { Err(reused_key(id)) };
-            }
-        }
-        Ok(())
     }
 
     /// Adds a message to a batch for [`publish_and_wait`](Router::publish_and_wait). A refused message is not
@@ -278,25 +264,4 @@ impl Router {
 pub(super) async fn has_job(queue: &QueueHandle, job: &JobSpec) -> bool {
     let Some(id) = job.id else { return false };
     queue.job(id).await.is_ok_and(|known| known.is_some())
-}
-
-/// Refuses a message whose idempotency key was used for a different message that one of its queues still has.
-async fn compare_with_known(job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Result<(), ApiError> {
-    let Some(id) = job.id else { return Ok(()) };
-    for (queue, _) in queues.iter().take(COMPARED_QUEUES_MAX) {
-        let Some(known) = queue.job(id).await? else { continue };
-        if !known.has_details() {
-            continue;
-        }
-        if known.kind == job.kind && known.payload == job.payload {
-            return Ok(());
-        }
-        return Err(reused_key(id));
-    }
-    Ok(())
-}
-
-fn reused_key(id: JobId) -> ApiError {
-    let text = format!("the Idempotency-Key was already used for a different message ({id}); use a new key");
-    ApiError::new(ErrorCode::Conflict, text)
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use windlass_core::id::JobId;
+use windlass_core::job::Job;
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::store::{ReadError, Store};
 use windlass_core::stream::{
-    Entry, Page, PageSize, Selection, StreamNo, message_of_request, offset_at, read_cached_page,
+    Entry, Page, PageSize, Selection, StreamNo, find_in_request, offset_at, read_cached_page,
 };
 use windlass_core::time::Timestamp;
 
@@ -100,18 +101,20 @@ impl Router {
         self.scan(move |store| offset_at(store, stream, bounds, time)).await
     }
 
-    /// Returns the message with this id, if the stream has it and would recognise its repetition.
-    pub(in crate::routing) async fn known_message(
+    /// Returns the id of a wanted message among the `count` that start with a request, if the stream has that
+    /// request and would recognise its repetition.
+    pub(in crate::routing) async fn find_in_known_request(
         &self,
         stream: StreamNo,
-        id: JobId,
-    ) -> Result<Option<Entry>, ApiError> {
+        (id, count): (JobId, usize),
+        is_wanted: impl Fn(&Job) -> bool + Send + 'static,
+    ) -> Result<Option<JobId>, ApiError> {
         let known = {
             let logs = &self.inner.streams.state().logs;
             logs.bounds(stream).zip(logs.request_time(stream, id, self.clock().now().wall))
         };
         let Some((bounds, at)) = known else { return Ok(None) };
-        self.scan(move |store| message_of_request(store, (stream, bounds), (id, at))).await
+        self.scan(move |store| find_in_request(store, (stream, bounds), (id, at, count), is_wanted)).await
     }
 
     /// Waits until the stream has a message at or after `offset`.
