@@ -2,6 +2,7 @@
 
 import asyncio
 import pickle
+import threading
 import uuid
 
 import pytest
@@ -17,13 +18,18 @@ def echo(text: str) -> str:
 
 
 def run_all(jobs, job):
+    sent = threading.Event()
+
     @jobs.job
     def parent() -> None:
-        current_job().run_all("children", [job])
+        try:
+            current_job().run_all("children", [job])
+        finally:
+            sent.set()
 
     with running_worker(jobs):
-        handle = parent.enqueue()
-        until(lambda: jobs.server.request("GET", f"/jobs/{handle.id}")["attempts"])
+        parent.enqueue()
+        assert sent.wait(DEADLINE)
 
 
 def add_to_batch(jobs, job):
