@@ -134,9 +134,15 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Lists a caller that has read a stream up to `offset` among its readers, until the returned function is
-    /// dropped. That function takes the reader's later offsets. By default no reader is listed.
-    fn list_reader(&self, caller: &Caller, stream: &QueueName, offset: u64) -> Option<Box<dyn Fn(u64)>> {
-        let _ = (caller, stream, offset);
+    /// dropped. That function takes the reader's later offsets, and postpones the expiry of the consumer
+    /// that it has named. By default no reader is listed.
+    fn list_reader(
+        &self,
+        caller: &Caller,
+        (stream, consumer): (&QueueName, Option<String>),
+        offset: u64,
+    ) -> Option<Box<dyn Fn(u64)>> {
+        let _ = (caller, stream, consumer, offset);
         None
     }
 

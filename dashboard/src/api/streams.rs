@@ -120,6 +120,7 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
         let body = PageBody::new(serde_json::to_vec(&page).unwrap_or_default(), &page.page);
         return Ok(HttpResponse::Ok().content_type("application/json").body(body.sized()));
     }
+    let consumer = read.consumer.clone();
     if let Some(id) = text_of("last-event-id").filter(|id| !id.is_empty()) {
         let next = id
             .parse::<u64>()
@@ -128,7 +129,7 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
             .or((id == BEFORE_FIRST).then_some(0));
         go_on_at(&mut read, next.ok_or_else(|| Problem::malformed("Last-Event-ID must be an offset"))?);
     }
-    events(dashboard, (read, incarnation)).await
+    events(dashboard, (read, incarnation), consumer).await
 }
 
 /// Reads a page. It stops waiting when the server stops, which would otherwise wait for this request.
@@ -146,13 +147,14 @@ fn go_on_at(read: &mut StreamRead, offset: u64) {
 }
 
 /// Responds with one event for each message, until the client disconnects or a read fails.
-async fn events(dashboard: Dashboard, (mut read, incarnation): Read) -> HttpResult {
+async fn events(dashboard: Dashboard, (mut read, incarnation): Read, consumer: Option<String>) -> HttpResult {
     // The first page is read before the response begins, so that a wrong request gets its status.
     (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
     let IncarnationPage { page: first, incarnation } = page(&dashboard, (read.clone(), incarnation)).await?;
     read.wait_ms = KEEP_ALIVE_MS;
     go_on_at(&mut read, first.next);
-    let listed = dashboard.inner.backend.list_reader(dashboard.known()?, &read.stream, first.next);
+    let listed =
+        dashboard.inner.backend.list_reader(dashboard.known()?, (&read.stream, consumer), first.next);
     let later = stream::unfold(Some((dashboard, read, listed)), move |state| async move {
         let (dashboard, mut read, listed) = state?;
         Some(match page(&dashboard, (read.clone(), Some(incarnation))).await {

@@ -67,9 +67,15 @@ impl Backend for Dispatcher {
         self.parts.upgrade().is_some_and(|parts| parts.access.is_cluster_wide(caller))
     }
 
-    fn list_reader(&self, caller: &Caller, stream: &QueueName, offset: u64) -> Option<Box<dyn Fn(u64)>> {
+    fn list_reader(
+        &self,
+        caller: &Caller,
+        (stream, consumer): (&QueueName, Option<String>),
+        offset: u64,
+    ) -> Option<Box<dyn Fn(u64)>> {
         let router = &self.parts.upgrade()?.router;
-        let reader = router.connect_event_reader(router.stream_no(stream).ok()?, &caller.from, offset);
+        let reader =
+            router.connect_event_reader(router.stream_no(stream).ok()?, (&caller.from, consumer), offset);
         // Its reads count the messages that it skips.
         Some(Box::new(move |offset| reader.moved(offset, 0)))
     }

@@ -192,3 +192,23 @@ fn reader_of_events_is_listed_with_its_offset() {
         view["consumer_count"] == 0
     });
 }
+
+#[test]
+fn consumer_does_not_expire_while_it_receives_events() {
+    let site = site();
+    for name in ["gone", "reading"] {
+        site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
+    }
+    let lines = std::cell::RefCell::new(events(&site, "consumer=reading", ""));
+    lines.borrow_mut().next().unwrap();
+    site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": super::HOUR_MS}));
+    let has =
+        |view: &Value, name: &str| view["consumers"].as_array().unwrap().iter().any(|it| it["name"] == name);
+    let view = site.until("/streams/log", |view| {
+        site.advance(super::HOUR_MS / 20);
+        publish(&site, "a", [0]);
+        lines.borrow_mut().find(|line| line.starts_with("data: ")).unwrap();
+        !has(view, "gone")
+    });
+    assert!(has(&view, "reading"), "{view}");
+}

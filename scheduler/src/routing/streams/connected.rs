@@ -17,15 +17,17 @@ pub(crate) struct ConnectedReader {
     no: u64,
     /// Whether it reads through requests, which may have counted its gap already.
     uses_requests: bool,
+    /// The consumer that it has named, which is in use for as long as it reads.
+    consumer: Option<String>,
 }
 
 impl ConnectedReader {
     /// Records that the reader has got to `offset`, and has missed the messages below `first`.
     pub(crate) fn moved(&self, offset: u64, first: u64) {
         let logs = &mut self.streams.state().logs;
-        if let Some((_, position)) =
-            logs.readers_mut(self.stream).and_then(|it| it.connected.get_mut(&self.no))
-        {
+        let Some(readers) = logs.readers_mut(self.stream) else { return };
+        self.consumer.iter().for_each(|name| readers.note_use(name));
+        if let Some((_, position)) = readers.connected.get_mut(&self.no) {
             *position = position.moved(offset, first, self.clock.now().wall);
         }
     }
@@ -53,14 +55,26 @@ impl Router {
         if let Some(readers) = streams.state().logs.readers_mut(stream) {
             readers.connected.insert(no, (name, Position::at(offset)));
         }
-        ConnectedReader { streams, clock: self.clock().clone(), stream, no, uses_requests: false }
+        ConnectedReader {
+            streams,
+            clock: self.clock().clone(),
+            stream,
+            no,
+            uses_requests: false,
+            consumer: None,
+        }
     }
 
     /// Lists a reader of server-sent events. The number in its name tells the readers of one address apart.
-    pub(crate) fn connect_event_reader(&self, stream: StreamNo, from: &str, offset: u64) -> ConnectedReader {
+    pub(crate) fn connect_event_reader(
+        &self,
+        stream: StreamNo,
+        (from, consumer): (&str, Option<String>),
+        offset: u64,
+    ) -> ConnectedReader {
         let name = format!("events: {from} #{:08x}", self.inner.rng.u64() >> 32);
         let mut reader = self.connect_reader(stream, name, offset);
-        reader.uses_requests = true;
+        (reader.uses_requests, reader.consumer) = (true, consumer);
         reader
     }
 
