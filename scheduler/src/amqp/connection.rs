@@ -232,7 +232,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     return Some(error);
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
-                () = session.stream_reads.stalled(last_write, || session.state.router().stream_readers_are_starved()) => return stalled(session),
+                () = session.stream_reads.stalled(last_write, || session.state.router().starved_stream().is_some()) => return stalled(session),
                 error = &mut session.revoked => return forced(&error.message),
                 () = broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(last_write + interval / 2), if is_idle && !interval.is_zero() => {

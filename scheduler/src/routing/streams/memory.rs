@@ -56,8 +56,8 @@ pub(super) struct PageBudget {
     /// stop those of another.
     singles: Arc<Semaphore>,
     single_of: Mutex<BTreeMap<StreamNo, Weak<OwnedSemaphorePermit>>>,
-    /// When a reader has last waited for memory in vain.
-    starved_at: Mutex<Option<Instant>>,
+    /// When a reader has last waited for memory in vain, and for which stream.
+    starved_at: Mutex<Option<(Instant, StreamNo)>>,
 }
 
 fn take(pool: &Arc<Semaphore>, bytes: u32) -> Option<PageMemory> {
@@ -115,7 +115,7 @@ impl PageBudget {
         let timeout = async {
             loop {
                 tokio::time::sleep(MEMORY_WAIT).await;
-                *lock(&self.starved_at) = Some(Instant::now());
+                *lock(&self.starved_at) = Some((Instant::now(), stream));
                 if times_out {
                     return;
                 }
@@ -128,9 +128,9 @@ impl PageBudget {
         }
     }
 
-    /// Whether readers are waiting for memory in vain.
-    pub(super) fn is_starved(&self) -> bool {
-        lock(&self.starved_at).is_some_and(|at| at.elapsed() < 3 * MEMORY_WAIT)
+    /// Returns a stream whose readers are waiting for memory in vain.
+    pub(super) fn starved(&self) -> Option<StreamNo> {
+        lock(&self.starved_at).filter(|(at, _)| at.elapsed() < 3 * MEMORY_WAIT).map(|(_, stream)| stream)
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
             drop(stalled);
         };
         let (memory, ()) = tokio::join!(budget.reserve(1, 4 << 20, false), release);
-        assert!(memory.is_some() && budget.is_starved());
+        assert!(memory.is_some() && budget.starved() == Some(1));
     }
 
     #[tokio::test(start_paused = true)]
@@ -165,7 +165,7 @@ mod tests {
         let _stalled: Vec<_> = std::iter::from_fn(|| budget.try_reserve_smallest(1, 4 << 20)).collect();
         let first = budget.try_reserve_smallest(2, 4 << 20).unwrap();
         let (second, ()) = tokio::join!(budget.reserve(2, 4 << 20, true), async { drop(first) });
-        assert!(second.is_some() && !budget.is_starved());
-        assert!(budget.reserve(1, 4 << 20, true).await.is_none() && budget.is_starved());
+        assert!(second.is_some() && budget.starved().is_none());
+        assert!(budget.reserve(1, 4 << 20, true).await.is_none() && budget.starved() == Some(1));
     }
 }

@@ -61,9 +61,9 @@ impl Router {
         })
     }
 
-    /// Whether clients cannot read large messages, because others hold the memory for them.
-    pub(crate) fn stream_readers_are_starved(&self) -> bool {
-        self.inner.streams.pages[Lane::Clients as usize].is_starved()
+    /// Returns a stream whose clients cannot read large messages, because others hold the memory for them.
+    pub(crate) fn starved_stream(&self) -> Option<StreamNo> {
+        self.inner.streams.pages[Lane::Clients as usize].starved()
     }
 
     pub(super) async fn scan<T: Send + 'static>(
