@@ -143,6 +143,10 @@ pub struct NamespaceFigures {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     stored_jobs: Unencoded<u64>,
+    /// The number of messages that the streams retain.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    stream_messages: Unencoded<u64>,
 }
 
 impl NamespaceFigures {
@@ -151,11 +155,20 @@ impl NamespaceFigures {
         *self.stored_jobs = jobs;
     }
 
+    /// Sets the number of messages that the streams retain. The native protocol does not carry it.
+    pub fn set_stream_messages(&mut self, messages: u64) {
+        *self.stream_messages = messages;
+    }
+
     /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
     #[must_use]
     pub fn content(&self) -> Option<String> {
-        let counts =
-            [("jobs", self.jobs), ("stored jobs", *self.stored_jobs), ("schedules", self.schedules.into())];
+        let counts = [
+            ("jobs", self.jobs),
+            ("stored jobs", *self.stored_jobs),
+            ("messages in streams", *self.stream_messages),
+            ("schedules", self.schedules.into()),
+        ];
         let counts: Vec<_> =
             counts.iter().filter(|it| it.1 > 0).map(|(what, count)| format!("{what}: {count}")).collect();
         let parts = [

@@ -8,13 +8,18 @@ use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
-use windlass_core::requests::{ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage};
+use windlass_core::requests::{
+    ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage,
+};
 use windlass_core::shown::shown;
 use windlass_core::text;
 
 use super::connect::{ClientArgs, ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{self, Output, TableCell, bytes, count};
+
+/// A namespace may always grow by this much while the user is asked whether to delete it.
+const IGNORED_GROWTH_BYTES: u64 = 16 * 1024;
 
 /// Arguments of `windlass namespace`.
 pub(crate) type NamespaceArgs = ClientCommand<Verb>;
@@ -207,8 +212,15 @@ async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Res
     if !output::confirmed(format!("{content}; delete it with all its data{size}?"))? {
         return Ok(false);
     }
-    let now = read().await?.map_or(0, |now| now.figures.jobs);
-    super::deletion::check_growth(view.figures.jobs, now).map(|()| true)
+    let (agreed, now) = (view.figures, read().await?.unwrap_or_default().figures);
+    super::deletion::check_growth(agreed.jobs, now.jobs)?;
+    // Only the size shows new stored jobs and new messages in streams.
+    if now.bytes.saturating_sub(agreed.bytes) > IGNORED_GROWTH_BYTES.max(agreed.bytes / 10) {
+        let [from, to] = [agreed.bytes, now.bytes].map(bytes);
+        let text = format!("nothing was deleted, because the namespace has grown from {from} to {to}");
+        return Err(CliError::api(&ApiError::new(ErrorCode::Conflict, text)));
+    }
+    Ok(true)
 }
 
 fn pin(node: Option<NodeName>) -> Box<NamespaceChange> {

@@ -51,6 +51,7 @@ impl Dispatcher {
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
+        figures.set_stream_messages(parts.router.retained_messages());
         let all = parts.registry.all();
         let stored =
             try_join_all(all.iter().map(|queue| queue.read(|queue, _| queue.stored_ended()))).await?;

@@ -169,6 +169,13 @@ impl Router {
         self.state().table.stream(name).map(|record| record.no).ok_or_else(|| no_stream(name))
     }
 
+    /// Returns the number of messages in all streams.
+    pub(crate) fn retained_messages(&self) -> u64 {
+        let streams: Vec<_> = self.with_table(|table| table.streams().map(|(_, record)| record.no).collect());
+        let bounds = streams.into_iter().filter_map(|stream| self.inner.streams.bounds(stream).ok());
+        bounds.map(|bounds| bounds.end.offset - bounds.first.offset).sum()
+    }
+
     /// Returns the number to which that of a stream is added to give its incarnation.
     ///
     /// # Errors
