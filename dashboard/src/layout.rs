@@ -277,8 +277,8 @@ pub(crate) fn pairs(text: &str) -> impl Iterator<Item = (String, String)> + '_ {
 fn without_lang(req: &HttpRequest) -> String {
     let kept: Vec<&str> =
         req.query_string().split('&').filter(|pair| !pair.is_empty() && !pair.starts_with("lang=")).collect();
-    let path = req.uri().path();
-    if kept.is_empty() { path.to_owned() } else { format!("{path}?{}", kept.join("&")) }
+    let path = crate::gateway::base64_names::to_link(req.uri().path());
+    if kept.is_empty() { path } else { format!("{path}?{}", kept.join("&")) }
 }
 
 /// A cookie for this site only, valid for a number of seconds.

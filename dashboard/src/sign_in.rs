@@ -215,8 +215,9 @@ pub(crate) fn address(req: &HttpRequest) -> String {
 /// Redirects a browser to the sign-in page, and sends other clients a 401 error.
 fn ask_to_sign_in(req: &HttpRequest, error: ApiError) -> HttpResponse {
     if *req.method() == Method::GET && pages::wants_html(req) {
-        let here = req.uri().path_and_query().map_or("/", |whole| whole.as_str());
-        let to = if here == "/" { "/login".to_owned() } else { format!("/login?back={}", encode(here)) };
+        let query = req.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
+        let here = crate::gateway::base64_names::to_link(req.uri().path()) + &query;
+        let to = if here == "/" { "/login".to_owned() } else { format!("/login?back={}", encode(&here)) };
         return HttpResponse::SeeOther().insert_header((header::LOCATION, to)).finish();
     }
     let title = "An access token is needed";

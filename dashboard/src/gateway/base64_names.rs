@@ -13,8 +13,17 @@ pub(crate) fn encode(name: &str) -> String {
     format!("{MARKER}/{}", URL_SAFE_NO_PAD.encode(name))
 }
 
+/// Returns a routed path as a link, in which the names with a slash are in Base64 again.
+pub(crate) fn to_link(path: &str) -> String {
+    let convert = |segment: &str| match crate::api::percent_decode(segment) {
+        Some(name) if name.contains('/') => encode(&name),
+        _ => segment.to_owned(),
+    };
+    path.split('/').map(convert).collect::<Vec<_>>().join("/")
+}
+
 /// Returns `None` if the path has no such name, or an invalid one, for which no route matches.
-pub(super) fn to_percent_encoding(path: &str) -> Option<String> {
+pub(crate) fn to_percent_encoding(path: &str) -> Option<String> {
     if !path.contains(MARKER) {
         return None;
     }

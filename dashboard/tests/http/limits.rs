@@ -34,6 +34,8 @@ async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
 async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
     let site = site(Fake::busy(), Options::default()).await;
     assert!(site.page("/queues").await.text.contains("href=\"/queues/+base64/bWFpbC5ldS9oaWdo\""));
+    let own = site.page("/queues/+base64/bWFpbC5ldS9oaWdo").await.text;
+    assert!(own.contains("/queues/+base64/bWFpbC5ldS9oaWdo?lang=") && !own.contains("/queues/mail"));
     let page = site.page("/queues/images").await.text;
     assert_eq!(
         page.matches("<td class=\"queue\"><bdi>mailer-1</bdi>").count(),
