@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::de::DeserializeOwned;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::Instrument;
 use windlass_core::id::{JobId, QueueName};
@@ -87,6 +87,8 @@ const WAIT_SLACK: Duration = Duration::from_secs(5);
 
 /// Timeout for fetching a job's details in order to add them to an error or a warning.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// The maximum number of jobs that are read at a time to explain a timeout.
+const LOOKUPS_MAX: usize = 64;
 
 /// The state of a client's connection, returned by [`Client::connection`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -418,6 +420,8 @@ struct Shared {
     is_workers: bool,
     /// Whether an existing job is being fetched in order to compare it with a newly enqueued duplicate.
     is_comparing: AtomicBool,
+    /// Limits the waits that read their job after a timeout, because thousands can time out together.
+    lookups: Semaphore,
     outbox: outbox_checks::OutboxChecks,
 }
 
@@ -435,6 +439,7 @@ impl Client {
             connection,
             is_workers,
             is_comparing: AtomicBool::default(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
             outbox: outbox_checks::OutboxChecks::new(),
         };
         (Client { shared: Arc::new(shared), spread: None, hooks: Hooks::default() }, submitted)

@@ -249,3 +249,30 @@ async fn thousands_of_concurrent_waits_get_their_own_results() {
         assert_eq!(wait.await.unwrap().unwrap(), n);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes long"]
+async fn twenty_thousand_tasks_enqueue_and_await_their_results() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let (enqueued, mut counted) = tokio::sync::mpsc::channel(1);
+    let call = |n: u32| {
+        let (client, enqueued) = (client.clone(), enqueued.clone());
+        tokio::spawn(async move {
+            let job = Job::new("echo", &n).unwrap().retention(Duration::from_secs(3_600));
+            let id = client.enqueue(job).await.unwrap().id;
+            // The channel makes the waits begin one after the other.
+            enqueued.send(()).await.unwrap();
+            drop(enqueued);
+            client.wait::<u32>(id, 20 * TIMEOUT).await
+        })
+    };
+    let calls: Vec<_> = (0..20_000).map(call).collect();
+    drop(enqueued);
+    // The worker starts last, so that most of the awaited jobs are not in memory.
+    while counted.recv().await.is_some() {}
+    let _running = start(worker(&server).handle("echo", async |n: u32| Ok::<_, String>(n)));
+    for (n, call) in (0..).zip(calls) {
+        assert_eq!(call.await.unwrap().unwrap(), n);
+    }
+}

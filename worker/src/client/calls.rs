@@ -98,7 +98,7 @@ pub(crate) struct Calls {
     /// For each queue, the request number of the enqueue frame to which more jobs can still be added, because
     /// it is not full and has not been written yet.
     open: HashMap<QueueName, u64>,
-    /// The calls that the server refused as busy, with the time at which each is retried.
+    /// The calls that the server refused as busy and the collected waits, with the time to send each.
     delayed: BTreeSet<(Instant, u64)>,
     /// The waits that were written to the current connection and have no response yet.
     waits_in_flight: HashSet<u64>,
@@ -106,6 +106,8 @@ pub(crate) struct Calls {
     parked: VecDeque<u64>,
     /// For each request in flight that waits for many jobs, the numbers of the calls that it stands for.
     merged: HashMap<u64, Vec<u64>>,
+    /// The time until which waits are collected if there are many such requests.
+    next_merge: Option<Instant>,
 }
 
 impl Calls {
@@ -303,7 +305,7 @@ impl Calls {
         }
     }
 
-    /// Returns the earliest retry time among the calls that the server refused because it was busy.
+    /// Returns the earliest time at which a delayed call is sent.
     pub(crate) fn next_retry(&self) -> Option<Instant> {
         self.delayed.first().map(|(at, _)| *at)
     }

@@ -346,3 +346,18 @@ async fn many_waits_share_requests_unless_the_server_is_too_old() {
     }
     assert!(frames.is_empty() && answers.iter_mut().all(|answer| answer.try_recv().is_err()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn waits_that_begin_one_after_the_other_share_requests() {
+    let (mut bench, mut answers, mut frames) = (Bench::new(), Vec::new(), 0);
+    let server = Welcome { protocol: 5, ..welcome() };
+    for n in 0..1_000_u128 {
+        answers.push(bench.call(Request::WaitJob { id: JobId(n.to_be_bytes()), timeout_ms: 5_000 }).await);
+        frames += bench.written_to(&server).len();
+    }
+    assert_eq!(frames, SINGLE_WAITS_MAX + merged_waits::PROMPT_MERGES_MAX);
+    tokio::time::sleep_until(bench.calls.next_retry().unwrap()).await;
+    bench.calls.wake(Instant::now());
+    let rest = bench.written_to(&server);
+    assert!(matches!(&rest[..], [(_, Request::WaitJobs { jobs, .. })] if jobs.len() == 1_000 - frames));
+}

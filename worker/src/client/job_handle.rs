@@ -279,7 +279,11 @@ impl JobHandle<'_> {
                 Ok(Err(_)) | Err(_) => break,
             }
         }
-        match tokio::time::timeout(LOOKUP_TIMEOUT, self.status()).await {
+        let lookup = async {
+            let _turn = self.client.shared.lookups.acquire().await;
+            self.status().await
+        };
+        match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
             Ok(Ok(Some(job))) if job.state.is_final() => Ok(job),
             Ok(Ok(Some(job))) => {
                 Err(Error::NotEnded { status: job.status_line(now()), job: Box::new(job), timeout })

@@ -1,6 +1,9 @@
 //! Sends many waits for jobs as one request, because thousands of single ones would overload their queue.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
+use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, JobAct, Request, Response};
@@ -9,6 +12,10 @@ use super::{Calls, PendingCall, encode_call};
 
 /// Waits are merged once this many are in flight. A single wait is answered sooner than a merged one.
 pub(super) const SINGLE_WAITS_MAX: usize = 128;
+/// Once this many merged requests are in flight, further waits are collected for [`COLLECT_TIME`]. Waits that
+/// begin one after the other would otherwise each get a request.
+pub(super) const PROMPT_MERGES_MAX: usize = 32;
+const COLLECT_TIME: Duration = Duration::from_millis(100);
 
 impl PendingCall {
     /// Returns the job and the timeout in milliseconds, if this is a valid wait for a job.
@@ -28,6 +35,14 @@ impl PendingCall {
 impl Calls {
     /// Encodes the waits with these numbers. Those whose timeouts end in the same second share requests.
     pub(super) fn write_merged(&mut self, out: &mut BytesMut, numbers: &[u64]) {
+        if numbers.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        if let Some(at) = self.next_merge.filter(|at| now < *at && self.merged.len() >= PROMPT_MERGES_MAX) {
+            return self.delayed.extend(numbers.iter().map(|number| (at, *number)));
+        }
+        self.next_merge = Some(now + COLLECT_TIME);
         let wait_of = |number: &u64| Some((*number, self.waiting.get(number)?.awaited_job()?));
         let mut waits: Vec<_> = numbers.iter().filter_map(wait_of).collect();
         let seconds = |(_, (_, timeout_ms)): &(_, (_, u64))| timeout_ms.div_ceil(1_000);
