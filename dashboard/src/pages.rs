@@ -99,7 +99,10 @@ impl View {
             "/bulk" => Some(View::Bulks),
             "/streams" => Some(View::Streams),
             "/exchanges" => Some(View::Exchanges),
-            _ => View::of_one(path, query),
+            _ => View::of_one(
+                crate::gateway::base64_names::to_percent_encoding(path).as_deref().unwrap_or(path),
+                query,
+            ),
         }
     }
 

@@ -34,7 +34,7 @@ fn forced_deletion_of_a_namespace_names_all_its_content() {
         "job enqueue k --id 01890a5d-ac96-474b-bcce-b302099a8057 --namespace shop",
         "job cancel 01890a5d-ac96-474b-bcce-b302099a8057 --namespace shop",
         "stream set events --topics a --namespace shop",
-        "publish a 1 --namespace shop",
+        "message publish a --namespace shop",
     ]) else {
         return;
     };
