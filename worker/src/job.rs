@@ -60,17 +60,8 @@ impl Job {
         T: Serialize + DeserializeOwned + PartialEq,
     {
         let job = Job::new(kind, payload)?;
-        let problem = match serde_json::from_slice::<T>(&job.payload().data) {
-            Ok(arrived) if arrived == *payload => return Ok(job),
-            Ok(_) => {
-                "would arrive changed; look for Some(None), skipped fields and untagged enums".to_owned()
-            }
-            Err(error) => format!("cannot be read from its own JSON: {error}"),
-        };
-        Err(Error::Encode(serde::ser::Error::custom(format!(
-            "this {} {problem}",
-            std::any::type_name::<T>()
-        ))))
+        crate::json::strict::check_unchanged(payload, &job.payload().data).map_err(Error::Encode)?;
+        Ok(job)
     }
 
     /// Creates a job of `kind` with a payload of any content type.

@@ -2,6 +2,7 @@
 
 mod inspector;
 mod sorted;
+pub(crate) mod strict;
 
 use std::any::type_name;
 use std::collections::BTreeSet;

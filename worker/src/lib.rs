@@ -228,6 +228,7 @@ pub use handler::{
     State, ViaContext, ViaPayload,
 };
 pub use job::{IntoJob, Job, JobKind};
+pub use json::strict::Strict;
 #[doc(hidden)]
 pub use kind_names::note_derived_kind;
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
