@@ -138,8 +138,7 @@ impl DispatcherParts {
     /// streams are too large.
     pub(super) fn stream_problems(&self, grant: &Grant, named_max: usize) -> Vec<Alert> {
         let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
-        let streams = self.router.describe_streams(grant);
-        for stream in &streams {
+        for stream in self.router.describe_streams(grant) {
             bytes += stream.bytes;
             let is_recent = |at| now.since_ms(at) < MISSED_ALERT_MS;
             let describe = |reader: &StreamConsumer| {
@@ -163,7 +162,8 @@ impl DispatcherParts {
         }
         if let Some(no) = self.router.starved_stream() {
             // The caller may lack the right to see that stream.
-            let stream = streams.iter().find(|it| self.router.stream_no(&it.name).ok() == Some(no));
+            let mut streams = self.router.describe_streams(grant);
+            let stream = streams.find(|it| self.router.stream_no(&it.name).ok() == Some(no));
             let stream = stream.map_or_else(|| "streams".to_owned(), |it| format!("stream {}", it.name));
             let advice = "close the consumers that have stopped reading, or raise --memory";
             texts.push(format!("readers of {stream} wait for the memory for large messages; {advice}"));
