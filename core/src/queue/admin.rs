@@ -185,6 +185,7 @@ impl Queue {
         } else if !self.watchers.add(id, reply) {
             return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
         }
+        self.ended.finished.make_room_for(&self.watchers);
         Ok(())
     }
 

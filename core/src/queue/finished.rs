@@ -10,6 +10,12 @@ use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState};
 use crate::limits;
 
+/// With this many waits for its jobs, a queue keeps more results. Clients then share requests between waits,
+/// and a job that ends between two such requests has no registered wait.
+const MANY_WAITS: usize = 128;
+/// The maximum number of further jobs that are kept for that reason. The limits in bytes still apply.
+const EXTRA_JOBS_MAX: usize = 50_000;
+
 /// A ring buffer of finished jobs, bounded in number and in bytes.
 #[derive(Debug)]
 pub(super) struct FinishedJobs {
@@ -20,6 +26,8 @@ pub(super) struct FinishedJobs {
     index: IdMap<u64>,
     bytes: usize,
     jobs_max: u32,
+    /// The number of jobs that are kept beyond `jobs_max`. Each finished job lowers it.
+    extra: usize,
     pub(super) counts: BTreeMap<JobState, u64>,
 }
 
@@ -45,6 +53,7 @@ impl FinishedJobs {
             index: IdMap::with_hasher(IdHash::new(seed)),
             bytes: 0,
             jobs_max,
+            extra: 0,
             counts: BTreeMap::new(),
         }
     }
@@ -57,11 +66,19 @@ impl FinishedJobs {
         self.bytes += job.weight();
         self.index.insert(job.id, self.first + self.ring.len() as u64);
         self.ring.push_back(Some(job));
+        self.extra = self.extra.saturating_sub(1);
         self.trim();
     }
 
+    /// Keeps more jobs for a while if many requests wait, unless a user has lowered the limit.
+    pub(super) fn make_room_for(&mut self, waiters: &ResultWaiters) {
+        if waiters.count >= MANY_WAITS && self.jobs_max >= limits::FINISHED_JOBS_DEFAULT {
+            self.extra = EXTRA_JOBS_MAX;
+        }
+    }
+
     pub(super) fn set_max(&mut self, jobs_max: u32) {
-        self.jobs_max = jobs_max;
+        (self.jobs_max, self.extra) = (jobs_max, 0);
         self.trim();
     }
 
@@ -84,7 +101,7 @@ impl FinishedJobs {
 
     fn trim(&mut self) {
         self.evict_while(|ring| {
-            ring.ring.len() > ring.jobs_max as usize
+            ring.ring.len() > ring.jobs_max as usize + ring.extra
                 || ring.bytes > limits::FINISHED_BYTES_MAX && ring.ring.len() > 1
         });
     }

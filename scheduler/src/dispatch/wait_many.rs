@@ -132,7 +132,8 @@ impl DispatcherParts {
     ) -> Result<Vec<EndedJob>, ApiError> {
         let deadline = Instant::now() + timeout;
         let (outcomes, received) = mpsc::channel(jobs.len().max(1));
-        let collector = Collector { outcomes, bytes: Arc::default() };
+        let bytes = Arc::<AtomicUsize>::default();
+        let collector = Collector { outcomes, bytes: Arc::clone(&bytes) };
         let mut by_queue = BTreeMap::new();
         let only_queues = self.only_queues(grant, &jobs).await;
         for (index, (id, name)) in jobs.iter().enumerate() {
@@ -143,7 +144,7 @@ impl DispatcherParts {
             }
         }
         let registered = collector.register(by_queue.into_values().collect()).await?;
-        let mut ended = gather(received, jobs.len(), deadline).await;
+        let mut ended = gather(received, (jobs.len(), &bytes), deadline).await;
         drop(registered);
         // The client asks again for a job whose queue was busy. It must pause if there is nothing else.
         let is_retryable =
@@ -200,10 +201,19 @@ impl DispatcherParts {
     }
 }
 
-/// Waits for the first outcome until `deadline`, and then for those that follow closely.
-async fn gather(mut received: mpsc::Receiver<EndedJob>, jobs: usize, deadline: Instant) -> Vec<EndedJob> {
+/// Waits for the first outcome until `deadline`, and then for those that follow closely and fit.
+async fn gather(
+    mut received: mpsc::Receiver<EndedJob>,
+    (jobs, bytes): (usize, &AtomicUsize),
+    deadline: Instant,
+) -> Vec<EndedJob> {
     let (mut ended, mut until, mut latest) = (Vec::new(), deadline, None);
     while timeout_at(until, received.recv_many(&mut ended, jobs)).await.is_ok_and(|count| count > 0) {
+        if bytes.load(Ordering::Relaxed) >= RESPONSE_BYTES_MAX {
+            // The queues may soon forget the results that do not fit, so the client must ask again now.
+            ended.extend(std::iter::from_fn(|| received.try_recv().ok()));
+            break;
+        }
         let (now, left) = (Instant::now(), u32::try_from(jobs - ended.len()).unwrap_or(u32::MAX));
         until = (now + PAUSE_PER_JOB * left).min(*latest.get_or_insert(now + GATHER_TIME_MAX));
     }

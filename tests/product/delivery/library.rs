@@ -276,3 +276,15 @@ async fn twenty_thousand_tasks_enqueue_and_await_their_results() {
         assert_eq!(call.await.unwrap().unwrap(), n);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn result_is_kept_if_its_job_ends_between_two_requests_for_many_results() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let ids = client.enqueue_many((0..2_000_u32).map(|n| Job::new("echo", &n).unwrap())).ids().await.unwrap();
+    let jobs = ids[..200].iter().map(|id| (*id, None)).collect();
+    client.call(windlass_core::requests::Request::WaitJobs { jobs, timeout_ms: 0 }).await.unwrap();
+    let _running = start(worker(&server).handle("echo", async |n: u32| Ok::<_, String>(n)));
+    client.wait_end(ids[1_999], TIMEOUT).await.unwrap();
+    assert_eq!(client.wait::<u32>(ids[0], TIMEOUT).await.unwrap(), 0);
+}

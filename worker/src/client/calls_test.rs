@@ -351,7 +351,7 @@ async fn many_waits_share_requests_unless_the_server_is_too_old() {
 async fn waits_that_begin_one_after_the_other_share_requests() {
     let (mut bench, mut answers, mut frames) = (Bench::new(), Vec::new(), 0);
     let server = Welcome { protocol: 5, ..welcome() };
-    for n in 0..1_000_u128 {
+    for n in 0..2_000_u128 {
         answers.push(bench.call(Request::WaitJob { id: JobId(n.to_be_bytes()), timeout_ms: 5_000 }).await);
         frames += bench.written_to(&server).len();
     }
@@ -359,5 +359,5 @@ async fn waits_that_begin_one_after_the_other_share_requests() {
     tokio::time::sleep_until(bench.calls.next_retry().unwrap()).await;
     bench.calls.wake(Instant::now());
     let rest = bench.written_to(&server);
-    assert!(matches!(&rest[..], [(_, Request::WaitJobs { jobs, .. })] if jobs.len() == 1_000 - frames));
+    assert!(matches!(&rest[..], [(_, Request::WaitJobs { jobs, .. })] if jobs.len() == 2_000 - frames));
 }

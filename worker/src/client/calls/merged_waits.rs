@@ -10,8 +10,9 @@ use windlass_core::requests::{ApiError, ErrorCode, JobAct, Request, Response};
 
 use super::{Calls, PendingCall, encode_call};
 
-/// Waits are merged once this many are in flight. A single wait is answered sooner than a merged one.
-pub(super) const SINGLE_WAITS_MAX: usize = 128;
+/// Waits are merged once this many are in flight. A single wait is answered sooner than a merged one, and
+/// stays registered when other jobs end.
+pub(super) const SINGLE_WAITS_MAX: usize = 1_024;
 /// Once this many merged requests are in flight, further waits are collected for [`COLLECT_TIME`]. Waits that
 /// begin one after the other would otherwise each get a request.
 pub(super) const PROMPT_MERGES_MAX: usize = 32;
