@@ -469,7 +469,6 @@ def test_cancelled_job_does_not_go_on_after_on_cancel_was_removed(runner, app, e
     assert effects == ["charge"]
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_compensation_must_await_its_steps(windlass_fake, app):
     @app.job
     async def order():

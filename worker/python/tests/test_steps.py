@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import inspect
 import logging
 import threading
 from datetime import date
@@ -271,7 +272,6 @@ def test_mistakes_are_explained(windlass_fake, app, monkeypatch, mistake, messag
         windlass_fake.run_all(app)
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize(("method", "message"), [("asleep", r"never awaited asleep\('nap'\)"), ("sleep", "job.asleep")])
 def test_async_handler_must_await_the_async_form(windlass_fake, app, method, message):
     @app.job
@@ -281,6 +281,19 @@ def test_async_handler_must_await_the_async_form(windlass_fake, app, method, mes
     hasty.enqueue()
     with pytest.raises(TypeError, match=message):
         windlass_fake.run_all(app)
+
+
+def test_call_that_is_reported_as_not_awaited_causes_no_later_warning(windlass_fake, app):
+    calls = []
+
+    @app.job
+    async def hasty() -> None:
+        calls.append(current_job().asleep("nap", 60))
+
+    hasty.enqueue()
+    with pytest.raises(TypeError, match="never awaited"):
+        windlass_fake.run_all(app)
+    assert inspect.getcoroutinestate(calls[0]) == inspect.CORO_CLOSED
 
 
 def test_handler_for_many_jobs_has_no_steps(windlass_fake, app):

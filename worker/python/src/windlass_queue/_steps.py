@@ -32,7 +32,7 @@ from ._step_values import (
     encode,
     result_codec,
 )
-from ._unawaited import check_none_dropped
+from ._unawaited import check_none_dropped, close_unstarted
 from ._workflow_handle import WorkflowHandle
 
 if TYPE_CHECKING:
@@ -111,6 +111,7 @@ class Steps:
         unstarted, self._unstarted = self._unstarted.values(), {}
         calls = [call for call, coroutine in unstarted if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED]
         if calls:
+            close_unstarted(coroutine for _, coroutine in unstarted)
             raise TypeError(f"the handler never awaited {calls[0]}, so that call did nothing; write await before it")
 
     @contextlib.contextmanager

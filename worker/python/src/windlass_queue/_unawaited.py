@@ -7,7 +7,7 @@ import functools
 import inspect
 import sys
 import weakref
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ._running import running
@@ -41,6 +41,17 @@ def must_be_awaited(function: F) -> F:
     else:
         vars(call)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
     return cast("F", call)
+
+
+def close_unstarted(coroutines: Iterable[Coroutine[Any, Any, Any]]) -> None:
+    """Prevents Python's own warning, which would appear at a later garbage collection and not name the call."""
+    try:
+        scheduled = {task.get_coro() for task in asyncio.all_tasks()}
+    except RuntimeError:  # A `def` handler has no event loop.
+        scheduled = set()
+    for coroutine in coroutines:
+        if coroutine not in scheduled and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+            coroutine.close()
 
 
 def check_none_dropped(job: Job) -> None:
