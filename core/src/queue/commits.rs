@@ -12,6 +12,8 @@ pub(super) struct CommitProgress {
     durable: Ticket,
     /// No job is delivered until this batch is durable.
     barrier: Ticket,
+    /// The batch for which the latest delayed delivery waits. It can be later than `barrier`.
+    delivery: Ticket,
 }
 
 impl CommitProgress {
@@ -63,9 +65,19 @@ impl CommitProgress {
         self.barrier > self.durable
     }
 
+    /// Records that a delivery waits for all batches so far.
+    pub(super) fn note_delayed_delivery(&mut self) {
+        self.delivery = self.last;
+    }
+
+    /// Whether a delivery is still waiting for its batch.
+    pub(super) fn has_delayed_delivery(&self) -> bool {
+        self.delivery > self.durable
+    }
+
     /// Returns the commit state for the empty queue that replaces a deleted queue. Ticket numbers continue,
     /// and all earlier batches count as durable.
     pub(super) fn after_deletion(&self) -> CommitProgress {
-        CommitProgress { last: self.last, durable: self.last, barrier: 0 }
+        CommitProgress { last: self.last, durable: self.last, barrier: 0, delivery: 0 }
     }
 }

@@ -467,9 +467,14 @@ impl Queue {
             || self.ready.groups.has_limits()
             || self.commits.holds_deliveries();
         for (release, out) in &mut fx.outs {
-            // Delay every message to a worker until the batch is durable. Otherwise the notice that a lease
-            // has ended could arrive before the job itself.
-            if *release == WITH_BATCH || safe && out.worker().is_some() {
+            if safe && matches!(out, QueueOutput::Deliver { .. }) {
+                self.commits.note_delayed_delivery();
+            }
+            // Messages to a worker wait with its deliveries. A cancellation must wait for earlier ones too,
+            // because a worker cannot cancel a job that it does not have yet.
+            let waits =
+                safe || matches!(out, QueueOutput::CancelRun { .. }) && self.commits.has_delayed_delivery();
+            if *release == WITH_BATCH || waits && out.worker().is_some() {
                 *release = commit;
             }
         }

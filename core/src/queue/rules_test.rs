@@ -472,6 +472,30 @@ fn with_a_shared_store_a_job_is_delivered_only_after_its_lease_is_durable() {
 }
 
 #[test]
+fn cancellation_does_not_overtake_a_delivery_that_waits_for_its_commit() {
+    let mut rules = Rules::new();
+    let mut apply = |command| rules.queue.apply(rules.now, command).unwrap();
+    let enqueue = |n, max_attempts| {
+        let mut job = JobSpec { id: Some(JobId([n; 16])), ..JobSpec::new("work", Payload::json("1")) };
+        job.options_mut().max_attempts = Some(max_attempts);
+        let new = NewJobs { jobs: vec![job], known: vec![], alongside: vec![], receipts: vec![] };
+        Command::Enqueue { reply: RequestId(7), new }
+    };
+    let to_worker =
+        |effects: super::Effects| effects.outs.iter().find(|it| it.1.worker() == Some(ANN)).unwrap().0;
+    apply(enqueue(1, 1));
+    apply(enqueue(2, 2));
+    let first = apply(Command::Fetch { worker: ANN, slots: 1 }).ticket.unwrap();
+    let second = to_worker(apply(Command::Fetch { worker: ANN, slots: 2 }));
+    assert_eq!(second, Release::Durable(first + 1));
+    apply(Command::Durable(first));
+    let cancel = to_worker(apply(Command::Cancel { reply: RequestId(8), id: JobId([2; 16]), known: None }));
+    assert!(cancel >= second, "{cancel:?}");
+    apply(enqueue(3, 2));
+    assert_eq!(to_worker(apply(Command::Fetch { worker: ANN, slots: 1 })), Release::Now);
+}
+
+#[test]
 fn refused_enqueue_batch_leaves_the_queue_unchanged() {
     let mut rules = Rules::new();
     let good = JobSpec { id: Some(JobId([1; 16])), ..JobSpec::new("work", Payload::json("1")) };

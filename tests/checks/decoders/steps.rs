@@ -186,6 +186,9 @@ impl World<'_> {
         for (release, out) in effects.outs {
             match release {
                 Release::Durable(_) if self.bug == InjectedBug::EarlyReplies => self.release(out),
+                // Leases are checked in the order in which the queue grants them. It is the driver that
+                // removes the ended ones from a delayed delivery.
+                Release::Durable(_) if out.worker().is_some() => self.release(out),
                 Release::Now => self.release(out),
                 Release::Durable(ticket) => self.held.push_back((ticket, out)),
             }

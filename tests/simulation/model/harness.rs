@@ -120,10 +120,9 @@ impl Harness {
         let reply = RequestId(model.steps);
         match step {
             Step::Slow { worker, slots, id } => self.fetch_slowly(*worker, *slots, *id, reply),
-            Step::FetchBeforeCommit { batch, worker, slots } => self.without_commits(|harness| {
-                harness.enqueue(batch, reply);
-                harness.fetch(*worker, *slots);
-            }),
+            Step::FetchBeforeCommit { batch, worker, slots } => {
+                self.fetch_early(batch, *worker, *slots, reply)
+            }
             Step::Uncommitted(steps) => self.without_commits(|harness| {
                 for step in steps {
                     match step {
@@ -292,6 +291,19 @@ impl Harness {
         }
     }
 
+    /// Enqueues jobs, and fetches before they are committed. The delivery may follow the commit.
+    fn fetch_early(&mut self, batch: &steps::Batch, worker: Worker, slots: usize, reply: RequestId) {
+        self.without_commits(|harness| {
+            harness.enqueue(batch, reply);
+            harness.fetch(worker, slots);
+        });
+        for answer in &mut self.answers {
+            if let Answer::Delivered(_, jobs) = answer {
+                jobs.append(&mut self.delivered);
+            }
+        }
+    }
+
     /// Starts a fetch and deletes job `id` after the store was scanned but before the queue receives the
     /// result of the scan.
     fn fetch_slowly(&mut self, worker: Worker, slots: usize, id: Id, reply: RequestId) {
@@ -349,6 +361,12 @@ impl Harness {
         );
         let mut effects = effects;
         if self.holds_commits {
+            for (when, out) in &effects.outs {
+                if let QueueOutput::Deliver { jobs, .. } = out {
+                    let runs_once = jobs.iter().any(|(job, ..)| job.max_attempts() == 1);
+                    assert_eq!(*when != Release::Now, runs_once, "only a job with one attempt waits");
+                }
+            }
             let outs = std::mem::take(&mut effects.outs).into_iter();
             let (now, later) = outs.partition(|(when, _)| *when == Release::Now);
             effects.outs = later;
