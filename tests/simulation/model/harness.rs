@@ -121,7 +121,7 @@ impl Harness {
         match step {
             Step::Slow { worker, slots, id } => self.fetch_slowly(*worker, *slots, *id, reply),
             Step::FetchBeforeCommit { batch, worker, slots } => {
-                self.fetch_early(batch, *worker, *slots, reply)
+                self.fetch_early(batch, *worker, *slots, reply);
             }
             Step::Uncommitted(steps) => self.without_commits(|harness| {
                 for step in steps {
