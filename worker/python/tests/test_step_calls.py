@@ -485,6 +485,7 @@ def test_compensation_must_await_its_steps(windlass_fake, app):
         windlass_fake.run_all(app)
 
 
+@pytest.mark.skipif(not hasattr(asyncio, "TaskGroup"), reason="needs Python 3.11")
 def test_cancellation_lets_a_concurrent_step_finish(jobs, effects, caplog):
     is_cancelled = threading.Event()
 

@@ -116,6 +116,10 @@ def test_signals_early_on_time_and_late(runner, app):
     assert [handle.result() for handle in (early, on_time, late)] == [1, 2, 0]
 
 
+needs_task_group = pytest.mark.skipif(not hasattr(asyncio, "TaskGroup"), reason="needs Python 3.11")
+
+
+@needs_task_group
 def test_wait_lets_concurrent_steps_finish(runner, app):
     calls = []
 
@@ -141,7 +145,7 @@ def test_wait_lets_concurrent_steps_finish(runner, app):
     assert (handle.result(), calls) == (2, ["slow"] * 2)
 
 
-@pytest.mark.parametrize("together", ["gather", "task group"])
+@pytest.mark.parametrize("together", ["gather", pytest.param("task group", marks=needs_task_group)])
 def test_running_step_is_saved_although_a_concurrent_step_fails(runner, app, together):
     calls, has_begun, has_failed = [], threading.Event(), threading.Event()
 
