@@ -113,8 +113,6 @@ pub struct QueueFigures {
     pub dead_now: AtomicU64,
     /// The sequence number of the last job that became dead since the server started.
     pub last_dead: AtomicU64,
-    /// The number of dead jobs that the last attempt to forward them could not route.
-    pub unrouted_letters: AtomicU64,
     /// Whether the queue has stopped accepting changes because a commit failed.
     pub stopped: AtomicBool,
     /// Whether the queue has never been written to, and so does not exist in the store.

@@ -94,7 +94,7 @@ async fn publish_from(
         let page = router.dead_jobs(queue, last.as_ref()).await?;
         last = page.last().cloned();
         if last.is_none() {
-            queue.figures().unrouted_letters.store(unrouted, std::sync::atomic::Ordering::Relaxed);
+            queue.unrouted_letters().store(unrouted, std::sync::atomic::Ordering::Relaxed);
             return Ok(());
         }
         // A job that blocks its group stays until an operator retries or deletes it, and so does a job

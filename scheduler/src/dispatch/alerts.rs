@@ -170,7 +170,7 @@ impl DispatcherParts {
     fn unrouted_letters(&self, grant: &Grant) -> Vec<Alert> {
         let queues = self.router.queues_with_dead_letters().into_iter();
         let alerts = queues.filter(|(queue, ..)| grant.covers(queue.name())).filter_map(|(queue, target, _)| {
-            let (name, count) = (queue.name(), queue.figures().unrouted_letters.load(Ordering::Relaxed));
+            let (name, count) = (queue.name(), queue.unrouted_letters().load(Ordering::Relaxed));
             let text = format!(
                 "the dead letters of queue {name} reach no queue; bind one to the exchange '{}'; waiting: {count}",
                 target.exchange

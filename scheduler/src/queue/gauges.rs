@@ -17,6 +17,7 @@ pub(super) struct Gauges {
     view: Mutex<Option<LengthView>>,
     refused: AtomicU64,
     stored_bytes: AtomicU64,
+    unrouted_letters: AtomicU64,
     shortage: Mutex<Option<Shortage>>,
 }
 
@@ -48,6 +49,11 @@ impl Gauges {
 }
 
 impl QueueHandle {
+    /// The number of dead jobs that the last attempt to forward them could not route.
+    pub(crate) fn unrouted_letters(&self) -> &AtomicU64 {
+        &self.0.gauges.unrouted_letters
+    }
+
     /// See [`Queue::stored_bytes`](windlass_core::queue::Queue::stored_bytes).
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.0.gauges.stored_bytes.load(Ordering::Relaxed)
