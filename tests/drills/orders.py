@@ -9,7 +9,7 @@ import uuid
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from servers import Conflict, Servers, until
+from servers import Conflict, Servers, Violation, until
 from services import Services
 
 QUEUE = "orders"
@@ -66,6 +66,9 @@ class Orders:
         for request in self._requests:
             request.result()
         until("all orders have ended", lambda: all(job["ended_at"] for job in self._jobs().values()))
+        # A list can omit a job while its end is being committed. An order that stays away is reported below.
+        with contextlib.suppress(Violation):
+            until("all orders are listed", lambda: self._orders.keys() <= self._ended())
         jobs, findings = self._jobs(), []
         endings: collections.Counter[tuple[str, ...]] = collections.Counter()
         for id, order in self._orders.items():
@@ -83,6 +86,9 @@ class Orders:
             if needs_all_endings and not endings[ending]:
                 findings.append(f"no order is {ending[0]} after {' and '.join(ending[1:])}, only {dict(endings)}")
         return findings
+
+    def _ended(self) -> set[str]:
+        return {id for id, job in self._jobs().items() if job["ended_at"]}
 
     def _jobs(self) -> dict[str, dict[str, Any]]:
         return {job["id"]: job for job in self._servers.request("GET", f"/jobs?queue={QUEUE}&limit=1000")["jobs"]}
