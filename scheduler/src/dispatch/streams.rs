@@ -162,9 +162,10 @@ impl DispatcherParts {
         }
         if let Some(no) = self.router.starved_stream() {
             // The caller may lack the right to see that stream.
-            let mut streams = self.router.describe_streams(grant);
-            let stream = streams.find(|it| self.router.stream_no(&it.name).ok() == Some(no));
-            let stream = stream.map_or_else(|| "streams".to_owned(), |it| format!("stream {}", it.name));
+            let stream = self.router.with_table(|table| {
+                let found = table.streams().find(|(name, record)| record.no == no && grant.covers(name));
+                found.map_or_else(|| "streams".to_owned(), |(name, _)| format!("stream {name}"))
+            });
             let advice = "close the consumers that have stopped reading, or raise --memory";
             texts.push(format!("readers of {stream} wait for the memory for large messages; {advice}"));
         }

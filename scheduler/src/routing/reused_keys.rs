@@ -58,6 +58,9 @@ impl KeyedMessages {
                 }
             }
         }
+        if self.contents.is_empty() {
+            return Ok(());
+        }
         let contents = Arc::new(self.contents);
         for stream in self.streams {
             let contents = Arc::clone(&contents);

@@ -25,8 +25,7 @@ impl<T: Serialize + DeserializeOwned + PartialEq> Serialize for Strict<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let checked = super::to_vec(&self.0).and_then(|json| check_unchanged(&self.0, &json));
         checked.map_err(serde::ser::Error::custom)?;
-        // A newtype lets the library's serialisers see the type of the value, so that they sort hash tables.
-        serializer.serialize_newtype_struct("Strict", &self.0)
+        self.0.serialize(serializer)
     }
 }
 
