@@ -63,6 +63,25 @@ impl Sample {
         }
     }
 
+    /// Returns the header with an empty first cell, if the rows begin with names for which it has no column, as
+    /// in R's `write.table`. The extra cell could also come from an unquoted delimiter, so the names must be in
+    /// quotes like the header, or count the rows of a table with tabs.
+    pub(super) fn header_with_row_names(&self, start: &str) -> Option<Record> {
+        let (header, rows) = self.rows.split_first().filter(|(header, _)| header.line == 1)?;
+        let is_quoted = start.lines().take(2).all(|line| line.starts_with('"'));
+        let is_counted = (1_u64..).zip(rows).all(|(number, row)| row.cells[0].parse() == Ok(number));
+        let mut names = BTreeSet::new();
+        let fits =
+            rows.iter().all(|row| row.cells.len() == header.cells.len() + 1 && names.insert(&row.cells[0]));
+        let has_last_values =
+            rows.iter().any(|row| row.cells.iter().next_back().is_some_and(|it| !it.is_empty()));
+        // One name above two columns is more often a title.
+        let is_sure =
+            is_quoted && (header.cells.len() > 1 || is_counted) || is_counted && self.delimiter == b'\t';
+        let cells = [""].into_iter().chain(&header.cells).collect();
+        (fits && has_last_values && is_sure).then_some(Record { cells, line: 1, follows_gap: false })
+    }
+
     /// Rates the delimiter by the number of rows that it splits like the header, and then by the number of
     /// columns. Returns `None` if it does not split the header.
     fn score(&self) -> Option<(usize, usize)> {

@@ -72,7 +72,8 @@ impl<R: BufRead> Rows<R> {
         let _ = BufReader::new(text()?).take(START_BYTES).read_to_end(&mut start);
         let start = String::from_utf8_lossy(&start);
         let start = start.trim_matches(is_blank);
-        if format.delimiter.is_none() && format.header_line.is_none() {
+        let is_detected = format.delimiter.is_none() && format.header_line.is_none();
+        if is_detected {
             let after_bracket = start.strip_prefix('[').map(str::trim_start);
             if after_bracket
                 .is_some_and(|rest| rest.starts_with('{') || (!format.json_lines && rest.starts_with('"')))
@@ -84,25 +85,34 @@ impl<R: BufRead> Rows<R> {
             if format.json_lines || start.starts_with('{') {
                 return Ok(Rows::Json(Box::new(JsonLines::new(text()?, format.lines))));
             }
-            let first = start.lines().next().unwrap_or_default();
-            if !format.is_named_table
-                && first.starts_with(['"', '['])
-                && serde_json::from_str::<IgnoredAny>(first).is_ok()
-            {
-                return Err(
-                    "the first line may be a JSON value or the name of one column; pass --json-lines, or \
-                            --header-line with the line of the header"
-                        .to_owned(),
-                );
-            }
         }
         let sample = |delimiter| -> Result<Sample, String> {
             Ok(Sample::read(text()?, delimiter, format.header_line.unwrap_or(first_line(start))))
         };
-        let best = match format.delimiter.or(declared_delimiter(start)) {
-            Some(delimiter) => Some(sample(delimiter)?),
-            None => Sample::best(DELIMITERS.into_iter().map(sample).collect::<Result<_, _>>()?)?,
-        };
+        let chosen = format.delimiter.or(declared_delimiter(start));
+        let first = start.lines().next().unwrap_or_default();
+        // R separates quoted values with spaces.
+        let has_spaces = start.lines().take(2).any(|line| line.starts_with('"') && line.contains("\" "));
+        let delimiters = DELIMITERS.into_iter().chain((has_spaces && first.starts_with('"')).then_some(b' '));
+        let delimiters = chosen.into_iter().chain(delimiters.filter(|_| chosen.is_none()));
+        let mut samples: Vec<_> = delimiters.map(sample).collect::<Result<_, _>>()?;
+        if let Some((delimiter, header)) =
+            samples.iter().find_map(|it| Some((it.delimiter, it.header_with_row_names(start)?)))
+        {
+            return Ok(Rows::Table(Box::new(Table::new(text()?, delimiter, &header, format.lines)?)));
+        }
+        if is_detected
+            && !format.is_named_table
+            && first.starts_with(['"', '['])
+            && serde_json::from_str::<IgnoredAny>(first).is_ok()
+        {
+            return Err(
+                "the first line may be a JSON value or the name of one column; pass --json-lines, or \
+                        --header-line with the line of the header"
+                    .to_owned(),
+            );
+        }
+        let best = if chosen.is_some() { samples.pop() } else { Sample::best(samples)? };
         let best = best.map_or_else(|| sample(NO_DELIMITER), Ok)?;
         let delimiter = best.delimiter;
         let header = best.header(format.header_line.is_some())?;

@@ -84,7 +84,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b",country\nde,Germany\nfr,France\n", "--header-line 1 or --header-line 2"),
         (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
         (b",index,level_0\n0,a,b\n", "line 2 has \"0\" in column 1"),
-        (b"a\tb\n1\tx\ty\n", "col.names = NA"),
+        (b"id,price\n1,2,50\n", "col.names = NA"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
         (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
@@ -123,6 +123,20 @@ fn row_names_of_pandas_and_r_get_the_key_index() {
     assert_eq!(read(",,a\n0,de,x\n"), json!([{"level_0":"0","level_1":"de","a":"x"}]));
     let first_line = Format { header_line: Some(1), ..Format::default() };
     assert_eq!(read_with(",country\nde,Germany\n", first_line), json!([{"index":"de","country":"Germany"}]));
+}
+
+#[test]
+fn tables_of_r_need_no_flags() {
+    let expected = json!([{"index":"1","name":"A, B","n":"3"}, {"index":"2","name":"C","n":"NA"}]);
+    let table = "\"name\"_\"n\"\n\"1\"_\"A, B\"_3\n\"2\"_\"C\"_NA\n";
+    for delimiter in [" ", ",", ";", "\t"] {
+        assert_eq!(read(table.replace('_', delimiter)), expected, "{delimiter:?}");
+    }
+    assert_eq!(read(table.replace('_', "\t").replace('"', "")), expected);
+    assert_eq!(read("\"x\"\n\"1\" 5\n"), json!([{"index":"1","x":"5"}]));
+    assert_eq!(read("\"a\" \"b\"\n\"Fiat 128\" 1 2\n"), json!([{"index":"Fiat 128","a":"1","b":"2"}]));
+    assert_eq!(read("\"a\" \"b\"\n1 \"x y\"\n"), json!([{"a":"1","b":"x y"}]));
+    assert_eq!(read("\"a\",\"b\"\n\"1\",\"2\",\n"), json!([{"a":"1","b":"2"}]));
 }
 
 #[test]
