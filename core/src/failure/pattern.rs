@@ -12,20 +12,63 @@ const BEFORE_CODES: [&str; 7] = ["status", "code", "errno", "error", "http", "ex
 const BEFORE_STATUSES: [&str; 4] = [" returned ", " responded ", " responded with ", " failed with "];
 /// The members of a JSON error that contain its message.
 const MESSAGE_KEYS: [&str; 4] = ["error", "message", "detail", "reason"];
+/// A port from this number on is probably that of a client, and differs for each connection.
+const CLIENT_PORT_MIN: u16 = 32_768;
 /// Replaces a word that contains a digit, `@` or a path separator.
 const WORD: &str = "#";
 /// Replaces quoted text.
 const QUOTE: &str = "'…'";
 
 /// Returns the [`headline`] of an error with `#` in place of ids, numbers, addresses and paths, and `'…'` in
-/// place of quoted text. The error's type, status codes, quoted identifiers and a quoted message are kept.
+/// place of quoted text. The error's type, status codes, the ports of services, quoted identifiers and a
+/// quoted message are kept.
 pub(super) fn pattern(error: &str) -> String {
     let line = headline(error);
-    let joined = message_below(error, line).map(|message| format!("{line} {message}"));
+    let below = crate::attempt_log::without_log(error).rsplit_once(line).unwrap_or_default().1;
+    let joined = invalid_field(line, below)
+        .or_else(|| message_below(error, line).map(str::to_owned))
+        .map(|message| format!("{line} {message}"));
     let line = joined.as_deref().unwrap_or(line);
     let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
     let (error_type, message) = split_type(&line[..end]);
     generalize(error_type, message).trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+}
+
+/// Returns the first field and the type of its error, which pydantic and zod write below their first line.
+fn invalid_field(line: &str, below: &str) -> Option<String> {
+    let between = |start, end: [char; 2]| below.split_once(start)?.1.split(end).next();
+    let (path, kind) = if line.contains(" validation error") {
+        (
+            below.lines().nth(1).filter(|field| !field.starts_with(' ')).unwrap_or_default(),
+            between("type=", [',', ')'])?,
+        )
+    } else if line.ends_with("ZodError: [") {
+        (between("\"path\": [", [']'; 2])?, between("\"code\": \"", ['"'; 2])?)
+    } else {
+        return None;
+    };
+    let names = path.split(['.', ',']).map(|name| name.trim().trim_matches('"'));
+    let names: Vec<_> = names.filter(|name| name.parse::<u64>().is_err()).collect();
+    Some(format!("({}: {kind})", names.join(".")))
+}
+
+/// If a word is an address or a port, returns it without the host. The port tells a database from a cache,
+/// while the hosts of one service vary.
+fn service_port(word: &str, before: &str) -> Option<String> {
+    let is_service = |port: &str| port.parse().is_ok_and(|port: u16| port < CLIENT_PORT_MIN);
+    let is_connection = || before.to_ascii_lowercase().contains("conn");
+    match word.rsplit_once(':') {
+        Some((host, port)) => {
+            let is_ip = host.rsplit('/').next()?.parse::<std::net::IpAddr>().is_ok();
+            let is_name =
+                ["REFUSED ", "REFUSED ::", " to ", " host "].iter().any(|end| before.ends_with(end));
+            (is_service(port) && (is_ip || is_name && is_connection())).then(|| format!("{WORD}:{port}"))
+        }
+        None => {
+            let is_port = [" port ", " port=", "failed ('…', "].iter().any(|end| before.ends_with(end));
+            (is_port && is_service(word) && is_connection()).then(|| word.to_owned())
+        }
+    }
 }
 
 /// If `line` has only the error's type, returns the last line before the stack, where Prisma has the cause.
@@ -72,7 +115,8 @@ fn generalize(error_type: &str, mut rest: &str) -> String {
                 && BEFORE_STATUSES.iter().any(|verb| out.ends_with(verb));
             // At the start of a line, a small number is more often a count than a status.
             let is_kept = is_code && (!out.is_empty() || word.len() == 3) || !word.contains(is_variable);
-            push_part(&mut out, if is_kept || is_status { word } else { WORD });
+            let port = service_port(word, &out);
+            push_part(&mut out, if is_kept || is_status { word } else { port.as_deref().unwrap_or(WORD) });
             let name = word.split('/').next().unwrap_or(word);
             expects_code = BEFORE_CODES.iter().any(|known| ends_with_word(name, known));
             word.len()
