@@ -133,10 +133,9 @@ pub struct Recovered {
 }
 
 impl Topology {
-    /// Whether an exchange is stored on disk. A move must not end the bindings of a transient exchange. One
-    /// with `auto_delete` is an exception, because it would outlive its exclusive queues for ever.
+    /// Whether an exchange is stored on disk. A move must not end the bindings of a transient exchange.
     pub(super) fn stores(&self, exchange: &ExchangeRecord) -> bool {
-        exchange.durable || self.can_move && !exchange.auto_delete
+        exchange.durable || self.can_move
     }
 
     /// Whether a binding is stored on disk. That is the case only if its source and destination both survive
@@ -219,7 +218,23 @@ impl Topology {
                 skip(binding.key(), what);
             }
         }
+        table.remove_unbound_exchanges(&mut cleanup);
         Ok(Recovered { table, skipped, cleanup: cleanup.batches })
+    }
+
+    /// Removes the transient auto-delete exchanges without bindings. Those of exclusive queues are not stored,
+    /// so nothing else would delete such an exchange.
+    fn remove_unbound_exchanges(&mut self, cleanup: &mut Plan) {
+        let unbound = self.exchanges.iter().filter(|(name, exchange)| {
+            exchange.record.auto_delete
+                && !exchange.record.durable
+                && exchange.binding_count == 0
+                && self.bindings_to(Destination::Exchange((*name).clone())).next().is_none()
+        });
+        for name in unbound.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            cleanup.write(vec![delete_exchange_record(&name)]);
+            self.edit(Edit::RemoveExchange(name));
+        }
     }
 
     /// Returns whether the source and destination of a stored binding exist. A stored but undeclared queue is

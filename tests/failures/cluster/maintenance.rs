@@ -92,6 +92,14 @@ async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> R
     let api = Api::new(fleet.nodes["a"].http).in_namespace("shop");
     let mut session = Session::open(port, "shop", "guest")?;
     declare_queues(&mut session, &api)?;
+    for name in ["bound", "unbound"] {
+        // The flag is auto-delete.
+        session.call(
+            &method(1, (40, 10), &[b"\0\0", &short(name), &short("fanout"), &[4], &table(&[])]),
+            [40, 11],
+        )?;
+    }
+    api.ok("POST /exchanges/bound/bindings", &json!({"queue": "transient"}));
     for node in ["b", "a"] {
         receive_messages(&mut session, node == "a")?;
         windlass(&fleet, &format!("namespace pin shop --node {node}"))?;
@@ -100,6 +108,8 @@ async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> R
         session = Session::open(port, "shop", "guest")?;
     }
     wait_for_messages(&api);
+    assert_eq!(api.ok("POST /publish/a?exchange=bound", &json!(1))["queues"], 1);
+    api.refused("POST /publish/a?exchange=unbound", &json!(1), "not_found");
     Ok(())
 }
 
