@@ -19,6 +19,7 @@ use windlass_dashboard::{
 
 use super::table::{Place, Table};
 use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
+use crate::cluster::shard_watch::ClusterView;
 use crate::namespaces::{Places, Restores};
 use crate::store::StoreConfig;
 
@@ -178,29 +179,30 @@ impl Places for Table {
     }
 }
 
-impl Table {
-    /// Reports travel through the main database, so they stop when it cannot be read or written.
-    fn has_recent_report_of(&self, node: &str) -> bool {
-        let Some(view) = self.watch.get().map(|watch| watch.view().borrow().clone()) else { return true };
-        let mut rows = view.nodes.iter().map(|row| &row.status);
-        !self.catalog.is_outdated()
-            && rows.any(|row| row.name.as_str() == node && row.silent_ms < NODE_SILENCE_MS)
-    }
+/// Reports travel through the main database, so they stop when it cannot be read or written.
+fn has_recent_report(cluster: &ClusterView, node: &str) -> bool {
+    cluster.nodes.iter().any(|row| row.status.name.as_str() == node && row.status.silent_ms < NODE_SILENCE_MS)
+}
 
+impl Table {
     /// Completes the view of a namespace that this node does not serve, from the reports of the other nodes.
     fn describe_elsewhere(&self, view: &mut NamespaceView) {
-        let (owner, own_error) = {
-            let places = self.places.borrow();
-            (
-                places.remote.get(&view.shard).map(|peer| peer.name.clone()),
-                places.errors.get(&view.shard).cloned(),
-            )
+        let own_error = self.places.borrow().errors.get(&view.shard).cloned();
+        let Some(cluster) = self.watch.get().map(|watch| watch.view().borrow().clone()) else {
+            view.error = own_error;
+            return;
         };
-        let problem = self.watch.get().and_then(|it| it.view().borrow().problems.get(&view.shard).copied());
+        // The leader row names the owner even after that node's reports have been removed.
+        let owner =
+            cluster.rows.get(&view.shard).and_then(|row| row.seat.owner.as_ref()).map(ToString::to_string);
+        let owner = owner.filter(|owner| *owner != self.node);
+        let problem = cluster.problems.get(&view.shard).copied();
         let reports = self.reports.borrow();
         let of_owner = owner.as_ref().and_then(|owner| reports.get(owner)?.namespaces.get(&view.shard));
         match of_owner {
-            _ if owner.as_ref().is_some_and(|owner| !self.has_recent_report_of(owner)) => {
+            _ if self.catalog.is_outdated() && (owner.is_some() || problem.is_none())
+                || owner.as_ref().is_some_and(|owner| !has_recent_report(&cluster, owner)) =>
+            {
                 view.set_unknown(owner);
             }
             Some(report) if report.is_served => {
