@@ -2,7 +2,10 @@
 //!
 //! If the filter contains complete job ids, these jobs are looked up directly before any scan.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
@@ -10,13 +13,15 @@ use windlass_core::requests::{ApiError, ErrorCode, JobPage, JobView};
 use windlass_core::time::Timestamp;
 
 use super::segments::{PageSegment, read_step};
-use super::{QueueHandle, QueueRegistry, no_queue};
+use super::{Op, QueueHandle, QueueRegistry, no_queue};
 use crate::store::writer::StoreWriter;
 
 /// The default page size.
 const LIMIT_DEFAULT: u32 = 50;
 /// Maximum number of concurrent lookups by id. Each may return a full payload.
 const LOOKUPS_AT_ONCE: usize = 64;
+/// How long one page waits for the commits of its queues. A list must also work while nothing can be written.
+const COMMITS_WAIT: Duration = Duration::from_secs(1);
 /// Bytes of payloads, results and headers after which a page ends early.
 pub(super) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
@@ -142,6 +147,8 @@ impl QueueRegistry {
             return Ok(filling.page);
         }
         let cursor = cursor.filter(|_| is_scanning);
+        let deadline = Instant::now() + COMMITS_WAIT;
+        let first_ended = segments.iter().position(|segment| segment.has_ended_jobs());
         for queue in queues {
             let resumed = cursor.as_ref().filter(|cursor| cursor.queue == *queue.name());
             if cursor.as_ref().is_some_and(|cursor| *queue.name() < cursor.queue) {
@@ -152,6 +159,10 @@ impl QueueRegistry {
             for (index, segment) in segments.iter().enumerate().skip(first) {
                 let last =
                     resumed.filter(|_| index == first).map(|cursor| cursor.last.clone()).unwrap_or_default();
+                if Some(index) == first_ended && last.is_empty() {
+                    // A job that has left the earlier segments reaches the later ones only with its commit.
+                    let _ = timeout_at(deadline, queue.ask::<u64>(Op::Flush)).await;
+                }
                 if let Some(last) = fill(self.writer(), &queue, *segment, last, now, &mut filling).await? {
                     let next = Cursor { queue: queue.name().clone(), segment: *segment, last };
                     filling.page.next = Some(next.to_text());

@@ -103,6 +103,10 @@ impl PageSegment {
         }
     }
 
+    pub(super) fn has_ended_jobs(self) -> bool {
+        [Succeeded, Cancelled, Expired, Dead].into_iter().any(|state| self.shows(state))
+    }
+
     /// Returns the state of the jobs in a segment that is read from the queue's history.
     fn history(self) -> Option<JobState> {
         match self {

@@ -1,9 +1,12 @@
 //! Tests job management over the native protocol: cancel, retry, delete, pause, wait and list.
 
+use std::time::Duration;
+
 use windlass_core::job::{JobState, RunAt};
 use windlass_core::requests::{ErrorCode, JobQuery, Request, Response};
 use windlass_core::wire::{ServerFrame, Verdict};
 use windlass_scheduler::testing::TestServer;
+use windlass_worker::Job;
 
 use crate::delivery::peer::{Peer, job, kinds, lease, queue};
 
@@ -192,4 +195,18 @@ async fn progress_is_visible_while_the_job_runs() {
     worker.send(progress).await;
     worker.heartbeat().await;
     assert_eq!(client.view(id).await.progress, Some((40, "half way".to_owned())));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_has_a_job_while_its_end_is_being_committed() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let server = windlass_tests::process::Server::start(dir.path(), &[])?;
+    let client = windlass_worker::Client::connect(server.address()).await?;
+    for _ in 0..40 {
+        let id = client.enqueue(Job::of_kind("k").retention(Duration::from_secs(600))).await?.id;
+        let (cancelled, page) = tokio::join!(client.cancel(id), client.list_jobs(JobQuery::default()));
+        cancelled?;
+        assert!(page?.jobs.iter().any(|job| job.id == id));
+    }
+    Ok(())
 }
