@@ -339,6 +339,14 @@ pub trait JobKind: Serialize + DeserializeOwned {
     }
 }
 
+/// A kind of job whose result has a known type, for [`Client::result_of`](crate::Client::result_of).
+/// `#[job(result = T)]` implements it.
+#[diagnostic::on_unimplemented(note = "add `#[job(result = T)]` to the type")]
+pub trait HasResult: JobKind {
+    /// The value that the handler returns.
+    type Result: DeserializeOwned;
+}
+
 /// A value that can be enqueued: a [`Job`](struct@Job), the `Result` of [`Job::new`], or a value of a type
 /// with `#[derive(windlass_worker::Job)]`.
 #[diagnostic::on_unimplemented(

@@ -227,7 +227,7 @@ pub use handler::{
     BlockingHandler, BlockingJobHandler, BoxError, FromJob, Handler, JobHandler, JobService, RawPayload,
     State, ViaContext, ViaPayload,
 };
-pub use job::{IntoJob, Job, JobKind};
+pub use job::{HasResult, IntoJob, Job, JobKind};
 pub use json::strict::Strict;
 #[doc(hidden)]
 pub use kind_names::note_derived_kind;
@@ -265,6 +265,7 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// | `delay`, `expires_in`, `timeout`, `retention`: `"90s"`, `"1h 30m"` or a `Duration` | none |
 /// | `tags("a", "b")`, `needs("gpu")` | none |
 /// | `strict`: [refuse](Job::strict) a payload that would not arrive equal; needs `PartialEq` | off |
+/// | `result = Receipt`: the type that [`Client::result_of`] returns | none |
 /// | `crate = "path"`: the path of this crate, if it is renamed | `::windlass_worker` |
 ///
 /// Names and numbers can be given as constants. Options that a caller sets on the result of

@@ -93,3 +93,12 @@ async fn more_waits_than_a_connection_takes_neither_fail_nor_displace_other_call
     let (results, _worker) = tokio::join!(waits, tokio::time::timeout(TIMEOUT, work));
     assert!(results.into_iter().map(Result::unwrap).eq(0..9_000));
 }
+
+#[tokio::test]
+async fn fake_refuses_an_idempotency_key_of_another_kind() {
+    let client = windlass_worker::testing::Fake::new().client();
+    let enqueue = |kind| client.enqueue(Job::of_kind(kind).idempotency_key("order-7"));
+    assert!(!enqueue("charge").await.unwrap().duplicate);
+    assert!(matches!(enqueue("refund").await, Err(Error::IdempotencyKeyReused { .. })));
+    assert!(enqueue("charge").await.unwrap().duplicate);
+}

@@ -6,11 +6,11 @@ use proc_macro2::TokenStream;
 use quote::{ToTokens, quote};
 use syn::meta::ParseNestedMeta;
 use syn::punctuated::Punctuated;
-use syn::{Attribute, Error, Expr, ExprLit, Lit, LitStr, Path, Result, Token, parenthesized};
+use syn::{Attribute, Error, Expr, ExprLit, Lit, LitStr, Path, Result, Token, Type, parenthesized};
 
 /// The names of all options, for the error about an unknown option.
 const NAMES: &str = "kind, aliases, queue, priority, delay, expires_in, timeout, max_attempts, backoff, \
-    retention, unique, needs, tags, strict and crate";
+    retention, unique, needs, tags, strict, result and crate";
 
 /// The `#[job(…)]` options of one type.
 #[derive(Default)]
@@ -26,6 +26,7 @@ pub(crate) struct Attributes {
     pub(crate) library: Option<Path>,
     /// Whether a payload that would not arrive equal is refused.
     pub(crate) is_strict: bool,
+    pub(crate) result: Option<Type>,
     seen: Vec<String>,
 }
 
@@ -51,6 +52,7 @@ impl Attributes {
             "queue" => self.queue = Some(text(option)?),
             "aliases" => self.aliases = texts(option)?,
             "strict" => self.is_strict = true,
+            "result" => self.result = Some(option.value()?.parse()?),
             "crate" => self.library = Some(option.value()?.parse::<LitStr>()?.parse()?),
             "priority" | "max_attempts" | "backoff" | "unique" => {
                 let value: Expr = option.value()?.parse()?;

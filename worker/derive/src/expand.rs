@@ -15,7 +15,8 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
             "`Job` cannot be derived for a generic type, because a job kind has exactly one payload type";
         return Err(Error::new_spanned(&input.generics, text));
     }
-    let Attributes { kind, queue, aliases, calls, library, is_strict, .. } = Attributes::read(&input.attrs)?;
+    let Attributes { kind, queue, aliases, calls, library, is_strict, result, .. } =
+        Attributes::read(&input.attrs)?;
     let name = &input.ident;
     let library = library.unwrap_or_else(|| parse_quote!(::windlass_worker));
     // A kind that the user has chosen may be shared on purpose.
@@ -42,7 +43,10 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
             ::core::result::Result::Ok(#library::JobKind::job(::core::borrow::Borrow::<#name>::borrow(&self)))
         }
     };
+    let result = result.map(|result| quote!(impl #library::HasResult for #name { type Result = #result; }));
     Ok(quote! {
+        #result
+
         #[automatically_derived]
         impl #library::JobKind for #name {
             const KIND: &'static str = #kind;

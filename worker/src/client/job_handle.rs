@@ -16,7 +16,7 @@ use windlass_core::time::millis;
 use super::calls::BUSY_WAIT_MS;
 use super::{Client, Connection, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::error::Error;
-use crate::job::{IntoJob, now};
+use crate::job::{HasResult, IntoJob, now};
 
 /// The longest time for which one request waits, in milliseconds. The server does not learn that a caller has
 /// dropped its wait, so the request keeps its place until it ends.
@@ -52,6 +52,27 @@ impl std::fmt::Debug for JobHandle<'_> {
 }
 
 impl Client {
+    /// Waits until a job has succeeded, and returns its result as the type that `J` declares.
+    ///
+    /// ```
+    /// # use windlass_worker::{Client, Error, Job};
+    /// #[derive(serde::Serialize, serde::Deserialize, Job)]
+    /// #[job(result = Vec<String>)]
+    /// struct Export { month: u8 }
+    ///
+    /// # async fn run(client: Client) -> Result<(), Error> {
+    /// let id = client.enqueue(Export { month: 5 }).await?.id;
+    /// let files = client.result_of::<Export>(id, std::time::Duration::from_secs(30)).await?;
+    /// println!("{}", files.join(", "));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`JobHandle::wait`].
+    pub async fn result_of<J: HasResult>(&self, id: JobId, timeout: Duration) -> Result<J::Result, Error> {
+        self.job(id).wait(timeout).await
+    }
+
     /// Returns a handle for requests about the job with this id.
     pub fn job(&self, id: JobId) -> JobHandle<'_> {
         JobHandle { client: self, id, queue: None }

@@ -1,13 +1,13 @@
 //! An in-memory client for tests.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, Request, Response};
 
 use super::fake_steps::FakeSteps;
 use super::{Performed, perform_all, perform_one};
@@ -59,7 +59,10 @@ pub struct Fake {
 #[derive(Debug, Default)]
 struct FakeJobs {
     waiting: Vec<(QueueName, JobSpec)>,
-    known: HashSet<(QueueName, JobId)>,
+    /// The kind of each job.
+    known: HashMap<(QueueName, JobId), String>,
+    /// The first kind of each id that a job of another kind has used again. The client asks for it.
+    reused: HashMap<JobId, String>,
     steps: FakeSteps,
 }
 
@@ -69,8 +72,11 @@ impl FakeJobs {
         for job in jobs {
             // The client has already assigned an id to every job.
             let id = job.id.unwrap_or(JobId([0; 16]));
-            let duplicate = !self.known.insert((queue.clone(), id));
+            let first = self.known.get(&(queue.clone(), id));
+            self.reused.extend(first.filter(|kind| **kind != job.kind).map(|kind| (id, kind.clone())));
+            let duplicate = first.is_some();
             if !duplicate {
+                self.known.insert((queue.clone(), id), job.kind.clone());
                 self.waiting.push((queue.clone(), job));
             }
             answers.push(Enqueued { id, duplicate });
@@ -198,6 +204,10 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
         Submit::Call { body, reply, .. } => {
             let answer = match *body {
                 Request::Enqueue { queue, jobs } => Ok(Response::Enqueued(kept.take(&queue, jobs))),
+                Request::JobOf { id, act: JobAct::Get, .. } if kept.reused.contains_key(&id) => {
+                    let first = JobSpec::new(kept.reused[&id].clone(), Payload::json("null"));
+                    Ok(Response::Job(Box::new(windlass_core::queue::preview(first))))
+                }
                 Request::ListSteps { id, .. } => Ok(kept.steps.list(id)),
                 Request::SaveStep { lease, name, value } => Ok(kept.steps.save(lease.id, name, value)),
                 Request::AwaitSignal { lease, name, timeout_ms } => {
