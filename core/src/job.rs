@@ -382,6 +382,9 @@ pub const STREAM_OFFSET: &str = "windlass-offset";
 /// The name of a header that makes the server refuse a message if its id was already used with a different
 /// kind or payload. The header is not stored.
 pub const COMPARE: &str = "windlass-compare";
+/// The value of [`COMPARE`] for a message whose id was chosen, although it may look like a generated one.
+/// Streams then recognise it in any batch. The content is not compared.
+pub const BY_ID: &str = "id";
 
 /// The name of a header that marks a job for dead-lettering. Instead of expiring or being dropped, such a job
 /// moves to the `dead` state.

@@ -12,7 +12,7 @@
 //! - `recent` recognises repeated publishes, and `bound` the messages that a subscribed queue already has.
 //! - `read` finds and reads messages through the `cache`, and `retention` finds what is to be deleted.
 //! - `position` tracks how far consumers and subscriptions have read, and `readers` what is not stored.
-//! - `feed` decides how many messages a subscribed queue gets.
+//! - `feed` decides how many messages a subscribed queue gets, and `unsent` holds the page of a client.
 //! - `keys` has the layout of the records.
 
 mod append;
@@ -26,18 +26,20 @@ mod read;
 mod readers;
 mod recent;
 mod retention;
+mod unsent;
 
 use bincode::{Decode, Encode};
 
 pub(crate) use append::Beside;
-pub use append::{Appends, request_id};
+pub use append::{Appends, keyed_request_id, request_id};
 pub use cache::ChunkCache;
 pub use feed::{FeedRoom, Hold, QueueLoad};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
-pub use read::{Entry, Page, PageSize, Selection, find_in_request, offset_at, read_cached_page, read_page};
+pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_page};
 pub use readers::{Readers, endangered_below};
 pub use retention::{Trim, expired, is_over_limits, leftovers};
+pub use unsent::UnsentPage;
 
 use crate::time::Timestamp;
 

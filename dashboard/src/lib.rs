@@ -134,8 +134,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Lists a caller that has read a stream up to `offset` among its readers, until the returned function is
-    /// dropped. That function takes the reader's later offsets, and postpones the expiry of the consumer
-    /// that it has named. By default no reader is listed.
+    /// dropped. That function takes the reader's later offsets. The consumer that it has named does not
+    /// expire meanwhile. By default no reader is listed.
     fn list_reader(
         &self,
         caller: &Caller,
@@ -144,6 +144,11 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Option<Box<dyn Fn(u64)>> {
         let _ = (caller, stream, consumer, offset);
         None
+    }
+
+    /// Whether readers of streams lack the memory that the pages of others hold. The default is `false`.
+    fn lacks_page_memory(&self) -> bool {
+        false
     }
 
     /// Reports a request that the dashboard refused before it reached [`call`](Backend::call). By default it

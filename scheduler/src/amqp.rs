@@ -48,6 +48,7 @@ mod service;
 mod session;
 mod settle;
 mod state;
+mod stream_page;
 mod streams;
 mod transaction;
 

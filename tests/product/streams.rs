@@ -173,6 +173,20 @@ fn idempotency_key_cannot_be_used_for_another_batch() {
 }
 
 #[test]
+fn reused_idempotency_key_is_refused_for_a_batch_of_another_length_and_after_retention() {
+    let site = site();
+    let send = |count| {
+        site.send("POST /publish", &[("Idempotency-Key", "k")], &batch("a", 0..count)).unwrap().status
+    };
+    assert_eq!([2, 3, 1, 2].map(send), [201, 422, 422, 201]);
+    site.ok("PUT /streams/log", &json!({"max_age_ms": HOUR_MS}));
+    site.advance(2 * HOUR_MS);
+    site.until("/streams/log", |view| view["first"] == 2);
+    assert_eq!([3, 2].map(send), [422, 201]);
+    assert_eq!(site.get("/streams/log")["end"], 2);
+}
+
+#[test]
 fn stream_receives_job_events_and_the_messages_of_schedules() {
     let site = site();
     site.ok("POST /exchanges/windlass.events/bindings", &json!({"queue": "log", "routing_key": "job.#"}));

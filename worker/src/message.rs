@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
+use windlass_core::job::{BY_ID, COMPARE};
 use windlass_core::requests::{
     Publish, PublishMany, Published, PublishedMany, Request, Subscribe, TOPIC_EXCHANGE,
 };
@@ -155,6 +156,9 @@ impl Client {
                 return Err(Error::Invalid(
                     "messages that are published together must have the same exchange".to_owned(),
                 ));
+            }
+            if job.id.is_some_and(|id| id.time().is_some()) {
+                job.options_mut().headers.push((COMPARE.to_owned(), BY_ID.to_owned()));
             }
             job.id.get_or_insert_with(new_id);
             spans.push(Span::enqueue(&routing_key, &mut job));

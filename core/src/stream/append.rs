@@ -53,6 +53,28 @@ pub fn request_id(messages: &[JobSpec]) -> Option<JobId> {
     digest.finalize().first_chunk().copied().map(JobId)
 }
 
+/// The first bytes of a [`keyed_request_id`], which depend only on the first message's id.
+pub(super) type KeyPart = [u8; 10];
+
+pub(super) fn key_part(first: JobId) -> KeyPart {
+    Sha256::digest(first.0).first_chunk().copied().unwrap_or_default()
+}
+
+/// Like [`request_id`], for messages whose ids come from one idempotency key. Its last bytes depend on the
+/// content, so that a stream notices a reused key even after it has deleted the messages.
+#[must_use]
+pub fn keyed_request_id(messages: &[JobSpec]) -> Option<JobId> {
+    let mut content = Sha256::new();
+    for JobSpec { id, kind, payload, .. } in messages {
+        for part in [&(*id)?.0, kind.as_bytes(), payload.content_type.as_bytes(), &payload.data] {
+            content.update((part.len() as u64).to_be_bytes());
+            content.update(part);
+        }
+    }
+    let key = key_part(messages.first()?.id?);
+    [&key[..], &content.finalize()[..]].concat().first_chunk().copied().map(JobId)
+}
+
 /// Returns an upper bound for the bytes that a message adds to a batch, for each of its streams.
 fn batch_bytes(message: &JobSpec) -> usize {
     message.weight() + 2 * ChunkKey::BYTES_MAX

@@ -186,16 +186,20 @@ impl Logs {
     /// changed then.
     pub fn append(
         &mut self,
-        appends: Appends,
+        mut appends: Appends,
         (now, mut new_id): (Timestamp, impl FnMut() -> JobId),
         writes: &mut Vec<Write>,
     ) -> Result<Appended, ApiError> {
-        let mut requests = appends
-            .streams
-            .iter()
-            .flat_map(|(no, runs)| runs.iter().filter_map(|run| Some((*no, run.request?))));
-        if requests.any(|request| self.recent.state(&request) == Some(RequestState::InFlight)) {
-            return Err(ApiError::new(ErrorCode::Busy, "the same message is still being stored; try again"));
+        for (stream, runs) in &mut appends.streams {
+            for id in runs.iter_mut().filter_map(|run| run.request.as_mut()) {
+                *id = self.recent.resolve((*stream, *id), now);
+                if self.recent.state(&(*stream, *id)) == Some(RequestState::InFlight) {
+                    return Err(ApiError::new(
+                        ErrorCode::Busy,
+                        "the same message is still being stored; try again",
+                    ));
+                }
+            }
         }
         let mut appended = Appended::default();
         for (stream, runs) in appends.streams {
@@ -264,10 +268,18 @@ impl Logs {
         self.recent.take_forgotten()
     }
 
-    /// Returns when a request was stored, if a repetition would be recognised.
+    /// Whether a stream knows the idempotency key of a [keyed request](super::keyed_request_id) with other
+    /// content.
     #[must_use]
-    pub fn request_time(&self, stream: StreamNo, request: JobId, now: Timestamp) -> Option<Timestamp> {
-        self.recent.stored_at(&(stream, request), now)
+    pub fn is_key_reused(&self, stream: StreamNo, request: JobId, now: Timestamp) -> bool {
+        let known = request.0.first_chunk().and_then(|key| self.recent.with_key(stream, key, now));
+        known.is_some_and(|known| known != request)
+    }
+
+    /// Whether any stream remembers a request.
+    #[must_use]
+    pub fn knows_request(&self, request: JobId) -> bool {
+        self.logs.keys().any(|stream| self.recent.state(&(*stream, request)).is_some())
     }
 
     /// Frees the memory of request ids that are too old to be recognised.
@@ -308,7 +320,8 @@ impl Logs {
         let Some(Log { positions, readers, bounds, .. }) = self.logs.get_mut(&stream) else {
             return Vec::new();
         };
-        let before = std::mem::take(&mut readers.idle);
+        let mut before = std::mem::take(&mut readers.idle);
+        readers.in_use.values().for_each(|name| _ = before.remove(name));
         let Some(expiry_ms) = expiry_ms else { return Vec::new() };
         let mut expired = Vec::new();
         for (reader, position) in positions.iter().filter(|(_, it)| it.offset < bounds.end.offset) {

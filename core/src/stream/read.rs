@@ -285,33 +285,3 @@ pub fn offset_at(
     }
     Ok(low)
 }
-
-/// Returns the id of a wanted message among the `count` that start with a request, which was stored at the
-/// time `at`. Nothing is found once the request's first message has been deleted.
-///
-/// # Errors
-/// [`ReadError`] if the store cannot be read.
-pub fn find_in_request(
-    store: &dyn Store,
-    (stream, bounds): (StreamNo, Bounds),
-    (request, at, count): (JobId, Timestamp, usize),
-    is_wanted: impl Fn(&Job) -> bool,
-) -> Result<Option<JobId>, ReadError> {
-    let mut offsets = 0..0;
-    each_chunk(store, stream, offset_at(store, stream, bounds, at)?..bounds.end.offset, |chunk| {
-        if chunk.request == Some(request) {
-            offsets = chunk.first()..bounds.end.offset.min(chunk.first() + count as u64);
-        }
-        offsets.is_empty() && chunk.at <= at
-    })?;
-    let size = PageSize { messages: count, bytes: crate::limits::STREAM_PAGE_BYTES_MAX };
-    while !offsets.is_empty() {
-        let page = read_page(store, stream, offsets.clone(), (&Selection::default(), size))?;
-        let found = page.entries.iter().map(Entry::job).find(|job| is_wanted(job));
-        if found.is_some() || page.entries.is_empty() {
-            return Ok(found.map(|job| job.id));
-        }
-        offsets.start = page.next;
-    }
-    Ok(None)
-}

@@ -17,6 +17,8 @@ const GAPS_MAX: usize = 256;
 pub struct Readers {
     /// The AMQP and event readers with their names, by a number of the caller's choice.
     pub connected: BTreeMap<u64, (String, Position)>,
+    /// The consumers that these readers have named, by the same numbers. They do not expire.
+    pub in_use: BTreeMap<u64, String>,
     /// The messages that were missed by readers without a name, and by consumers that have disconnected.
     pub others: Position,
     /// For each subscription that has messages but does not advance, the reason and since when.

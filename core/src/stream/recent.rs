@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
+use super::append::{KeyPart, key_part};
 use super::keys::{self, ChunkKey, each_chunk};
 use super::retention::DELETES_MAX;
 use super::{Bounds, StreamNo};
@@ -52,8 +53,21 @@ impl RecentRequests {
         self.states.get(request).map(|at| at.map_or(RequestState::InFlight, |_| RequestState::Durable))
     }
 
-    pub(super) fn stored_at(&self, request: &RequestKey, now: Timestamp) -> Option<Timestamp> {
-        self.states.get(request)?.filter(|at| is_recent((*at, request.1), self.chosen_ms, now))
+    /// Returns the id of a recent request with this idempotency key.
+    pub(super) fn with_key(&self, stream: StreamNo, key: &KeyPart, now: Timestamp) -> Option<JobId> {
+        let [first, last] = [0, u8::MAX].map(|byte| {
+            let mut bound = [byte; 16];
+            bound[..key.len()].copy_from_slice(key);
+            (stream, JobId(bound))
+        });
+        let mut known = self.states.range(first..=last).map(|((_, id), at)| (*id, *at));
+        known.find(|(id, at)| at.is_none_or(|at| is_recent((at, *id), self.chosen_ms, now))).map(|(id, _)| id)
+    }
+
+    /// Returns the id by which a stream may know a request. The libraries send only the id that follows from an
+    /// idempotency key, and the same message may have come with the key itself.
+    pub(super) fn resolve(&self, (stream, id): RequestKey, now: Timestamp) -> JobId {
+        id.time().is_none().then(|| self.with_key(stream, &key_part(id), now)).flatten().unwrap_or(id)
     }
 
     /// Records a request as in flight. Returns `false` if it is already known.

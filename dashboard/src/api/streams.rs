@@ -4,15 +4,17 @@ use std::fmt::Write as _;
 
 use actix_web::http::header::{self, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
+use bytes::{BufMut, BytesMut};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::requests::{
-    ApiError, ErrorCode, IncarnationPage, Request, StreamChange, StreamPage, StreamRead, StreamStart,
+    ApiError, ErrorCode, IncarnationPage, Request, StreamChange, StreamMessage, StreamPage, StreamRead,
+    StreamStart,
 };
 
 use super::messages::Settings;
-use super::page_body::PageBody;
+use super::page_body::{Layout, PageBody};
 use super::{JsonRequest, forward, path, query};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -116,8 +118,8 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (mut read, incarnation) = read_of(&req)?;
     let text_of = |name: &str| req.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     if !text_of("accept").is_some_and(|accept| accept.contains(EVENT_STREAM)) {
-        let page = page(&dashboard, (read, incarnation)).await?;
-        let body = PageBody::new(serde_json::to_vec(&page).unwrap_or_default(), &page.page);
+        let found = page(&dashboard, (read.clone(), incarnation)).await?;
+        let body = PageBody::new(&dashboard, &read, &found, as_json(&found));
         return Ok(HttpResponse::Ok().content_type("application/json").body(body.sized()));
     }
     let consumer = read.consumer.clone();
@@ -133,7 +135,10 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 }
 
 /// Reads a page. It stops waiting when the server stops, which would otherwise wait for this request.
-async fn page(dashboard: &Dashboard, (read, incarnation): Read) -> Result<IncarnationPage, ApiError> {
+pub(super) async fn page(
+    dashboard: &Dashboard,
+    (read, incarnation): Read,
+) -> Result<IncarnationPage, ApiError> {
     tokio::select! {
         page = dashboard.ask(Request::ReadIncarnation { read: Box::new(read), incarnation }) => page,
         () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
@@ -150,25 +155,25 @@ fn go_on_at(read: &mut StreamRead, offset: u64) {
 async fn events(dashboard: Dashboard, (mut read, incarnation): Read, consumer: Option<String>) -> HttpResult {
     // The first page is read before the response begins, so that a wrong request gets its status.
     (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
-    let IncarnationPage { page: first, incarnation } = page(&dashboard, (read.clone(), incarnation)).await?;
+    let found = page(&dashboard, (read.clone(), incarnation)).await?;
+    let first = PageBody::new(&dashboard, &read, &found, as_events(&found.page));
+    let (next, incarnation) = (found.page.next, found.incarnation);
     read.wait_ms = KEEP_ALIVE_MS;
-    go_on_at(&mut read, first.next);
-    let listed =
-        dashboard.inner.backend.list_reader(dashboard.known()?, (&read.stream, consumer), first.next);
+    go_on_at(&mut read, next);
+    let listed = dashboard.inner.backend.list_reader(dashboard.known()?, (&read.stream, consumer), next);
     let later = stream::unfold(Some((dashboard, read, listed)), move |state| async move {
         let (dashboard, mut read, listed) = state?;
         Some(match page(&dashboard, (read.clone(), Some(incarnation))).await {
-            Ok(IncarnationPage { page, .. }) => {
-                go_on_at(&mut read, page.next);
-                listed.iter().for_each(|move_to| move_to(page.next));
-                (PageBody::new(page_events(&page).into(), &page), Some((dashboard, read, listed)))
+            Ok(found) => {
+                go_on_at(&mut read, found.page.next);
+                listed.iter().for_each(|move_to| move_to(found.page.next));
+                let body = PageBody::new(&dashboard, &read, &found, as_events(&found.page));
+                (body.parts().left_stream(), Some((dashboard, read, listed)))
             }
-            Err(error) => (PageBody::new(error_event(&error).into(), &StreamPage::default()), None),
+            Err(error) => (stream::iter([Ok(error_event(&error).into())]).right_stream(), None),
         })
     });
-    let body = stream::iter([PageBody::new(page_events(&first).into(), &first)])
-        .chain(later)
-        .flat_map(PageBody::parts);
+    let body = first.parts().chain(later.flatten());
     Ok(HttpResponse::Ok()
         .content_type(EVENT_STREAM)
         .insert_header((header::CACHE_CONTROL, "no-store"))
@@ -178,22 +183,38 @@ async fn events(dashboard: Dashboard, (mut read, incarnation): Read, consumer: O
         .streaming(body))
 }
 
-fn page_events(page: &StreamPage) -> String {
-    let mut text = String::new();
-    if page.missed > 0 {
-        let _ = write!(text, "event: missed\ndata: {}\n\n", page.missed);
-    }
-    for message in &page.messages {
+fn as_json(IncarnationPage { page, incarnation }: &IncarnationPage) -> Layout {
+    let page = StreamPage::new(Vec::new(), page.next, page.end, page.missed);
+    let mut head =
+        serde_json::to_string(&IncarnationPage { page, incarnation: *incarnation }).unwrap_or_default();
+    let tail = head.split_off(head.find(']').unwrap_or_default());
+    let message = |index, message: &StreamMessage, out: &mut BytesMut| {
+        out.extend((index > 0).then_some(b','));
+        let _ = serde_json::to_writer(out.writer(), message);
+    };
+    Layout { head, message, tail }
+}
+
+fn as_events(page: &StreamPage) -> Layout {
+    let head =
+        if page.missed > 0 { format!("event: missed\ndata: {}\n\n", page.missed) } else { String::new() };
+    let message = |_, message: &StreamMessage, out: &mut BytesMut| {
+        let mut json = serde_json::to_vec(message).unwrap_or_default();
         // A payload is embedded as it was published, and JSON has line breaks only between its tokens.
-        let json = serde_json::to_string(message).unwrap_or_default().replace(['\n', '\r'], " ");
-        let _ = write!(text, "id: {}\ndata: {json}\n\n", message.offset);
-    }
+        if json.contains(&b'\n') || json.contains(&b'\r') {
+            json.iter_mut().filter(|byte| matches!(byte, b'\n' | b'\r')).for_each(|byte| *byte = b' ');
+        }
+        json.extend(b"\n\n");
+        let _ = write!(out, "id: {}\ndata: ", message.offset);
+        out.extend_from_slice(&json);
+    };
     // An id without data is no event, but lets a client that reconnects skip what did not match.
-    match page.next.checked_sub(1) {
-        Some(last) if page.messages.last().is_some_and(|message| message.offset == last) => text,
-        Some(last) => format!("{text}id: {last}\n\n"),
-        None => format!("{text}: waiting\nid: {BEFORE_FIRST}\n\n"),
-    }
+    let tail = match page.next.checked_sub(1) {
+        Some(last) if page.messages.last().is_some_and(|message| message.offset == last) => String::new(),
+        Some(last) => format!("id: {last}\n\n"),
+        None => format!(": waiting\nid: {BEFORE_FIRST}\n\n"),
+    };
+    Layout { head, message, tail }
 }
 
 fn error_event(error: &ApiError) -> String {

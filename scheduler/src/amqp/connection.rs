@@ -88,6 +88,7 @@ impl Serve for AmqpParts {
             session.interrupt();
         }
         session.end().await;
+        let Some(_memory) = session.gather_output() else { return };
         if let Some(error) = end {
             close(&mut session.out, &error, session.method);
         }
@@ -139,8 +140,8 @@ fn forced(text: &str) -> Option<AmqpError> {
     Some(AmqpError::connection(ReplyCode::CONNECTION_FORCED, text))
 }
 
-fn stalled(session: &AmqpSession) -> Option<AmqpError> {
-    let text = "the client has stopped reading a stream, and other readers need the memory";
+fn lost_page(session: &AmqpSession) -> Option<AmqpError> {
+    let text = "the client stopped reading in a message of a stream, which is no longer available";
     tracing::warn!(from = session.caller.from, "closing an AMQP connection: {text}");
     forced(text)
 }
@@ -185,9 +186,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             if let Err(error) = session.reservations.expire() {
                 return Some(error);
             }
+            if session.stream_reads.is_lost {
+                return lost_page(session);
+            }
             session.deliver();
             session.flush();
-            let is_idle = session.out.is_empty();
+            let is_idle = session.out.is_empty() && session.stream_reads.page.is_none();
+            let (writable, turn_end) =
+                (session.stream_reads.writable(&session.out, session.written), session.turn_ends_at());
             let (may_reply, must_retry) =
                 (session.out.len() < OUT_BYTES_HIGH, session.must_retry(&self.buffer));
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
@@ -196,17 +202,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 // clients send none while they wait for a reply.
                 last_read = Instant::now();
             }
-            if self.buffer.is_empty() && self.buffer.capacity() > 2 * read_bytes {
-                // All buffered input has been handled, so free a read buffer that grew during a burst.
-                self.buffer = BytesMut::new();
-            }
-            self.buffer.reserve(if may_read { read_bytes } else { 0 });
+            self.prepare_buffer(read_bytes, may_read);
             tokio::select! {
-                written = self.writer.write_buf(&mut session.out), if !is_idle => {
+                written = self.writer.write(writable), if !writable.is_empty() => {
                     self.is_reset = is_reset(&written);
                     session.wrote(written.ok()?);
                     last_write = Instant::now();
-                    if session.out.is_empty() && self.writer.flush().await.is_err() {
+                    let has_more = !session.stream_reads.writable(&session.out, session.written).is_empty();
+                    if !has_more && self.writer.flush().await.is_err() {
                         return None;
                     }
                 }
@@ -232,7 +235,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     return Some(error);
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
-                () = session.stream_reads.stalled(last_write, || session.state.router().starved_stream().is_some()) => return stalled(session),
+                () = tokio::time::sleep_until(turn_end.unwrap_or(last_write)), if turn_end.is_some() => session.end_turn(),
                 error = &mut session.revoked => return forced(&error.message),
                 () = broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(last_write + interval / 2), if is_idle && !interval.is_zero() => {
@@ -244,6 +247,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 }
             }
         }
+    }
+
+    fn prepare_buffer(&mut self, read_bytes: usize, may_read: bool) {
+        if self.buffer.is_empty() && self.buffer.capacity() > 2 * read_bytes {
+            // All buffered input has been handled, so free a read buffer that grew during a burst.
+            self.buffer = BytesMut::new();
+        }
+        self.buffer.reserve(if may_read { read_bytes } else { 0 });
     }
 
     /// Handles the buffered frames until the session applies back-pressure.

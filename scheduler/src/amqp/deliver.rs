@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use windlass_core::job::Job;
 use windlass_core::job::amqp::{HEADERS, fields};
 use windlass_core::routing::{DeclaredOptions, DelayedRetry};
@@ -118,9 +118,7 @@ impl AmqpSession {
             self.ended.frees_bytes = true;
             needs_heartbeat |= self.put_delivery(delivery) && self.negotiated.shares_prefetch;
         }
-        if !self.stream_consumers.is_empty() {
-            self.deliver_streams();
-        }
+        self.deliver_streams();
         if needs_heartbeat {
             // Work around a delay in Celery. It raises its prefetch limit for each task with a future ETA,
             // but only in the next iteration of its event loop. If it reads a message together with
@@ -183,14 +181,14 @@ impl AmqpSession {
 
     /// Records that `bytes` bytes were written to the socket. A `no_ack` message is completed once its last
     /// byte is written.
-    pub(super) fn wrote(&mut self, bytes: usize) {
+    pub(super) fn wrote_from_buffer(&mut self, bytes: usize) {
+        self.out.advance(bytes);
         self.written += bytes as u64;
         while self.unwritten.front().is_some_and(|(end, _)| *end <= self.written)
             && let Some((_, message)) = self.unwritten.pop_front()
         {
             self.ended.push(message, Settlement::Acknowledged);
         }
-        self.stream_reads.unwritten.take_if(|(end, _)| *end <= self.written);
         self.buffer_peak = self.buffer_peak.max(self.out.len() + bytes);
         if self.out.is_empty() && self.buffer_peak > DELIVERY_BUFFER_BYTES / 2 {
             // Free the output buffer. Otherwise an idle connection would keep a buffer as large as its

@@ -64,7 +64,7 @@ pub(super) struct AmqpSession {
     /// The `no_ack` messages in the output buffer. Each is paired with the value that `written` will have
     /// once the message is fully sent.
     pub(super) unwritten: VecDeque<(u64, Unacked)>,
-    /// Total bytes written to the socket.
+    /// Total bytes written from the output buffer to the socket.
     pub(super) written: u64,
     /// The largest size of `out` since it was allocated.
     pub(super) buffer_peak: usize,
@@ -166,6 +166,8 @@ impl AmqpSession {
             && self.commit.is_none()
             && self.purge.is_none()
             && self.out.len() < OUT_BYTES_HIGH
+            // The reply to a close could not be sent behind an incomplete frame.
+            && self.stream_reads.page.as_ref().is_none_or(|page| !page.is_released())
             && self.has_room_for(next)
     }
 

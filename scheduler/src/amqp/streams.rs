@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use windlass_core::access::Operation;
@@ -16,15 +15,14 @@ use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
 use super::declare::refused;
-use super::deliver::{DELIVERY_BUFFER_BYTES, with_number_if_it_fits};
+use super::deliver::DELIVERY_BUFFER_BYTES;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldValue};
-use super::frame::put_content;
-use super::message::DeliveredJob;
-use super::method::{Method, put_deliver};
+use super::method::Method;
 use super::session::AmqpSession;
+use super::stream_page::{LargePage, Recipient};
 use crate::queue::consumers::ConsumerId;
-use crate::routing::{ConnectedReader, Found, Lane, PageMemory, StreamCursor};
+use crate::routing::{ConnectedReader, Found, Lane, StreamCursor};
 
 const MAX_AGE: &str = "x-max-age";
 const MAX_BYTES: &str = "x-max-length-bytes";
@@ -32,8 +30,6 @@ const MAX_BYTES: &str = "x-max-length-bytes";
 pub(super) const OFFSET: &str = "x-stream-offset";
 /// The arguments of `queue.declare` that have an effect on a stream.
 pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
-/// How long a client may hold the memory of a page without taking a byte, while other readers need it.
-const STALL: Duration = Duration::from_secs(30);
 
 /// An event from a stream consumer to its connection.
 pub(super) enum StreamEvent {
@@ -41,6 +37,8 @@ pub(super) enum StreamEvent {
     Arrived(ConsumerId),
     /// Its read has ended.
     Page(ConsumerId, Result<Found, ApiError>),
+    /// The read of released messages has ended.
+    Reloaded(Result<Found, ApiError>),
 }
 
 /// The reads of a connection. Its consumers take turns, and hold no messages in between, so the connection
@@ -50,23 +48,9 @@ pub(super) struct StreamReads {
     reading: Option<AbortOnDropHandle<()>>,
     /// The consumer that has read last.
     last: Option<ConsumerId>,
-    /// The memory of a large page in the output buffer, and the number of written bytes at which it ends.
-    pub(super) unwritten: Option<(u64, PageMemory)>,
-    /// When that page was added to the buffer.
-    buffered_at: Option<Instant>,
-}
-
-impl StreamReads {
-    /// Resolves when the connection must be closed to free the memory of its page.
-    pub(super) async fn stalled(&self, last_write: Instant, others_wait: impl Fn() -> bool) {
-        let Some(buffered_at) = self.buffered_at.filter(|_| self.unwritten.is_some()) else {
-            return std::future::pending().await;
-        };
-        tokio::time::sleep_until(buffered_at.max(last_write) + STALL).await;
-        while !others_wait() {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    }
+    pub(super) page: Option<LargePage>,
+    /// Whether the rest of that page cannot be read again, so that the connection must be closed.
+    pub(super) is_lost: bool,
 }
 
 /// A consumer of a stream.
@@ -260,8 +244,11 @@ impl AmqpSession {
 
     /// Starts the read of the next consumer that has messages and credit, if the output buffer has room.
     pub(super) fn deliver_streams(&mut self) {
-        let StreamReads { reading, last, unwritten, .. } = &self.stream_reads;
-        if reading.is_some() || unwritten.is_some() || self.out.len() >= DELIVERY_BUFFER_BYTES {
+        let StreamReads { reading: None, last, page, .. } = &self.stream_reads else { return };
+        if let Some(cursor) = page.as_ref().and_then(LargePage::next_read) {
+            return self.start_read(cursor, StreamEvent::Reloaded);
+        }
+        if page.is_some() || self.out.len() >= DELIVERY_BUFFER_BYTES {
             return;
         }
         let ready = || self.stream_consumers.iter().filter(|(_, it)| it.credit > 0 && it.waiting.is_none());
@@ -269,11 +256,20 @@ impl AmqpSession {
         else {
             return;
         };
-        let (mut cursor, router) = (consumer.cursor.clone(), self.state.router().clone());
+        let mut cursor = consumer.cursor.clone();
         cursor.size.messages = cursor.size.messages.min(consumer.credit.into());
-        let read =
-            async move { StreamEvent::Page(id, router.read_stream(cursor, (Duration::ZERO, false)).await) };
-        (self.stream_reads.reading, self.stream_reads.last) = (Some(self.spawn_for_stream(read)), Some(id));
+        self.stream_reads.last = Some(id);
+        self.start_read(cursor, move |found| StreamEvent::Page(id, found));
+    }
+
+    fn start_read(
+        &mut self,
+        cursor: StreamCursor,
+        event: impl FnOnce(Result<Found, ApiError>) -> StreamEvent + 'static,
+    ) {
+        let router = self.state.router().clone();
+        let read = async move { event(router.read_stream(cursor, (Duration::ZERO, false)).await) };
+        self.stream_reads.reading = Some(self.spawn_for_stream(read));
     }
 
     pub(super) async fn stream_event(&mut self, event: StreamEvent) {
@@ -283,6 +279,14 @@ impl AmqpSession {
                 return;
             }
             StreamEvent::Page(id, page) => (id, page),
+            StreamEvent::Reloaded(found) => {
+                self.stream_reads.reading = None;
+                match (&mut self.stream_reads.page, found) {
+                    (Some(page), Ok(found)) if found.missed == 0 => page.load(found),
+                    _ => self.stream_reads.is_lost = true,
+                }
+                return;
+            }
         };
         self.stream_reads.reading = None;
         match page {
@@ -300,8 +304,9 @@ impl AmqpSession {
         }
     }
 
-    /// Appends the deliveries of a page to the output buffer.
-    fn put_page(&mut self, id: ConsumerId, Found { entries, next, end, missed, memory }: Found) {
+    /// Appends the deliveries of a page to the output.
+    fn put_page(&mut self, id: ConsumerId, found: Found) {
+        let Found { next, end, missed, .. } = found;
         let Some(consumer) = self.stream_consumers.get_mut(&id) else { return };
         let Some(channel) = self.channels.get_mut(&consumer.channel) else { return };
         if missed > 0 {
@@ -310,21 +315,27 @@ impl AmqpSession {
         }
         consumer.listed.moved(next, consumer.cursor.offset + missed);
         consumer.cursor.offset = next;
-        let frame_bytes_max = self.negotiated.frame_bytes_max;
-        for entry in entries {
+        let recipient = Recipient {
+            channel: consumer.channel,
+            tag: Arc::clone(&consumer.tag),
+            stream: consumer.name.clone(),
+            first_delivery: channel.deliveries + 1,
+            frame_bytes_max: self.negotiated.frame_bytes_max,
+        };
+        for _ in &found.entries {
             consumer.credit -= 1;
             channel.deliveries += 1;
             channel.unacked_of_streams.insert(channel.deliveries, id);
-            let delivery = (&*consumer.tag, channel.deliveries, false);
-            put_deliver(&mut self.out, consumer.channel, delivery, entry.destination());
-            let delivered = DeliveredJob::new(entry.job(), &consumer.name);
-            let properties =
-                with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
-            put_content(&mut self.out, consumer.channel, (&properties, delivered.body), frame_bytes_max);
         }
-        if memory.is_counted() {
-            self.stream_reads.buffered_at = Some(Instant::now());
-            self.stream_reads.unwritten = Some((self.written + self.out.len() as u64, memory));
+        if found.memory.is_counted() && !found.entries.is_empty() {
+            let place = self.written + self.out.len() as u64;
+            self.stream_reads.page = Some(LargePage::new(place, recipient, consumer.cursor.clone(), found));
+        } else {
+            found
+                .entries
+                .iter()
+                .enumerate()
+                .for_each(|(index, entry)| recipient.put(index, entry, &mut self.out));
         }
         if next >= end {
             self.await_stream(id);
@@ -359,17 +370,6 @@ impl AmqpSession {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn connection_is_stalled_only_if_it_holds_memory_that_others_wait_for() {
-        for (holds, others_wait) in [(true, true), (true, false), (false, true)] {
-            let (unwritten, now) = (holds.then(Default::default), Instant::now());
-            let reads = StreamReads { unwritten, buffered_at: Some(now), ..StreamReads::default() };
-            let stalled = tokio::time::timeout(2 * STALL, reads.stalled(now, || others_wait)).await;
-            assert_eq!(stalled.is_ok(), holds && others_wait);
-            assert!(now.elapsed() >= STALL);
-        }
-    }
 
     #[test]
     fn age_has_digits_and_one_of_the_units_of_rabbitmq() {

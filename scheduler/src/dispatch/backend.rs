@@ -80,6 +80,10 @@ impl Backend for Dispatcher {
         Some(Box::new(move |offset| reader.moved(offset, 0)))
     }
 
+    fn lacks_page_memory(&self) -> bool {
+        self.parts.upgrade().is_some_and(|parts| parts.router.lacks_page_memory())
+    }
+
     fn refused(&self, attempt: &Attempt<'_>) {
         if let Some(parts) = self.parts.upgrade() {
             parts.access.refusals().note(attempt);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use windlass_core::id::JobId;
-use windlass_core::job::{COMPARE, JobSpec};
+use windlass_core::job::{BY_ID, COMPARE, JobSpec};
 use windlass_core::limits::COMMIT_BYTES_MAX;
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, TOPIC_EXCHANGE};
@@ -33,16 +33,19 @@ struct Gathered {
     overflow: Option<(crate::queue::QueueHandle, JobSpec, ApiError)>,
 }
 
+fn comparison(job: &JobSpec) -> Option<&str> {
+    job.options.as_deref()?.headers.iter().rfind(|(name, _)| name == COMPARE).map(|(_, value)| value.as_str())
+}
+
 /// Whether the ids come from one idempotency key, which the first message shows with [`COMPARE`].
 fn has_key(jobs: &[JobSpec]) -> bool {
-    let options = jobs.first().and_then(|job| job.options.as_deref());
-    options.is_some_and(|options| options.headers.iter().any(|(name, _)| name == COMPARE))
+    jobs.first().and_then(comparison).is_some_and(|value| value != BY_ID)
 }
 
 /// Whether a client has chosen ids that it may send again in another batch. Streams must then remember each
-/// of them, which costs a chunk for each message.
+/// of them, which costs a chunk for each message. The libraries generate a UUIDv7 for every other message.
 fn has_chosen_ids(jobs: &[JobSpec]) -> bool {
-    !has_key(jobs) && jobs.iter().any(|job| job.id.is_some_and(|id| id.time().is_none()))
+    jobs.iter().any(|job| job.id.is_none_or(|id| id.time().is_none()) || comparison(job) == Some(BY_ID))
 }
 
 impl Router {
@@ -65,12 +68,12 @@ impl Router {
     }
 
     async fn try_publish_many(&self, exchange: &str, request: PublishMany) -> Result<Vec<String>, Refused> {
-        let (must_route, count) = (request.must_route, request.jobs.len());
+        let must_route = request.must_route;
         let Gathered { outgoing, keyed, unrouted, overflow } = self.gather(exchange, request)?;
         if let Some(routing_key) = unrouted.first().filter(|_| must_route) {
             return Err((DropReason::Unroutable, no_destination(exchange, routing_key)));
         }
-        keyed.compare(self, count).await.map_err(|error| (DropReason::Invalid, error))?;
+        keyed.compare(self).await.map_err(|error| (DropReason::Invalid, error))?;
         // A repeated request adds nothing to a queue that already has its messages.
         if let Some((queue, job, error)) = overflow
             && !has_job(&queue, &job).await
@@ -94,11 +97,17 @@ impl Router {
             ));
         }
         self.check_store_room()?;
-        let (request, now) = (request_id(&jobs), self.clock().now().wall);
-        let (has_key, has_chosen_ids) = (has_key(&jobs), has_chosen_ids(&jobs));
+        let (has_key, now) = (has_key(&jobs), self.clock().now().wall);
+        let whole = if has_key {
+            self.keyed_request(&jobs)
+        } else if has_chosen_ids(&jobs) {
+            self.known_by_ids(&jobs)
+        } else {
+            request_id(&jobs)
+        };
         let (mut gathered, mut routes) = (Gathered::default(), BTreeMap::new());
         for (index, (routing_key, mut job)) in routing_keys.into_iter().zip(jobs).enumerate() {
-            let request = if has_chosen_ids { job.id } else { request };
+            let request = whole.or(job.id);
             job.publish_to(exchange, &routing_key);
             job.options_mut().headers.retain(|(name, _)| name != COMPARE);
             job.id.get_or_insert_with(|| JobId::v7(now, self.inner.rng.u128()));

@@ -2,7 +2,7 @@
 //! outboxes.
 
 use windlass_core::id::JobId;
-use windlass_core::job::{COMPARE, JobSpec};
+use windlass_core::job::{BY_ID, COMPARE, JobSpec};
 use windlass_core::limits;
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{
@@ -64,11 +64,13 @@ impl Router {
         let Publish { exchange, routing_key, mut job, must_route } = message;
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
         job.publish_to(exchange, &routing_key);
-        // No client can repeat an id that the server generates, so streams need not remember it.
-        let request = job.id;
-        let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
         let headers = &mut job.options_mut().headers;
-        let is_compared = headers.extract_if(.., |(name, _)| name == COMPARE).count() > 0;
+        let is_compared =
+            headers.extract_if(.., |(name, _)| name == COMPARE).filter(|(_, value)| value != BY_ID).count()
+                > 0;
+        // No client can repeat an id that the server generates, so streams need not remember it.
+        let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
+        let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
         let queues = self.publish_counted((&job, request), Vec::new(), is_compared).await?;
         if queues == 0 && must_route {
             return Err(no_destination(exchange, &routing_key));
@@ -133,7 +135,7 @@ impl Router {
         // Create the copies before the first await. Each copy records its queue's deletion count, so a
         // deletion during the await is detected.
         let copies = self.copies(job, &queues);
-        keyed.compare(self, 1).await.map_err(|error| (DropReason::Invalid, error))?;
+        keyed.compare(self).await.map_err(|error| (DropReason::Invalid, error))?;
         let mut message = Outgoing::default();
         self.check_room(job, &queues, &message)?;
         for (queue, _) in &queues {

@@ -1,13 +1,12 @@
 //! Refuses messages whose idempotency key was used for other content. They would be dropped as repetitions.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Job, JobSpec, Payload};
+use windlass_core::job::{JobSpec, Payload};
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::stream::StreamNo;
+use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
 
 use super::{Router, Targets};
 use crate::queue::QueueHandle;
@@ -27,22 +26,21 @@ pub(super) struct KeyedMessages {
 
 impl KeyedMessages {
     pub(super) fn add(&mut self, job: &JobSpec, targets: &Targets, request: Option<JobId>) {
+        self.request = request;
+        self.streams.extend(&targets.streams);
         // The payload of a unique job may have been replaced since.
         let Some(id) = job.id.filter(|_| job.unique().is_none()) else { return };
-        self.request = request;
         self.contents.insert(id, (job.kind.clone(), job.payload.clone()));
-        self.streams.extend(&targets.streams);
         for (queue, _) in targets.queues.iter().take(COMPARED_QUEUES_MAX) {
             self.queues.entry(queue.name().clone()).or_insert_with(|| (queue.clone(), Vec::new())).1.push(id);
         }
     }
 
-    /// Compares the messages with those that their queues and streams still have. The request has `count`
-    /// messages.
+    /// Compares the messages with those that their queues still have, and that their streams remember.
     ///
     /// # Errors
     /// Returns `Conflict` if one differs, `Busy`, or the store's error.
-    pub(super) async fn compare(mut self, router: &Router, count: usize) -> Result<(), ApiError> {
+    pub(super) async fn compare(mut self, router: &Router) -> Result<(), ApiError> {
         let Some(request) = self.request else { return Ok(()) };
         for (queue, mut ids) in self.queues.into_values() {
             ids.retain(|id| self.contents.contains_key(id));
@@ -54,29 +52,35 @@ impl KeyedMessages {
                 if let Some(known) = queue.job(id).await?.filter(|known| known.has_details())
                     && self.contents.remove(&id).is_some_and(|sent| sent != (known.kind, known.payload))
                 {
-                    return Err(reused_key(id));
+                    return Err(reused_key(&format!("a different message ({id})")));
                 }
             }
         }
-        if self.contents.is_empty() {
-            return Ok(());
+        let now = router.clock().now().wall;
+        let is_reused =
+            |stream| router.inner.streams.with_logs(|logs| logs.is_key_reused(stream, request, now));
+        if self.streams.into_iter().any(is_reused) {
+            Err(reused_key("a different message or batch"))
+        } else {
+            Ok(())
         }
-        let contents = Arc::new(self.contents);
-        for stream in self.streams {
-            let contents = Arc::clone(&contents);
-            let differs = move |known: &Job| {
-                let sent = contents.get(&known.id);
-                sent.is_some_and(|(kind, payload)| *kind != known.kind || *payload != known.payload)
-            };
-            if let Some(id) = router.find_in_known_request(stream, (request, count), differs).await? {
-                return Err(reused_key(id));
-            }
-        }
-        Ok(())
     }
 }
 
-fn reused_key(id: JobId) -> ApiError {
-    let text = format!("the Idempotency-Key was already used for a different message ({id}); use a new key");
+impl Router {
+    /// Returns the id of a request if a stream knows it only by the ids of all its messages. Version 0.1.1
+    /// has stored every request in that way.
+    pub(super) fn known_by_ids(&self, messages: &[JobSpec]) -> Option<JobId> {
+        request_id(messages).filter(|id| self.inner.streams.with_logs(|logs| logs.knows_request(*id)))
+    }
+
+    /// Returns the id by which streams recognise a request with an idempotency key.
+    pub(super) fn keyed_request(&self, messages: &[JobSpec]) -> Option<JobId> {
+        self.known_by_ids(messages).or_else(|| keyed_request_id(messages))
+    }
+}
+
+fn reused_key(earlier: &str) -> ApiError {
+    let text = format!("the Idempotency-Key was already used for {earlier}; use a new key");
     ApiError::new(ErrorCode::Conflict, text)
 }

@@ -134,6 +134,10 @@ impl Streams {
         found.ok_or_else(deleted)
     }
 
+    pub(super) fn with_logs<T>(&self, read: impl FnOnce(&Logs) -> T) -> T {
+        read(&self.state().logs)
+    }
+
     fn bounds(&self, stream: StreamNo) -> Result<Bounds, ApiError> {
         self.state().logs.bounds(stream).ok_or_else(deleted)
     }

@@ -87,3 +87,31 @@ async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Resul
     assert_eq!(stored().await?, 3);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_means_the_same_message_over_http_and_in_a_library() -> Result<()> {
+    let site = site();
+    let client = Client::connect(site.server.address()).await?;
+    let over_http =
+        |key| site.send("POST /publish/a", &[("Idempotency-Key", key)], &1.into()).unwrap().status;
+    assert_eq!(over_http("first"), 201);
+    for key in ["first", "second"] {
+        client.publish_message(Message::new("a", &1)?.idempotency_key(key)).await?;
+    }
+    assert_eq!(over_http("second"), 201);
+    assert_eq!(site.get("/streams/log")["end"], 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chosen_uuid7_is_recognised_in_another_batch() -> Result<()> {
+    use windlass_worker::{Job, JobId, Timestamp};
+    let site = site();
+    let client = Client::connect(site.server.address()).await?;
+    for batch in [[1, 2], [2, 3]] {
+        let message = |ms| Message::of("a", Job::of_kind("a").id(JobId::v7(Timestamp(ms), 0)));
+        client.publish_many(batch.map(message)).await?;
+    }
+    assert_eq!(site.get("/streams/log")["end"], 3);
+    Ok(())
+}

@@ -169,6 +169,23 @@ fn server_sent_events_follow_the_stream_and_resume_after_the_last_id() {
 }
 
 #[test]
+fn consumer_does_not_expire_while_it_has_an_event_stream() {
+    let site = site();
+    publish(&site, "a", [0]);
+    site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": 3_000}));
+    for name in ["connected", "gone"] {
+        site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
+    }
+    let mut lines = events(&site, "consumer=connected", "");
+    assert_eq!(lines.next().as_deref(), Some("id: 0"));
+    let view = site.until("/streams/log", |view| {
+        site.advance(3_000);
+        !view.to_string().contains("gone")
+    });
+    assert_eq!(view["consumers"][0]["name"], "connected");
+}
+
+#[test]
 fn stopping_server_ends_an_event_stream_with_an_error() {
     let mut site = site();
     publish(&site, "a", [0]);

@@ -441,3 +441,10 @@ def test_unparsable_payload_is_named_after_the_messages_before_it(server, jobs, 
     with pytest.raises(WindlassError, match="at offset 3 "):
         next(reader)
     assert orders.get().consumers[0].offset == 3
+
+
+def test_chosen_uuid7_is_recognised_in_another_batch(jobs, orders):
+    for numbers in ([1, 2], [2, 3]):
+        jobs.publish_many(("orders.eu", n, {"id": f"01890a5d-ac96-774b-bcce-{n:012}"}) for n in numbers)
+    messages = list(orders.read(start="first", follow=False))
+    assert [(message.payload, message.headers) for message in messages] == [(1, {}), (2, {}), (3, {})]

@@ -17,8 +17,6 @@ pub(crate) struct ConnectedReader {
     no: u64,
     /// Whether it reads through requests, which may have counted its gap already.
     uses_requests: bool,
-    /// The consumer that it has named, which is in use for as long as it reads.
-    consumer: Option<String>,
 }
 
 impl ConnectedReader {
@@ -26,7 +24,6 @@ impl ConnectedReader {
     pub(crate) fn moved(&self, offset: u64, first: u64) {
         let logs = &mut self.streams.state().logs;
         let Some(readers) = logs.readers_mut(self.stream) else { return };
-        self.consumer.iter().for_each(|name| readers.note_use(name));
         if let Some((_, position)) = readers.connected.get_mut(&self.no) {
             *position = position.moved(offset, first, self.clock.now().wall);
         }
@@ -40,6 +37,7 @@ impl Drop for ConnectedReader {
         if let Some(readers) = logs.readers_mut(self.stream)
             && let Some((_, position)) = readers.connected.remove(&self.no)
         {
+            readers.in_use.remove(&self.no);
             if self.uses_requests {
                 return readers.add_gap(position.offset, first, self.clock.now().wall);
             }
@@ -55,14 +53,7 @@ impl Router {
         if let Some(readers) = streams.state().logs.readers_mut(stream) {
             readers.connected.insert(no, (name, Position::at(offset)));
         }
-        ConnectedReader {
-            streams,
-            clock: self.clock().clone(),
-            stream,
-            no,
-            uses_requests: false,
-            consumer: None,
-        }
+        ConnectedReader { streams, clock: self.clock().clone(), stream, no, uses_requests: false }
     }
 
     /// Lists a reader of server-sent events. The number in its name tells the readers of one address apart.
@@ -74,7 +65,10 @@ impl Router {
     ) -> ConnectedReader {
         let name = format!("events: {from} #{:08x}", self.inner.rng.u64() >> 32);
         let mut reader = self.connect_reader(stream, name, offset);
-        (reader.uses_requests, reader.consumer) = (true, consumer);
+        reader.uses_requests = true;
+        if let Some(readers) = self.inner.streams.state().logs.readers_mut(stream) {
+            readers.in_use.extend(consumer.map(|name| (reader.no, name)));
+        }
         reader
     }
 

@@ -17,6 +17,8 @@ pub(super) const FREE_PAGE: PageSize = PageSize { messages: 16, bytes: 4 * 1024 
 const ENTRY_BYTES: usize = 256;
 /// How long a reader waits for the memory for a large message.
 const MEMORY_WAIT: Duration = Duration::from_secs(20);
+/// How long memory counts as scarce after a reader has lacked it.
+const SCARCE: Duration = Duration::from_millis(500);
 
 /// The kind of reader. Each kind has its own budget, so that no client can stop the subscriptions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +60,8 @@ pub(super) struct PageBudget {
     single_of: Mutex<BTreeMap<StreamNo, Weak<OwnedSemaphorePermit>>>,
     /// When a reader has last waited for memory in vain, and for which stream.
     starved_at: Mutex<Option<(Instant, StreamNo)>>,
+    /// When a page has last found no room in `bytes`.
+    refused_at: Mutex<Option<Instant>>,
 }
 
 fn take(pool: &Arc<Semaphore>, bytes: u32) -> Option<PageMemory> {
@@ -69,8 +73,8 @@ impl PageBudget {
         let bytes_max = bytes_max.clamp(1, 1 << 28);
         let [bytes, spare, singles] =
             [bytes_max, bytes_max / 4, bytes_max / 2].map(|bytes| Arc::new(Semaphore::new(bytes)));
-        let (single_of, starved_at) = Default::default();
-        PageBudget { bytes, bytes_max: bytes_max as u32, spare, singles, single_of, starved_at }
+        let (single_of, starved_at, refused_at) = Default::default();
+        PageBudget { bytes, bytes_max: bytes_max as u32, spare, singles, single_of, starved_at, refused_at }
     }
 
     /// Returns the bytes to reserve for a page. One that exceeds the budget takes all of it.
@@ -84,7 +88,16 @@ impl PageBudget {
         if bytes == 0 {
             return Some(PageMemory(None));
         }
-        take(&self.bytes, bytes)
+        let memory = take(&self.bytes, bytes);
+        if memory.is_none() {
+            *lock(&self.refused_at) = Some(Instant::now());
+        }
+        memory
+    }
+
+    /// Whether readers wait for memory, or get smaller pages than they have asked for.
+    pub(super) fn is_scarce(&self) -> bool {
+        lock(&self.refused_at).is_some_and(|at| at.elapsed() < SCARCE)
     }
 
     /// Like [`try_reserve`](PageBudget::try_reserve), for a page that cannot be made smaller.

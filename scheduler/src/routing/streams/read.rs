@@ -5,14 +5,10 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
-use windlass_core::id::JobId;
-use windlass_core::job::Job;
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::store::{ReadError, Store};
-use windlass_core::stream::{
-    Entry, Page, PageSize, Selection, StreamNo, find_in_request, offset_at, read_cached_page,
-};
+use windlass_core::stream::{Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page};
 use windlass_core::time::Timestamp;
 
 use super::memory::{FREE_PAGE, Lane, PageMemory};
@@ -66,6 +62,11 @@ impl Router {
         self.inner.streams.pages[Lane::Clients as usize].starved()
     }
 
+    /// Whether slow clients should release their pages.
+    pub(crate) fn lacks_page_memory(&self) -> bool {
+        self.inner.streams.pages[Lane::Clients as usize].is_scarce()
+    }
+
     pub(super) async fn scan<T: Send + 'static>(
         &self,
         work: impl FnOnce(&dyn Store) -> Result<T, ReadError> + Send + 'static,
@@ -99,22 +100,6 @@ impl Router {
             _ => return Ok(end),
         };
         self.scan(move |store| offset_at(store, stream, bounds, time)).await
-    }
-
-    /// Returns the id of a wanted message among the `count` that start with a request, if the stream has that
-    /// request and would recognise its repetition.
-    pub(in crate::routing) async fn find_in_known_request(
-        &self,
-        stream: StreamNo,
-        (id, count): (JobId, usize),
-        is_wanted: impl Fn(&Job) -> bool + Send + 'static,
-    ) -> Result<Option<JobId>, ApiError> {
-        let known = {
-            let logs = &self.inner.streams.state().logs;
-            logs.bounds(stream).zip(logs.request_time(stream, id, self.clock().now().wall))
-        };
-        let Some((bounds, at)) = known else { return Ok(None) };
-        self.scan(move |store| find_in_request(store, (stream, bounds), (id, at, count), is_wanted)).await
     }
 
     /// Waits until the stream has a message at or after `offset`.

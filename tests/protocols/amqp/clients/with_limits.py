@@ -263,6 +263,37 @@ def many_readers_of_large_messages():
     readers.close()
 
 
+def stalled_readers_neither_block_others_nor_lose_messages():
+    declare("videos", queue_type="stream")
+    texts = [str(number) * (3 * MIB) for number in range(3)]
+    for text in texts:
+        channel.basic_publish("", "videos", json.dumps(text), pika.BasicProperties(content_type="application/json"))
+
+    def over_amqp():
+        own, received = connect(), []
+        reader = own.channel()
+        reader.basic_qos(prefetch_count=3)
+        reader.basic_consume("videos", lambda *it: received.append(it[3]), arguments={"x-stream-offset": "first"})
+        yield
+        until(lambda: own.process_data_events(1) or len(received) == 3)
+        own.close()
+        yield [json.loads(body) for body in received]
+
+    def over_http():
+        url = f"http://127.0.0.1:{sys.argv[2]}/api/v1/streams/videos/messages?from=first"
+        with urllib.request.urlopen(urllib.request.Request(url, headers={"Accept": "text/event-stream"})) as events:
+            yield
+            payloads = (json.loads(line[5:])["payload"] for line in events if line.startswith(b"data:"))
+            yield [next(payloads) for _ in texts]
+
+    # The memory has room for six messages, so the readers of either port could hold all of it.
+    readers = [start() for start in (over_amqp, over_http) for _ in range(9)]
+    for reader in readers:
+        next(reader)
+    assert api("/streams/videos/messages?from=2")["messages"][0]["payload"] == texts[2]
+    assert all(list(reader) == [texts] for reader in readers)
+
+
 def unfinished_messages():
     sender = connect()
     numbers = [sender.channel().channel_number for _ in range(120)]
@@ -296,6 +327,7 @@ consumer_that_misses_messages()
 refused_message_beside_a_subscription()
 full_queue_gets_all_messages_from_its_subscription()
 many_readers_of_large_messages()
+stalled_readers_neither_block_others_nor_lose_messages()
 unfinished_messages()
 if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():
     sizes = {name: int(kib) << 10 for name, kib in re.findall(r"(\w+):\s+(\d+) kB", status.read_text())}

@@ -95,7 +95,7 @@ class Submission:
         batch: list[Prepared] = []
         size = len('{"messages":[]}')
         for message in messages:
-            batch.append(self._prepare(message))
+            batch.append(self._prepare(message, marks_id=True))
             job, first = batch[-1].job, batch[0].job
             if job.tx is not None:
                 advice = "use publish, or pass tx=False to publish at once"
@@ -145,7 +145,7 @@ class Submission:
                 batches, size = {}, 0
         yield from batches.values()
 
-    def _prepare(self, original: OutgoingJob[Any]) -> Prepared:
+    def _prepare(self, original: OutgoingJob[Any], *, marks_id: bool = False) -> Prepared:
         if not isinstance(original, OutgoingJob):
             raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
         self._origin.warn_if_foreign(original.kind, original._origin)
@@ -168,10 +168,14 @@ class Submission:
             # Only a real server can have a queue that an AMQP client has declared.
             if not isinstance(self._backend, (Server, Spread)) and not is_plain_queue(job.queue):
                 raise undeclared_queue(job.queue)
+        is_marked = marks_id and job.id is not None and isinstance(self._backend, Server)
         job.id = job.choose_id()
         body = job.body()
         check_unique_paths(body.get("unique", {}).get("by", []), job.payload)
         body = self._trace(job) or body
+        if is_marked:
+            # A stream would take a chosen UUIDv7 for a generated one, and recognise only the whole batch.
+            body["headers"] = {**body.get("headers", {}), "windlass-compare": "id"}
         data = encode_json({"id": job.id, **body})
         if len(data) > PAYLOAD_BYTES_MAX and (size := len(encode_json(job.payload))) > PAYLOAD_BYTES_MAX:
             advice = "store large data elsewhere and pass a reference"
