@@ -5,6 +5,7 @@ Drivers are recognised by the names of their classes, so none of them is a depen
 
 from __future__ import annotations
 
+import sys
 import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 from . import _driver_blocks, _sqlalchemy_blocks
 from ._errors import WindlassError
 from ._headers import with_namespace
+from ._imports import ImportWatcher
 from ._options import OutgoingJob, encode_json, without_none
 
 
@@ -67,13 +69,31 @@ class InsertedByCaller(CustomTransaction):
 
 #: Returns the `tx` for a job that was given none. The Django application sets it.
 find_current: Callable[[], object] | None = None
-#: Returns an object for each of Django's transactions that is open in this thread. The Django application sets it.
-list_open_in_django: Callable[[], Sequence[object]] = tuple
 
 
 def list_open() -> Sequence[object]:
     """Returns an object for each transaction that the application has explicitly opened in this thread or task."""
-    return [*list_open_in_django(), *_sqlalchemy_blocks.open_blocks(), *_driver_blocks.open_blocks()]
+    _late_drivers.start()
+    return [*_list_open_in_django(), *_list_open_in_drivers()]
+
+
+def _list_open_in_django() -> Sequence[object]:
+    """A handler may use Django's models without the Windlass application."""
+    apps = getattr(sys.modules.get("django.apps"), "apps", None)
+    # Older versions cannot list only the connections that exist.
+    if apps is None or not apps.ready or sys.modules["django"].VERSION < (4, 1):
+        return ()
+    from .django._atomic import open_blocks
+
+    return open_blocks()
+
+
+def _list_open_in_drivers() -> Sequence[object]:
+    """Also starts to observe the drivers that have been imported since the last call."""
+    return [*_sqlalchemy_blocks.open_blocks(), *_driver_blocks.open_blocks()]
+
+
+_late_drivers = ImportWatcher({"asyncpg", "psycopg", "sqlalchemy", "sqlalchemy.orm"}, _list_open_in_drivers)
 
 
 @contextmanager
