@@ -23,7 +23,7 @@ from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
 from windlass_queue import Unique, Windlass, WindlassError, current_job
-from windlass_queue._statements import is_write
+from windlass_queue._statements import targets_of
 from windlass_queue.testing import windlass_server
 
 TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
@@ -596,10 +596,14 @@ def test_progress_is_not_saved_over_uncommitted_writes(windlass_fake, database, 
     )
 
 
-def test_definitions_are_writes_unless_they_may_be_temporary():
+def is_write(statement, **options):
+    return bool(targets_of(statement, **options))
+
+
+def test_definitions_are_writes_unless_they_are_temporary():
     for statement in ("CREATE TABLE t AS SELECT 1", "REFRESH MATERIALIZED VIEW v", "SET ROLE r; alter table t"):
         assert is_write(statement) and not is_write(statement, with_definitions=False)
-    assert not is_write("DROP TABLE IF EXISTS t; CREATE TEMP TABLE t (a int); CREATE UNIQUE INDEX ON t (a)")
+    assert not is_write("CREATE TEMP TABLE t (a int)")
 
 
 def test_writes_are_recognised_among_other_words():

@@ -16,12 +16,12 @@ from contextvars import ContextVar
 from typing import Any
 
 from ._running import running
-from ._statements import is_write
+from ._statements import has_lasting, targets_of
 
 #: The `transaction()` blocks that this thread or task has entered and not left.
 _blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", default=())
-#: The connections on which the function of the current step has written in their present transaction.
-_written: ContextVar[set[Any] | None] = ContextVar("windlass_driver_writes", default=None)
+#: The objects that the current step has changed in the present transaction of each connection.
+_written: ContextVar[dict[Any, set[str]] | None] = ContextVar("windlass_driver_writes", default=None)
 #: The connections whose present transaction a handler has begun. That of a test's fixture does not count.
 _begun: weakref.WeakSet[Any] = weakref.WeakSet()
 #: The status that libpq reports outside a transaction.
@@ -48,7 +48,7 @@ def _leave(block: Any, *_: Any, **__: Any) -> None:
 
 def _begin(connection: Any) -> None:
     _begun.add(connection)
-    (_written.get() or set()).discard(connection)
+    (_written.get() or {}).pop(connection, None)
 
 
 def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
@@ -56,8 +56,13 @@ def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
     if connection.pgconn.transaction_status == _IDLE:
         _begin(connection)
     written = _written.get()
-    if written is not None and connection in _begun and not _is_called_by_framework() and is_write(query):
-        written.add(connection)
+    if (
+        written is not None
+        and connection in _begun
+        and not _is_called_by_framework()
+        and (targets := targets_of(query))
+    ):
+        written.setdefault(connection, set()).update(targets)
 
 
 def _is_called_by_framework() -> bool:
@@ -130,17 +135,21 @@ def open_blocks() -> tuple[object, ...]:
 @contextlib.contextmanager
 def watching_writes() -> Iterator[Callable[[], bool]]:
     """Yields a function that says whether the block has written something that is not committed."""
-    written: set[Any] = set()
+    written: dict[Any, set[str]] = {}
     token = _written.set(written)
     try:
-        yield lambda: any(map(_is_open, written))
+        yield lambda: _is_uncommitted(written)
     finally:
         _written.reset(token)
 
 
 def has_uncommitted() -> bool:
     """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
-    return any(map(_is_open, _written.get() or ()))
+    return _is_uncommitted(_written.get() or {})
+
+
+def _is_uncommitted(written: dict[Any, set[str]]) -> bool:
+    return any(has_lasting(targets) and _is_open(it) for it, targets in written.items())
 
 
 def _is_open(connection: Any) -> bool:

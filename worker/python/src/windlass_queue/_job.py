@@ -78,7 +78,8 @@ class Job:
       `begin()` block of SQLAlchemy 2, and inside a `transaction()` block of psycopg 3 or asyncpg.
     - If a step's function or a turn of a loop returns with uncommitted writes of SQLAlchemy or psycopg 3, the job is
       dead, and `save` raises after such writes. They are recognised by their text, so a `SELECT` of a function that
-      writes is missed, as are writes in other threads.
+      writes is missed, as are writes in other threads. `DROP` and `CREATE INDEX` are writes, unless this
+      run of the handler creates their object as a temporary one.
     - Other drivers, such as psycopg2 and sqlite3, cannot be observed.
     """
 

@@ -14,12 +14,12 @@ from contextvars import ContextVar
 from typing import Any
 
 from ._running import running
-from ._statements import is_write
+from ._statements import has_lasting, targets_of
 
 #: The sessions and connections that have begun a transaction in this thread or task.
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
-#: The transactions in which the function of the current step has written.
-_written: ContextVar[set[Any] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
+#: The objects that the function of the current step has changed in each transaction.
+_written: ContextVar[dict[Any, set[str]] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
 #: The module, class and event by which SQLAlchemy reports its work. An entry is removed once it has a listener.
 _unwatched = [
     ("sqlalchemy", "Engine", "begin"),
@@ -52,17 +52,21 @@ def watching_writes() -> Iterator[Callable[[], bool]]:
 
     It must follow `open_blocks`. Transactions that began before the handler do not count, as that of a test does.
     """
-    written: set[Any] = set()
+    written: dict[Any, set[str]] = {}
     unflushed, token = _count_unflushed(), _written.set(written)
     try:
-        yield lambda: any(map(_is_open, written)) or _count_unflushed() > unflushed
+        yield lambda: _is_uncommitted(written) or _count_unflushed() > unflushed
     finally:
         _written.reset(token)
 
 
 def has_uncommitted() -> bool:
     """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
-    return any(map(_is_open, _written.get() or ())) or _count_unflushed() > 0
+    return _is_uncommitted(_written.get() or {}) or _count_unflushed() > 0
+
+
+def _is_uncommitted(written: dict[Any, set[str]]) -> bool:
+    return any(has_lasting(targets) and _is_open(it) for it, targets in written.items())
 
 
 def _is_open(transaction: Any) -> bool:
@@ -83,7 +87,7 @@ def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> Non
     if (written := _written.get()) is None or not hasattr(connection, "get_transaction"):
         return
     # Other databases, such as MySQL, commit a definition by themselves.
-    if not is_write(statement, with_definitions=connection.dialect.name == "postgresql"):
+    if not (targets := targets_of(statement, with_definitions=connection.dialect.name in ("postgresql", "sqlite"))):
         return
     # SQLAlchemy keeps a transaction object in autocommit mode too.
     driver = getattr(connection.connection, "dbapi_connection", None)
@@ -91,7 +95,7 @@ def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> Non
     is_autocommit = is_autocommit or getattr(connection, "_is_autocommit_isolation", bool)()
     transaction = connection.get_transaction()
     if transaction is not None and not is_autocommit and any(owner() is connection for owner in _begun.get()):
-        written.add(transaction)
+        written.setdefault(transaction, set()).update(targets)
 
 
 def _listen() -> None:
