@@ -21,7 +21,7 @@ import pydantic_core
 from pydantic.fields import FieldInfo
 from typing_extensions import NotRequired, TypedDict
 
-from ._comparison import Comparison, at, check_validated, class_of, fingerprint
+from ._comparison import Comparison, at, check_validated, class_of, fingerprint, is_built_in
 from ._iterables import read_iterators, with_lists
 from ._models import adjust, validation_paths
 from ._positions import Position
@@ -78,16 +78,19 @@ class Codec:
     def _encode(self, value: Any) -> tuple[Any, Any]:
         """Returns the validated value too."""
         try:
-            if not self._strict and fingerprint(value) is None:
+            if not self._strict and not is_built_in(value):
                 value = read_iterators(value)
             valid = self._adapter.validate_python((value,))
+            if not self._strict and self._has_iterators:
+                valid = read_iterators(valid)
             data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
             plain = pydantic_core.from_json(data)[0]
             if not self._is_plain(value, data):
                 if any(mark in data for mark in _LOSSY_MARKS):
                     # A set of models has no such form. The comparison covers its members.
                     with contextlib.suppress(TypeError):
-                        _refuse_lossy(self._adapter.dump_python(valid, round_trip=True, warnings=False)[0], ())
+                        dumped = self._adapter.dump_python(valid, round_trip=True, warnings=False)[0]
+                        _refuse_lossy(read_iterators(dumped), ())
                 if not self._strict:
                     check_validated(value, valid[0], self._position)
                 plain = self._checked(value if self._strict else valid[0], valid[0], plain, data)
@@ -133,6 +136,10 @@ class Codec:
     @cached_property
     def _has_models(self) -> bool:
         return _mentions(self._adapter.core_schema, "model")
+
+    @cached_property
+    def _has_iterators(self) -> bool:
+        return _mentions(self._adapter.core_schema, "generator")
 
     @cached_property
     def _has_sets(self) -> bool:

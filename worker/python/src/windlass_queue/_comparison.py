@@ -46,6 +46,14 @@ def fingerprint(value: object) -> bytes | None:
         return None
 
 
+def is_built_in(value: object) -> bool:
+    """Whether the value has only built-in types. `fingerprint` never returns for one with two cycles."""
+    try:
+        return bool(marshal.dumps(value))  # type: ignore[arg-type]
+    except ValueError:
+        return False
+
+
 def class_of(value: Any) -> type | None:
     """Returns the class of a model or dataclass, without type arguments."""
     if type(value) is pydantic.BaseModel:
@@ -53,6 +61,13 @@ def class_of(value: Any) -> type | None:
     if isinstance(value, pydantic.BaseModel):
         return value.__pydantic_generic_metadata__["origin"] or type(value)
     return type(value) if dataclasses.is_dataclass(type(value)) else None
+
+
+def is_iterator(value: object) -> bool:
+    """Whether the value is sent as its items, and can be read only once."""
+    if not isinstance(value, Iterator) or isinstance(value, (io.IOBase, list)):
+        return False
+    return not class_of(value) and not hasattr(type(value), "__get_pydantic_core_schema__")
 
 
 def check_validated(given: Any, valid: Any, position: Position, path: Path = ()) -> None:
@@ -108,12 +123,14 @@ class Comparison:
             self._check_mapping(sent, arrived, position, path)
         elif isinstance(sent, _LISTS) and isinstance(arrived, _LISTS):
             self._check_list(sent, arrived, position, path)
-        elif isinstance(sent, _LISTS) and isinstance(arrived, Iterator) and not self._strict:
-            self._check_list(sent, list(arrived), position, path)  # A field of a dataclass is an `Iterable`.
+        elif isinstance(sent, (*_LISTS, AbstractSet)) and isinstance(arrived, Iterator) and not self._strict:
+            self._check_list(list(sent), list(arrived), position, path)  # A field of a class is an `Iterable`.
         elif position.is_untyped and isinstance(sent, io.IOBase):
             raise ValueError(at(path, "a file would arrive as a list of lines; pass its path or its content"))
         elif position.is_untyped and not self._strict:
             return
+        elif is_iterator(sent) and is_iterator(arrived):
+            raise ValueError(at(path, "the items of this iterator cannot be checked; annotate it as a list"))
         elif class_of(sent) and class_of(arrived):
             self._check_object(sent, arrived, position, path)
         elif isinstance(sent, AbstractSet) and isinstance(arrived, AbstractSet):
@@ -244,7 +261,7 @@ def _has_equality(cls: Any) -> bool:
 
 def _is_converted(sent: Any, arrived: Any, position: Position) -> bool:
     """Whether only the type changes, as for a field of a dataclass, which was never validated."""
-    if isinstance(sent, Iterator):
+    if isinstance(sent, Iterator) and not isinstance(sent, list):
         return isinstance(arrived, Iterator)
     if {isinstance(sent, PurePath), isinstance(arrived, PurePath)} == {True, False} and str(sent) == str(arrived):
         return True  # A function that takes `str | Path` treats both alike.

@@ -1,0 +1,122 @@
+"""The items of an iterator arrive equal or are refused, whichever container holds it."""
+
+import collections
+import itertools
+import math
+import subprocess
+import sys
+from collections.abc import Generator, Iterable
+from dataclasses import make_dataclass
+from typing import Annotated, Any, NamedTuple
+
+import pydantic
+import pytest
+from typing_extensions import TypeAliasType, TypedDict
+
+from windlass_queue._codec import Codec
+
+CLASSES = {
+    "model": lambda hint: pydantic.create_model("Box", rows=(hint, ...)),
+    "dataclass": lambda hint: make_dataclass("Box", [("rows", hint)], frozen=True, slots=True),
+    "pydantic dataclass": lambda hint: pydantic.dataclasses.dataclass(make_dataclass("Box", [("rows", hint)])),
+    "typed dict": lambda hint: TypedDict("Box", {"rows": hint}),
+    "named tuple": lambda hint: NamedTuple("Box", [("rows", hint)]),
+}
+Hex = Annotated[
+    int,
+    pydantic.PlainSerializer(lambda it: f"{it:x}"),
+    pydantic.BeforeValidator(lambda it: int(it, 16) if isinstance(it, str) else it),
+]
+
+
+@pytest.fixture(params=CLASSES)
+def box_of(request):
+    return CLASSES[request.param]
+
+
+def encode(annotation, value, strict=False):
+    return Codec(annotation, "value", strict=strict).encode(value)
+
+
+def rows_of(plain):
+    return plain["rows"] if isinstance(plain, dict) else plain[0]
+
+
+@pytest.mark.parametrize("form", [list, iter, set])
+@pytest.mark.parametrize(
+    ("hint", "item"), [(str | bytes, b"hello"), (float | None, math.nan), (pydantic.SecretStr, pydantic.SecretStr("a"))]
+)
+def test_item_that_would_change_is_refused(box_of, form, hint, item):
+    box = box_of(Iterable[hint])
+    for strict in (False, True):
+        with pytest.raises(TypeError, match="invalid value"):
+            encode(box, box(rows=form([item])), strict)
+
+
+@pytest.mark.parametrize("hint", [Iterable[int], Iterable[int] | None, Generator[int, None, None], list[int], Any])
+def test_iterator_arrives_wherever_it_is_used(box_of, hint):
+    box = box_of(hint)
+    value = box(rows=(n for n in [1, 2]))
+    assert [*map(rows_of, encode(list[box], [value, value]))] == [[1, 2], [1, 2]]
+
+
+def test_value_can_be_sent_twice(box_of):
+    box = box_of(dict[str, Iterable[Iterable[int]]])
+    value = box(rows={"a": [[1], [2]]})
+    assert rows_of(encode(box, value)) == rows_of(encode(Any, value)) == {"a": [[1], [2]]}
+
+
+def test_items_keep_their_serialiser(box_of):
+    box = box_of(Iterable[Hex])
+    expected = pydantic.TypeAdapter(box).dump_python(box(rows=iter([255])), mode="json")
+    assert encode(box, box(rows=iter([255]))) == expected
+
+
+def test_iterators_in_other_places_are_checked():
+    class Open(pydantic.BaseModel, extra="allow"): ...
+
+    deep = iter([math.nan])
+    for _ in range(20):
+        deep = [deep]
+    root = pydantic.RootModel[Iterable[float | None]]
+    for annotation, value in [
+        (TypeAliasType("Rows", Iterable[float | None]), [math.nan]),
+        (Generator[float | None, None, None], [math.nan]),
+        (root, root([math.nan])),
+        (Open, Open(rows=iter([math.nan]))),
+        (Any, collections.OrderedDict(rows=iter([math.nan]))),
+        (collections.deque[Any], collections.deque([iter([math.nan])])),
+        (Any, deep),
+    ]:
+        with pytest.raises(TypeError, match="nan"):
+            encode(annotation, value)
+
+
+def test_generator_may_reuse_its_item():
+    row = CLASSES["model"](int)(rows=0)
+    box = CLASSES["model"](Iterable[type(row)])
+    assert rows_of(encode(box, box(rows=(row for row.rows in [1, 2])))) == [{"rows": 1}, {"rows": 2}]
+
+
+def test_excluded_field_is_not_read():
+    class Counter(pydantic.BaseModel):
+        ids: Any = pydantic.Field(default_factory=lambda: itertools.repeat(1, 3), exclude=True)
+
+    assert encode(Counter, counter := Counter()) == {}
+    assert isinstance(counter.ids, itertools.repeat)
+
+
+def test_value_with_many_cycles_is_refused():
+    # A regression would allocate without end, in code that no signal interrupts.
+    program = """
+import faulthandler, pathlib, pytest, typing
+from windlass_queue._codec import Codec
+faulthandler.dump_traceback_later(5, exit=True)
+for leaf in (1, pathlib.Path()):
+    nodes = [[leaf] for _ in range(20)]
+    for node in nodes:
+        node += nodes
+    with pytest.raises(TypeError, match="Circular"):
+        Codec(typing.Any, "value").encode(nodes)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
