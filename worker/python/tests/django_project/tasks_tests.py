@@ -258,6 +258,18 @@ def test_context_and_result_have_the_priority_and_time_of_the_enqueue(windlass_s
         assert found.return_value == [priority, run_after and run_after.isoformat()]
 
 
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("hours", [-24, 0, 1])
+def test_run_after_reads_back_also_if_it_has_passed(either, settings, use_tz, hours):
+    settings.USE_TZ = use_tz
+    run_after = timezone.now().replace(microsecond=0) + timedelta(hours=hours)
+    result = tasks.describe_task.using(run_after=run_after).enqueue()
+    either.advance("2h")
+    either.run_all()
+    found = tasks.describe_task.get_result(result.id)
+    assert (found.task.run_after, found.return_value[1]) == (run_after, run_after.isoformat())
+
+
 @pytest.mark.parametrize("text", ["x", "订\n\n"])
 def test_long_message_does_not_hide_the_exception_class(either, text):
     results = [tasks.fail_at_length.enqueue(text, is_built_in) for is_built_in in (True, False)]

@@ -113,9 +113,10 @@ class Backend(BaseTaskBackend):
         - `return_value` raises `windlass_queue.ResultGone` if the value was larger than 1 MiB.
         - `errors` has an entry for each failed attempt. If there is no traceback, as after a lost worker, a
           cancellation, `Retry` or `Dead`, its class is `windlass_queue.JobFailed`.
-        - The result's `task` has the job's priority, and as `run_after` the time at which the job was last due. So has
-          `context.task_result.task`, at the cost of one request for each attempt. In the signals of a task without
-          `takes_context`, both are the declared values.
+        - The result's `task` has the job's priority and `run_after`. A `run_after` that was less than ten
+          minutes ahead is kept in the header `windlass-run-after`; otherwise it is the time at which the job
+          was last due. `context.task_result.task` has both too, at the cost of one request for each attempt.
+          In the signals of a task without `takes_context`, both are the declared values.
 
         Raises `TaskResultDoesNotExist` after the retention, and before the commit that sends the task. If the database
         role may not `SELECT` from `windlass_outbox`, it is also raised while the task is still in that table.

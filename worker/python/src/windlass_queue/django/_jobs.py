@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Mapping, Sequence
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from django.tasks import Task
@@ -26,6 +27,10 @@ T = TypeVar("T")
 
 #: The server puts the result of an earlier node at the top of the payload, under such a prefix and its index or name.
 _ARG, _KWARG = "arg:", "kwarg:"
+#: The server replaces a time in the past with its own, so this header keeps the task's `run_after`.
+RUN_AFTER = "windlass-run-after"
+#: A `run_after` that is this close may have passed when the job reaches the server.
+_ARRIVAL_TIME = timedelta(minutes=10)
 
 
 def own_options(task: AnyTask) -> dict[str, Any]:
@@ -53,12 +58,16 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
     run_at = task.run_after
     if run_at is not None and timezone.is_naive(run_at):
         run_at = timezone.make_aware(run_at, timezone.get_default_timezone())
+    headers = {}
+    if run_at is not None and run_at < datetime.now(run_at.tzinfo) + _ARRIVAL_TIME:
+        headers[RUN_AFTER] = run_at.isoformat()
     return OutgoingJob(
         task.module_path,
         with_distinct_keys({"args": args, "kwargs": kwargs}),
         queue=task.queue_name,
         priority=int(task.priority),
         run_at=run_at,
+        headers=headers,
         **entry.job_options() | own_options(task),
     )
 

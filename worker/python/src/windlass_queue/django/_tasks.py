@@ -13,6 +13,7 @@ import os
 import socket
 import traceback
 from collections.abc import Iterator, Mapping
+from datetime import datetime
 from typing import Any
 
 from django.tasks import TaskContext, TaskResult, TaskResultStatus
@@ -29,8 +30,8 @@ from .._job import Job, current_job, timeout_error
 from .._outages import persist
 from .._quantities import Duration
 from .._unawaited import must_be_awaited
-from ._jobs import AnyTask, decode_arguments, with_distinct_keys
-from ._results import enqueue_time, time_of, update
+from ._jobs import RUN_AFTER, AnyTask, decode_arguments, with_distinct_keys
+from ._results import enqueue_time, local_time, time_of, update
 
 log = logging.getLogger("windlass")
 
@@ -67,6 +68,8 @@ def as_enqueued(task: AnyTask, job: Mapping[str, Any], **options: Any) -> AnyTas
     """Returns the task with the options that `using` has given to a job of the HTTP API."""
     run_at = job.get("run_at")
     run_after = None if run_at == job["enqueued_at"] else time_of(run_at)
+    with contextlib.suppress(KeyError, ValueError):
+        run_after = local_time(datetime.fromisoformat(dict(job["headers"])[RUN_AFTER]))
     return with_options(task, queue_name=job["queue"], priority=job["priority"], run_after=run_after, **options)
 
 

@@ -163,6 +163,7 @@ class Store:
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
         view.update(priority=job.priority or 0, state="ready", attempt=0, attempts=[])
         view.update(reason="", result=None, ended_at=None)
+        view.update(run_at=max(body.get("run_at", 0), now_ms), headers=[*map(list, body.get("headers", {}).items())])
         self._jobs[job.queue, id] = stored = StoredJob(view, data, self._due_ms(body), self.recorded[-1])
         if job.topic is None:
             self._waiting.append(stored)
