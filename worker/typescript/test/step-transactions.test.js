@@ -1,11 +1,13 @@
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { test } from "node:test";
 import { Windlass } from "windlass-queue";
 import { postgres } from "./support/postgres.js";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
+import { launch } from "./support/server.js";
 
 test("steps and transactions of pg", async (t) => {
-  const { pool } = await postgres(t);
+  const { pool, url } = await postgres(t);
   const main = new Windlass({ logger: quiet }).define("main", { maxAttempts: 1 });
   const transaction = async (work) => {
     const client = await pool.connect();
@@ -21,6 +23,14 @@ test("steps and transactions of pg", async (t) => {
       client.release();
     }
   };
+
+  for (const way of ["import", "require"]) {
+    await t.test(`a step is refused if the handler loads the driver with ${way}`, async (t) => {
+      const program = launch(t, process.execPath, [join(import.meta.dirname, "programs/late-driver.js"), way, url]);
+      await program.ended;
+      assert.match(program.errors.join("\n"), /step\("a"\) is inside a database transaction/);
+    });
+  }
 
   for (const [helper, start] of Object.entries(HELPERS)) {
     await t.test(`a step that uses an older transaction is refused in the ${helper}`, async (t) => {

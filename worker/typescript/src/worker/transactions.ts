@@ -3,7 +3,7 @@
 // The driver has no events for statements, so its method `query` is wrapped once a handler runs. It is never imported.
 // An open transaction alone proves nothing: limiters and pools run the callbacks of one job in the context of another.
 
-import { createRequire } from "node:module";
+import { createRequire, Module } from "node:module";
 import { Dead } from "../outcomes.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import type { Turn } from "./steps/names.js";
@@ -41,23 +41,40 @@ const open = new Set<Session>();
 const steps = new WeakMap<Operation | Turn, { number: number; used: Map<Session, Origin> }>();
 let begunSteps = 0;
 let searchedAt = -Infinity;
-let isWrapped = false;
+const wrapped = new Set<Client>();
 
-/** Starts to record transactions, if the application has loaded the driver. */
+/** Starts to record transactions as soon as the application has loaded the driver. */
 export function watchTransactions(): void {
-  if (isWrapped || performance.now() - searchedAt < SEARCH_EVERY_MS) return;
+  if (wrapped.size > 0 || performance.now() - searchedAt < SEARCH_EVERY_MS) return;
+  if (searchedAt === -Infinity) watchLoading();
   searchedAt = performance.now();
+  wrapLoadedClients();
+}
+
+/** A handler may load the driver and use it at once. The search remains for loaders that bypass this. */
+function watchLoading(): void {
+  const original = Module.prototype.require;
+  if (typeof original !== "function") return;
+  Module.prototype.require = function (this: Module, ...args: [id: string]): unknown {
+    const loaded = original.apply(this, args);
+    // The driver's main file uses this name, also if it was imported.
+    if (args[0] === "./client") wrapLoadedClients();
+    return loaded;
+  };
+}
+
+function wrapLoadedClients(): void {
   // `pg` is CommonJS, so it is listed here even if it was imported.
   const { cache } = createRequire(process.execPath);
   for (const file of Object.keys(cache).filter((name) => CLIENT_FILE.test(name))) {
     const prototype = (cache[file]?.exports as { prototype?: Client } | undefined)?.prototype;
-    if (typeof prototype?.query !== "function") continue;
+    if (typeof prototype?.query !== "function" || wrapped.has(prototype)) continue;
     const { query } = prototype;
     prototype.query = function (this: Client, ...args: unknown[]): unknown {
       record(this);
       return query.apply(this, args);
     };
-    isWrapped = true;
+    wrapped.add(prototype);
   }
 }
 
@@ -95,7 +112,7 @@ function watch(client: Client, last: Origin): Session {
  */
 export function watchStep(operation: Operation, turn?: Turn): () => void {
   const used = new Map<Session, Origin>();
-  if (isWrapped) steps.set(turn ?? operation, { number: ++begunSteps, used });
+  if (wrapped.size > 0) steps.set(turn ?? operation, { number: ++begunSteps, used });
   return () => {
     if (![...used].some(([session, transaction]) => session.transaction === transaction)) return;
     const cause = "a rollback would undo its work, but not the record that it is done";
