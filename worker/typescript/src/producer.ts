@@ -252,22 +252,24 @@ export class Producer {
 
   async #beforeEnqueue(draft: Draft): Promise<OutgoingJob> {
     warnIfForeign(draft, this);
-    // The caller may have reused the payload's object for its next job.
-    const isStale = (this.options.beforeEnqueue || this.options.afterEnqueue) && !isPayloadOf(draft, draft.payload);
-    const outgoing = outgoingOf(draft, isStale ? parseValue(`${draft.kind}: payload`, draft.json, draft.rules) : draft.payload);
+    // Comparing a payload means encoding it again, so that waits until a hook reads it.
+    let read: { payload: unknown } | undefined;
+    const get = (): unknown => (read ??= { payload: sentPayload(draft) }).payload;
+    const outgoing = outgoingOf(draft, this.options.beforeEnqueue || this.options.afterEnqueue ? { get, set: refuseNewPayload } : { value: draft.payload });
     const returned = await this.options.beforeEnqueue?.(outgoing);
     // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
-    if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.values(outgoing).includes(returned)) {
+    const isReturned = (key: string): boolean => (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
+    if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.keys(outgoing).some(isReturned)) {
       throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
     }
     if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
-    if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing);
+    if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing, read?.payload);
     dropForwardedUnique(outgoing);
     return outgoing;
   }
 
-  #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob): void {
-    if (!isPayloadOf(draft, job.payload)) this.#warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
+  #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob, readPayload: unknown): void {
+    if (readPayload !== undefined && !isPayloadOf(draft, readPayload)) this.#warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
     for (const key of Object.keys(job)) {
       if (!OUTGOING_KEYS.has(key)) this.#warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
     }
@@ -422,11 +424,20 @@ function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
   }
 }
 
-function outgoingOf({ kind, options }: Draft, payload: unknown): OutgoingJob {
+/** The caller may have reused the payload's object for its next job. */
+function sentPayload(draft: Draft): unknown {
+  return isPayloadOf(draft, draft.payload) ? draft.payload : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
+}
+
+function refuseNewPayload(): never {
+  throw new TypeError("job.payload is read only; use job.headers, or change the payload before the call");
+}
+
+function outgoingOf({ kind, options }: Draft, payload: PropertyDescriptor): OutgoingJob {
   // A request may be sent twice, and must not keep the changes of a hook.
   const job = mergeOptions({}, options);
   const fixed = (value: unknown): PropertyDescriptor => ({ value, enumerable: true, writable: false });
-  return Object.defineProperties(job, { kind: fixed(kind), payload: fixed(payload), queue: fixed(options.queue) }) as OutgoingJob;
+  return Object.defineProperties(job, { kind: fixed(kind), payload: { ...payload, enumerable: true }, queue: fixed(options.queue) }) as OutgoingJob;
 }
 
 function idFromKey({ idempotencyKey: key, queue, exchange = DEFAULT_EXCHANGE, kind }: OutgoingJob): Promise<string> | undefined {

@@ -92,6 +92,16 @@ describe("hooks", { concurrency: 4 }, () => {
     assert.match(site.logged.join("\n"), /^.*sent without the change.*\n.*job\.attempts.*$/);
   });
 
+  it("do not encode a payload again unless they read it", async (t) => {
+    const site = await server(t);
+    const encodings = async (hooks) => {
+      const toJSON = t.mock.fn(() => 1);
+      await site.client(hooks).define("main").enqueue({ toJSON });
+      return toJSON.mock.callCount();
+    };
+    assert.equal(await encodings({ beforeEnqueue: (job) => (job.headers = { tenant: "acme" }), afterEnqueue() {} }), await encodings({}));
+  });
+
   it("wrap handlers with around and aroundMany, which cannot lose an outcome", async (t) => {
     const site = await server(t);
     const context = new AsyncLocalStorage();
