@@ -1,4 +1,4 @@
-"""A transaction is found although the handler itself imports the driver. Each case needs a new interpreter."""
+"""A transaction is found although the handler itself imports the driver. Each case needs a process."""
 
 import subprocess
 import sys
