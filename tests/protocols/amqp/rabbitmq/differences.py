@@ -159,6 +159,16 @@ def waits_briefly_without_ttl(found):
     return has_zero and method == "Basic.Publish" and (was_fetched or "Basic.Nack" in str(found.windlass))
 
 
+def dead_letters_follow_burst(found):
+    """Matches the same deliveries, in which the dead letters and the other messages each have the same order."""
+    theirs, ours = (
+        [("x-death" in it["properties"].get("headers", {}), it["body"]) for it in messages(seen)]
+        for seen in (found.rabbitmq, found.windlass)
+    )
+    is_burst = len(found.program[-1][2].get("bodies", [])) > 1
+    return is_burst and theirs != ours and sorted(theirs, key=lambda it: it[0]) == sorted(ours, key=lambda it: it[0])
+
+
 def keeps_channel_prefetch(found):
     settings = [(channel, arguments.get("global_qos", False)) for channel, method, arguments in found.program if method == "Basic.Qos"]
     is_replaced = any(is_global and (channel, False) in settings[at:] for at, (channel, is_global) in enumerate(settings))
@@ -252,6 +262,16 @@ KNOWN = [
         "a time to live of 0 in a burst",
         [declare(message_ttl=0, max_length=1, overflow="reject-publish"), (0, "Confirm.Select", {}), publish(*"abcdefgh")],
         waits_briefly_without_ttl,
+    ),
+    Known(
+        "dead letters for a queue that also receives the burst",
+        [
+            declare(),
+            declare("$short", max_length=1, dead_letter_exchange="", dead_letter_routing_key="$q"),
+            CONSUME,
+            publish(*(f"m{number}" for number in range(300)), headers={"BCC": ["$short"]}),
+        ],
+        dead_letters_follow_burst,
     ),
     Known(
         "unbinding with an invalid `x-match`",
