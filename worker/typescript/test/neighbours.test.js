@@ -115,6 +115,20 @@ describe("a job", { concurrency: 4 }, () => {
     });
   }
 
+  it("gets the lease that its worker asks for", async (t) => {
+    const [site, granted] = [await server(t), new Set()];
+    const front = await proxy(t, site, async ({ path }, forward) => {
+      const response = await forward();
+      if (response && path === "/fetch") granted.add(JSON.parse(response.body).lease_ms);
+      return response;
+    });
+    const jobs = site.client({ url: front.url });
+    const main = jobs.define("main");
+    startWorker(t, jobs, [main.handle(() => 1)], { lease: "2m" });
+    await site.state(await main.enqueue(), "succeeded");
+    assert.deepEqual([...granted], [120_000]);
+  });
+
   it("does not repeat a step whose value a proxy refuses", async (t) => {
     const site = await server(t);
     const front = await proxy(t, site, ({ body }, forward) => (body.length > 10_000 ? { status: 413 } : forward()));

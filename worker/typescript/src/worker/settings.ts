@@ -30,6 +30,11 @@ export interface WorkOptions {
   /** Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts twice. */
   releaseOnStop?: boolean | undefined;
   /**
+   * How long a job stays with this worker without a heartbeat, from 1 s to 1 h. A longer lease outlasts a longer outage of a
+   * proxy, but the jobs of a killed worker wait as long. Defaults to the server's `--lease`, usually 8 s.
+   */
+  lease?: Duration | undefined;
+  /**
    * Interrupts a job, as at a stop, if the server has not renewed its lease for half of the lease's time, usually about 4 s. The
    * job then does not run beside its retry when only this worker is cut off. The worker cannot tell that from an outage of the
    * server, and so interrupts its jobs then too. Defaults to `false`: the worker logs a warning and continues.
@@ -95,12 +100,12 @@ export interface Settings {
   /** The queues in which the handlers expect their jobs. */
   handlerQueues: string[];
   /** The keys that all fetch requests share. */
-  fetch: { queues: string[]; weights: Readonly<Record<string, number>>; strict: boolean; labels: string[]; name: string };
+  fetch: { queues: string[]; weights: Readonly<Record<string, number>>; strict: boolean; labels: string[]; name: string; lease_ms?: number };
 }
 
 const KEYS = [
   ...["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stopUnconfirmed", "stuckTimeout"],
-  ...["isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty"],
+  ...["lease", "isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty"],
 ];
 
 export function checkHandlers(handlers: readonly Handler[]): void {
@@ -120,7 +125,8 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
   if (queues.length === 0) throw new TypeError("queues must name at least one queue");
   if (options.strict && !isList) throw new TypeError("give strict or weights, not both");
   const labels = nameList("labels", options.labels ?? []);
-  const { stopTimeout, stuckTimeout } = options;
+  const { stopTimeout, stuckTimeout, lease } = options;
+  const ownLease = lease !== undefined && { lease_ms: wholeNumber("lease in milliseconds", milliseconds("lease", lease), 1_000, 3_600_000) };
   return {
     concurrency: wholeNumber("concurrency", options.concurrency ?? 10, 1, 100_000),
     stopTimeoutMs: stopTimeout === "never" || stopTimeout === Infinity ? Infinity : milliseconds("stopTimeout", stopTimeout ?? "25s"),
@@ -132,7 +138,7 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     isolation: readIsolation(handlers, options),
     untilEmpty: options.untilEmpty ?? false,
     handlerQueues,
-    fetch: { queues, weights, strict: options.strict ?? false, labels, name: trimmedName("name", options.name ?? "typescript") },
+    fetch: { queues, weights, strict: options.strict ?? false, labels, name: trimmedName("name", options.name ?? "typescript"), ...ownLease },
   };
 }
 
