@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import secrets
 import shlex
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from ._attempt_log import safe_text
@@ -16,11 +18,13 @@ from ._quantities import Duration, milliseconds
 from ._step_calls import StepCall
 from ._step_table import FAILED, Failure, Key
 from ._step_values import check_function, check_not_async
-from ._steps import Steps
+from ._steps import TURN_POLL, Steps
 
 #: The longest wait between two tries.
 _BACKOFF_MS_MAX = 3_600_000
 _ERROR_CHARACTERS_MAX = 2_000
+#: How long one run holds back `StepFailed` for other steps, in seconds. One of them may wait for that error.
+_SIBLINGS_WAIT = 60.0
 
 log = logging.getLogger("windlass")
 
@@ -40,25 +44,42 @@ class TriedStep:
     def run(self) -> Any:
         steps, name = self._steps, self._name
         check_not_async(self._function, f"the step {name!r}", "atry_step")
-        with steps.claim(Key("steps", name), may_wait=self._attempts > 1):
-            steps.load()
-            while self._needs_try():
-                if (wait := self._next_wait()) is not None:
-                    steps.wait(*wait)
-                with steps.turn(name):
-                    StepCall(steps, name, self._function, self._failure_of).run(self._function)
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one():
+            with steps.undecided.one():
+                steps.load()
+                while self._needs_try():
+                    if (wait := self._next_wait()) is not None:
+                        steps.wait(*wait, is_backoff=True)
+                    with steps.turn(name):
+                        StepCall(steps, name, self._function, self._failure_of).run(self._function)
+            for pause in self._pauses_for_siblings():
+                time.sleep(pause)
         return self._outcome()
 
     async def arun(self) -> Any:
         steps, name = self._steps, self._name
-        with steps.claim(Key("steps", name), may_wait=self._attempts > 1):
-            await steps.aload()
-            while self._needs_try():
-                if (wait := self._next_wait()) is not None:
-                    await steps.await_(*wait)
-                async with steps.aturn(name):
-                    await StepCall(steps, name, self._function, self._failure_of).arun(self._function)
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one():
+            with steps.undecided.one():
+                await steps.aload()
+                while self._needs_try():
+                    if (wait := self._next_wait()) is not None:
+                        await steps.await_(*wait, is_backoff=True)
+                    async with steps.aturn(name):
+                        await StepCall(steps, name, self._function, self._failure_of).arun(self._function)
+            for pause in self._pauses_for_siblings():
+                await asyncio.sleep(pause)
         return self._outcome()
+
+    def _pauses_for_siblings(self) -> Iterator[float]:
+        """Holds back a failure until the steps beside it have ended, so that the handler knows what to undo."""
+        steps = self._steps
+        if steps.failure(self._name) is None or steps.scope().step is not None:
+            return
+        yield 0  # In a replay, the steps that were gathered with this one have not begun yet.
+        siblings, deadline = steps.undecided.copy(), time.monotonic() + _SIBLINGS_WAIT
+        while not siblings.isdisjoint(steps.undecided) and time.monotonic() < deadline:
+            yield TURN_POLL
+        steps.check_alive()
 
     def _needs_try(self) -> bool:
         if (failure := self._steps.failure(self._name)) is not None:

@@ -68,6 +68,18 @@ class Ending(NamedTuple):
     at: float
 
 
+class Calls(set[object]):
+    """The calls of one kind that are in progress."""
+
+    @contextlib.contextmanager
+    def one(self) -> Iterator[None]:
+        self.add(call := object())
+        try:
+            yield
+        finally:
+            self.discard(call)
+
+
 class Steps:
     """The steps of one run. Several threads and tasks of the handler may use it."""
 
@@ -80,6 +92,8 @@ class Steps:
         #: The names that this run has used, and whether `save` used them.
         self._used: dict[Key, bool] = {}
         self._running = 0
+        #: The steps that have no final outcome yet, and the calls of `try_step` that have not returned.
+        self.undecided, self.tried = Calls(), Calls()
         self._is_waiting = self._has_ended = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
@@ -125,7 +139,7 @@ class Steps:
     def step(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         check_function(function, f"step({name!r}, charge, order)")
         check_not_async(function, f"the step {name!r}", "astep")
-        with self.claim(Key("steps", name)), self.turn(name):
+        with self.claim(Key("steps", name)), self.undecided.one(), self.turn(name):
             self.load()
             if not self.has_result(name):
                 StepCall(self, name, function).run(partial(function, *args, **kwargs))
@@ -133,7 +147,7 @@ class Steps:
 
     async def astep(self, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         check_function(function, f"step({name!r}, charge, order)")
-        with self.claim(Key("steps", name)):
+        with self.claim(Key("steps", name)), self.undecided.one():
             async with self.aturn(name):
                 await self.aload()
                 if not self.has_result(name):
@@ -400,21 +414,30 @@ class Steps:
         self.check_not_cancelled(name)
         return None
 
-    def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str] = ()) -> dict[str, Any]:
+    def _try_begin_wait(self, is_backoff: bool) -> bool:
+        """The retries of `try_step` go first, because the handler's wait may last for days."""
+        self.check_alive()
+        return (is_backoff or not self.tried) and self._try_begin(wait=True)
+
+    def wait(
+        self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
+    ) -> dict[str, Any]:
         """Returns the outcome of a wait, or ends the run. The caller has the name."""
         self.load()
         while (answer := self._answer(name)) is None:
-            while not self._try_begin(wait=True):
+            while not self._try_begin_wait(is_backoff):
                 time.sleep(TURN_POLL)
             self._send_wait(name, timeout_ms, signals)
             self.check_alive()
         return answer
 
-    async def await_(self, name: str, timeout_ms: int | None, signals: Sequence[str] = ()) -> dict[str, Any]:
+    async def await_(
+        self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
+    ) -> dict[str, Any]:
         await self.aload()
         while (answer := self._answer(name)) is None:
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
-            while not self._try_begin(wait=True):
+            while not self._try_begin_wait(is_backoff):
                 await asyncio.sleep(TURN_POLL)
             # The request ends the turn, so it must be sent even if this task is cancelled.
             await asyncio.shield(in_thread(self._send_wait, name, timeout_ms, signals))

@@ -19,6 +19,8 @@ export interface Operation extends Place {
   label: string;
   /** Whether a step inside this one has thrown the job's reason to stop. */
   wasStopped?: boolean;
+  /** Whether this is a `tryStep` whose last attempt has failed. */
+  hasFailed?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
 }

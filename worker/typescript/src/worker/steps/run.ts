@@ -30,6 +30,9 @@ const WORKER_IS_STOPPING = Symbol("the worker is stopping");
 /** These methods are also unfinished while they have no work in `#running`. */
 const LONG_METHODS = ["tryStep", "loop", "onCancel"];
 
+/** How long one run holds back `StepFailed` for other steps. One of them may wait for that error. */
+const SIBLINGS_WAIT_MS = 60_000;
+
 export class StepRun {
   readonly job: RunningJob;
   readonly producer: Producer;
@@ -174,6 +177,21 @@ export class StepRun {
     return this.withGateClosed(this.track(operation, send()));
   }
 
+  /** Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo. */
+  async awaitSiblings(operation: Operation): Promise<void> {
+    if (operation.inside) return;
+    await nextTurn();
+    // Of two failures, only the first waits for the other.
+    operation.hasFailed = true;
+    const siblings = [...this.#pending].filter(([{ method, hasFailed }]) => !hasFailed && (method === "step" || method === "tryStep"));
+    if (siblings.length === 0) return;
+    let timer: NodeJS.Timeout | undefined;
+    const timeout = new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref()));
+    await Promise.race([Promise.all(siblings.map(([, settled]) => settled)), timeout]);
+    clearTimeout(timer);
+    await nextTurn();
+  }
+
   track<Value>(operation: Operation, work: Promise<Value>): Promise<Value> {
     const tracked = work.finally(() => this.#running.delete(operation));
     this.#running.set(operation, tracked.catch((error) => hasCode(error, "stale_lease") && this.#onStaleLease()));
@@ -199,7 +217,7 @@ export class StepRun {
    */
   async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
     this.#hasHandlerEnded = true;
-    const long = [...this.#pending.keys()].filter(({ method }) => LONG_METHODS.includes(method));
+    const long = [...this.#pending.keys()].filter(({ method, hasFailed }) => !hasFailed && LONG_METHODS.includes(method));
     const open = hasReturned ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long] : [];
     const forgotten = open.find((operation) => operation.isCompensation || !isCompensation);
     while (this.#running.size > 0) await Promise.all(this.#running.values());

@@ -41,7 +41,10 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn)); ; ) {
       const failure = failureIn(json);
       if (json !== undefined && !failure) return run.decode(name, json);
-      if (failure?.wait === null) throw new StepFailed(name, failure.error, run.job.id);
+      if (failure?.wait === null) {
+        await run.awaitSiblings(operation);
+        throw new StepFailed(name, failure.error, run.job.id);
+      }
       // The failure has a wait although the step is inside another one only if the code has changed.
       if (failure && !operation.inside) {
         await outcomeOf(run, operation, failure.wait, { timeoutMs: Math.min(afterMs ?? backoffMs * 2 ** Math.min(failure.failures - 1, 32), BACKOFF_MS_MAX) });

@@ -1,0 +1,108 @@
+"""The order in which the results and errors of concurrent steps reach a handler."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from windlass_queue import StepFailed, Windlass, current_job
+
+
+@pytest.fixture
+def app():
+    return Windlass()
+
+
+def run_for_hours(runner, app, hours):
+    for _ in range(hours):
+        runner.run_all(app)
+        runner.advance("1h")
+    runner.run_all(app)
+
+
+async def fail():
+    raise OSError("sold out")
+
+
+async def round_trips():
+    """Keeps a step running for longer than another one needs to be saved."""
+    for number in range(10):
+        await current_job().asave("progress", number)
+
+
+def test_failure_waits_for_the_step_beside_it(runner, app):
+    booked, undone = [], []
+
+    @app.job
+    async def trip():
+        job = current_job()
+
+        async def hotel():
+            await job.astep("hotel", round_trips)
+            booked.append("hotel")
+
+        try:
+            await asyncio.gather(hotel(), job.atry_step("flight", fail))
+        except StepFailed:
+            undone.extend(booked)
+
+    trip.enqueue()
+    runner.run_all(app)
+    assert undone == ["hotel"]
+
+
+def test_error_is_raised_at_last_if_another_step_waits_for_it(windlass_fake, app, monkeypatch):
+    monkeypatch.setattr("windlass_queue._step_retries._SIBLINGS_WAIT", 0)
+
+    @app.job
+    async def trip():
+        job, stop = current_job(), asyncio.Event()
+        with contextlib.suppress(StepFailed):
+            await asyncio.gather(job.astep("watch", stop.wait), job.atry_step("flight", fail))
+        stop.set()
+
+    handle = trip.enqueue()
+    windlass_fake.run_all(app)
+    assert handle.status().state == "succeeded"
+
+
+def test_failure_waits_for_the_retries_of_another_step(runner, app):
+    effects = []
+
+    async def hotel():
+        effects.append("hotel")
+        if len(effects) < 3:
+            await fail()
+
+    @app.job
+    async def trip():
+        job = current_job()
+        try:
+            await asyncio.gather(job.atry_step("flight", fail), job.atry_step("hotel", hotel, attempts=3, backoff="1m"))
+        except StepFailed:
+            await job.astep("undo", effects.append, "undo")
+
+    trip.enqueue()
+    run_for_hours(runner, app, 3)
+    assert effects == ["hotel"] * 3 + ["undo"]
+
+
+def test_retries_precede_a_concurrent_wait(runner, app):
+    tries = []
+
+    async def charge():
+        tries.append(1)
+        if len(tries) < 3:
+            await fail()
+
+    @app.job
+    async def order():
+        job = current_job()
+        return await asyncio.gather(job.await_for("go"), job.atry_step("charge", charge, attempts=3, backoff="1m"))
+
+    handle = order.enqueue()
+    run_for_hours(runner, app, 2)
+    assert len(tries) == 3
+    handle.signal("go", 7)
+    runner.run_all(app)
+    assert handle.result() == [7, None]
