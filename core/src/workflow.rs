@@ -34,7 +34,7 @@ pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
 pub use digest::{DIGEST_BYTES_MAX, digests_agree};
 pub use ends::EndRecord;
-pub use family::end_signal_name;
+pub use family::{END_SIGNAL_PREFIX, end_signal_name};
 pub use members::MemberPage;
 pub use record::{JobTargets, Workflow};
 pub use round::{

@@ -8,10 +8,13 @@ use crate::id::WorkflowId;
 use crate::requests::WorkflowState;
 use crate::time::Timestamp;
 
+/// The text before the id in an [`end_signal_name`].
+pub const END_SIGNAL_PREFIX: &str = "end of ";
+
 /// Returns the name of the signal which tells a woken job that these children have ended.
 #[must_use]
 pub fn end_signal_name(children: WorkflowId) -> String {
-    format!("end of {children}")
+    format!("{END_SIGNAL_PREFIX}{children}")
 }
 
 impl Workflow {

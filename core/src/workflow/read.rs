@@ -311,6 +311,20 @@ pub fn live_children(
     Ok(found)
 }
 
+/// Returns the workflows that a job has started in the turns of a loop. The libraries name their waits
+/// `NAME@LOOP:TURN`.
+pub fn children_in_loop(
+    store: &(impl Reads + ?Sized),
+    (queue, job, enqueued_at): (&QueueName, JobId, Timestamp),
+    name: &str,
+) -> Result<Vec<Workflow>, ReadError> {
+    let (mark, mut found) = (format!("@{name}:"), Vec::new());
+    for id in ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))? {
+        found.extend(by_id(store, id)?.filter(|it| it.parent().is_some_and(|parent| parent.step.contains(&mark))));
+    }
+    Ok(found)
+}
+
 /// Returns the cancellations that a restart may have interrupted, up to `max`. Their timers would repeat them
 /// only after several seconds, while the queues deliver their jobs.
 pub fn interrupted_cancellations(

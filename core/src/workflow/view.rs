@@ -96,6 +96,9 @@ impl Workflow {
             State::Cancelled if failure.is_some() => failure.unwrap_or_default(),
             State::Held => format!("waits for {}", names(deciding(Decision::Wait))),
             State::Running if node.phase == Phase::Released => "its job is about to be enqueued".to_owned(),
+            State::Running if self.cancels(counts) && counts.dead > 0 => {
+                format!("it is being cancelled; dead: {}; last error: {error}", counts.dead)
+            }
             State::Running if self.cancels(counts) => "it is being cancelled".to_owned(),
             State::Running if counts.open => {
                 "the batch is open, and cannot end until it is closed".to_owned()

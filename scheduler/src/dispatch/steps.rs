@@ -9,7 +9,7 @@ use windlass_core::requests::{
 };
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOwner, first_signal, suspended_at};
 use windlass_core::wire::LeaseRef;
-use windlass_core::workflow::{Workflow, child_name, end_signal_name};
+use windlass_core::workflow::{END_SIGNAL_PREFIX, Workflow, child_name, end_signal_name, read};
 
 use super::DispatcherParts;
 use super::jobs::{Purpose, Wanted};
@@ -139,20 +139,38 @@ impl DispatcherParts {
         let step = step_command(name.clone(), StepAction::Reset(kind))?;
         let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
         // The next run would find its finished children, which signal it only once.
-        if kind == StepKind::Wait
-            && job.state.can_be_corrected()
-            && let Some(children) = self.children_of(&job, &name).await
-        {
-            if !children.is_visible_to(wanted.grant) {
-                return Err(denied("the access token does not cover the queues of the job's children"));
-            }
-            Workflows::of(&self.router).discard(children.id()).await?;
+        let children = match kind {
+            _ if !job.state.can_be_corrected() => Vec::new(),
+            StepKind::Wait => Vec::from_iter(self.children_of(&job, &name).await),
+            _ => self.children_in_loop(&job, name.clone()).await?,
+        };
+        if !children.iter().all(|children| children.is_visible_to(wanted.grant)) {
+            return Err(denied("the access token does not cover the queues of the job's children"));
         }
-        let count = queue.request(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
+        let workflows = Workflows::of(&self.router);
+        let reset = |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
+        for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
+            // This refuses the reset while they can run.
+            workflows.discard(children.id()).await?;
+        }
+        let count = reset(step).await?;
         if kind == StepKind::Wait {
             self.change_waits((&queue, &job), &name, StepAction::Reset(kind)).await?;
+            return Ok(Response::Done { count });
+        }
+        for (id, parent) in children.iter().filter_map(|it| Some((it.id(), it.parent()?))) {
+            let discarded = workflows.discard(id).await;
+            let wait = reset(step_command(parent.step.clone(), StepAction::Reset(StepKind::Wait))?).await;
+            // The workflow may have expired, and only an unfinished turn still has its wait.
+            discarded.err().filter(|error| error.code != ErrorCode::NotFound).map_or(Ok(()), Err)?;
+            wait.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
         }
         Ok(Response::Done { count })
+    }
+
+    async fn children_in_loop(&self, job: &JobView, name: String) -> Result<Vec<Workflow>, ApiError> {
+        let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
+        self.writer.read(move |store| read::children_in_loop(store, (&queue, id, at), &name)).await.map_err(unreadable)
     }
 
     /// Returns the workflow that a job has started for one of its waits.
@@ -180,7 +198,12 @@ impl DispatcherParts {
     /// Explains what a suspended job waits for.
     pub(super) async fn why_suspended(&self, grant: &Grant, job: &JobView) -> Option<String> {
         let step = job.awaited(self.clock.now().wall)?;
-        let Some(children) = self.children_of(job, step).await.filter(|found| found.is_visible_to(grant))
+        let children = match step.strip_prefix(END_SIGNAL_PREFIX) {
+            Some(id) => Workflows::of(&self.router).find(id).await.ok(),
+            None => None,
+        };
+        let children = if children.is_some() { children } else { self.children_of(job, step).await };
+        let Some(children) = children.filter(|found| found.is_visible_to(grant))
         else {
             if let Some(reason) = self.why_backing_off(job, step).await {
                 return Some(reason);

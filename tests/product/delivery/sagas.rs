@@ -228,6 +228,22 @@ async fn failed_step_lets_its_sibling_finish_and_a_wait_names_a_step_that_is_not
 }
 
 #[tokio::test]
+async fn last_failure_of_a_step_lets_its_sibling_finish() -> Outcome {
+    async fn trip(State(log): State<Log>, job: JobCtx) -> Result<bool, Error> {
+        let hotel = job.step("hotel", async || {
+            tokio::time::sleep(10 * SHORT).await;
+            log.add("hotel").await
+        });
+        Ok(tokio::try_join!(hotel, job.try_step("flight", 1, || declined(&log, "flight"))).is_ok())
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("trip", trip)));
+    assert!(!client.job(client.enqueue(Job::of_kind("trip")).await?.id).wait::<bool>(TIMEOUT).await?);
+    assert_eq!(log.entries(), ["flight", "hotel"]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn order_of_a_map_adds_no_job_twice_but_another_order_of_children_fails() -> Outcome {
     async fn adds(job: JobCtx) -> anyhow::Result<()> {
         job.batch()?.add([echo((0..8).map(|n| (n, n)).collect::<HashMap<u32, u32>>())]).await?;

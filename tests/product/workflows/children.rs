@@ -79,6 +79,31 @@ fn reset_of_the_wait_lets_the_parent_start_new_children() {
 }
 
 #[test]
+fn reset_of_a_loop_lets_its_turns_start_new_children() {
+    let site = Site::new();
+    let start = |parent: &_| {
+        let mut body = children(parent, "success");
+        body["parent"]["step"] = json!("thumbs@pages:1");
+        site.ok("POST /workflows", &body)
+    };
+    let parent = site.running_job("parent", json!({}));
+    parent.save("pages", json!({"turn": 1}));
+    let name = text(&start(&parent)["id"]).to_owned();
+    site.add(&name, "jobs", [1]);
+    site.post(&format!("/workflows/{name}/nodes/jobs/close"));
+    parent.wait("thumbs@pages:1", None);
+    let reset = format!("DELETE {}/steps/pages", parent.path());
+    assert_mentions(&site.refused(&reset, &Value::Null, "conflict"), &["is running"]);
+    site.take("member").ack(Value::Null);
+    site.take("parent").die("the file was wrong");
+    site.catch_up();
+    site.ok(&reset, &Value::Null);
+    site.post(&format!("{}/retry", parent.path()));
+    let parent = site.take("parent");
+    assert_eq!((parent.steps(), &start(&parent)["duplicate"]), (json!({}), &json!(false)));
+}
+
+#[test]
 fn grandchild_is_refused_in_the_ordered_group_of_its_grandparent() {
     let site = Site::new();
     site.ok("PUT /queues/default/groups", &json!({"groups": "o", "in_order": true}));

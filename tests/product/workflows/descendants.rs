@@ -64,6 +64,18 @@ fn failure_node_starts_after_dead_children_are_cancelled_even_if_their_parent_ha
 }
 
 #[test]
+fn woken_job_shows_the_error_of_a_child_whose_compensation_is_dead() {
+    let site = Site::new();
+    let order = compensating(site.running_job("order", json!({})));
+    compensating(run_child(&site, &order, "success").1).wait("courier", None);
+    site.post(&format!("{}/cancel", order.path()));
+    let woken = site.take("order");
+    site.refused(&format!("POST {}/wake-on-cancel", woken.path()), &woken.with_lease(json!({})), "stale_lease");
+    site.take("member").die("the bank is closed");
+    until_job(&site, &order, |job| text(&job["reason"]).contains("the bank is closed"));
+}
+
+#[test]
 fn woken_job_waits_for_its_children_and_can_then_start_them_again() {
     let site = Site::new();
     let order = compensating(site.running_job("order", json!({})));

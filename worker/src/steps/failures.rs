@@ -116,6 +116,9 @@ impl JobCtx {
                 }
                 Some(Ok(Failure { error, wait: None, .. })) => {
                     claim.keep();
+                    if !is_inside_step() {
+                        state.activity.finish_steps().await;
+                    }
                     let failed = Error::StepFailed { name: name.to_owned(), error };
                     state.misuse(failed.to_string());
                     return Err(failed);
