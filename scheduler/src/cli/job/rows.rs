@@ -113,10 +113,13 @@ impl<'a> Input<'a> {
         let progress = out.bar(size, "checking   {bar:30} {bytes}/{total_bytes}  eta {eta}");
         let (mut count, mut first, now) = (0, Vec::new(), value::now());
         let key_paths = self.template.unique().map(|unique| unique.by).unwrap_or_default();
+        let mut missing_keys = 0;
         for job in self.jobs()? {
             let (line, job) = job?;
             job.validate(now).map_err(|error| format!("line {line}: {error}"))?;
-            if has_empty_key(&job, &key_paths) {
+            let key = uniform_key(&job, &key_paths);
+            missing_keys += u64::from(key.as_deref() == Some("NA"));
+            if key.as_deref() == Some("") {
                 return Err(format!(
                     "line {line} has no text in {}, so all such rows would share one unique key; fill in or \
                      remove these rows",
@@ -132,6 +135,13 @@ impl<'a> Input<'a> {
             }
         }
         progress.finish_and_clear();
+        // This is R's missing value, but also the code of a country.
+        if missing_keys > 1 {
+            output::note(format!(
+                "warning: {missing_keys} rows have NA in {}, and so share one unique key",
+                key_paths.join(", ")
+            ));
+        }
         if count == 0 && self.args.format.lines.is_limited() {
             return Err("there is no row in the lines that --from-line and --to-line select".to_owned());
         }
@@ -183,12 +193,12 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Whether `paths` names members of the payload, and all of them are empty strings.
-fn has_empty_key(job: &JobSpec, paths: &[String]) -> bool {
-    !paths.is_empty()
-        && serde_json::from_slice::<Value>(&job.payload.data).is_ok_and(|row| {
-            paths.iter().all(|name| row[name].as_str().is_some_and(|text| text.trim().is_empty()))
-        })
+/// Returns the trimmed text of the members that `paths` names, if they all have the same.
+fn uniform_key(job: &JobSpec, paths: &[String]) -> Option<String> {
+    let first = paths.first()?;
+    let row: Value = serde_json::from_slice(&job.payload.data).ok()?;
+    let text = row[first].as_str()?.trim();
+    paths.iter().all(|name| row[name].as_str().map(str::trim) == Some(text)).then(|| text.to_owned())
 }
 
 /// Enqueues a copy of `template` for each row of the file at `path`, or of stdin if `path` is `-`.

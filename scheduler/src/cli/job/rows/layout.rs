@@ -67,7 +67,7 @@ impl Sample {
     /// in R's `write.table`. The extra cell could also come from an unquoted delimiter, so the names must be in
     /// quotes like the header, or count the rows of a table with tabs.
     pub(super) fn header_with_row_names(&self, start: &str) -> Option<Record> {
-        let (header, rows) = self.rows.split_first().filter(|(header, _)| header.line == 1)?;
+        let (header, rows) = self.rows.split_first().filter(|(header, rows)| header.line == 1 && !rows.is_empty())?;
         let is_quoted = start.lines().take(2).all(|line| line.starts_with('"'));
         let is_counted = (1_u64..).zip(rows).all(|(number, row)| row.cells[0].parse() == Ok(number));
         let mut names = BTreeSet::new();
@@ -79,7 +79,17 @@ impl Sample {
         let is_sure =
             is_quoted && (header.cells.len() > 1 || is_counted) || is_counted && self.delimiter == b'\t';
         let cells = [""].into_iter().chain(&header.cells).collect();
-        (fits && has_last_values && is_sure).then_some(Record { cells, line: 1, follows_gap: false })
+        // R puts no quotes around a date with a time.
+        let has_time = self.delimiter == b' '
+            && rows
+                .iter()
+                .flat_map(|row| &row.cells)
+                .any(|it| it.contains(':') && !it.contains(' ') && is_like_data(it) && !it.contains('/'));
+        (fits
+            && (has_last_values || is_counted && is_quoted && self.delimiter == b'\t')
+            && is_sure
+            && !has_time)
+            .then_some(Record { cells, line: 1, follows_gap: false })
     }
 
     /// Rates the delimiter by the number of rows that it splits like the header, and then by the number of
@@ -104,6 +114,14 @@ impl Sample {
             return Err(format!("the values may be separated by {one} or by {other}; pass --delimiter"));
         }
         Ok(samples.pop())
+    }
+
+    /// Whether the next row has no index although later ones do, as for pandas' columns with several levels.
+    fn has_second_header(&self, header: usize) -> bool {
+        let [second, later @ ..] = &self.rows[header + 1..] else { return false };
+        second.cells[0].is_empty()
+            && !second.values().any(is_like_data)
+            && later.iter().any(|row| !row.cells[0].is_empty())
     }
 
     /// Returns the header row. With `is_chosen`, the user has named its line, and it is the first row.
@@ -142,6 +160,12 @@ impl Sample {
                 "line {line} may be a title, because an empty line follows it; pass --header-line {line} \
                  or --header-line {} to name the header",
                 next.line
+            ));
+        }
+        if header.cells[0].is_empty() && self.has_second_header(index) {
+            return Err(format!(
+                "line {line} and the next one both seem to name the columns; write a single header row, or pass \
+                 --header-line {line} and --from-line with the first line of the data"
             ));
         }
         if let Some(value) = header.values().find(|value| is_like_data(value)) {

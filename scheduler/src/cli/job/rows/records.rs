@@ -103,7 +103,7 @@ impl<R: Read> Records<R> {
             if let Some(column) = misquoted(&record.cells, recorder.text.iter().copied().take(length)) {
                 return Err(format!(
                     "line {line}: value {column} begins with a quote but does not end with one; enclose the \
-                     whole value in quotes, and double the quotes within it"
+                     whole value in quotes, and double the quotes within it (in R: qmethod = \"double\")"
                 ));
             }
             recorder.discard(length);

@@ -85,6 +85,8 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
         (b",index,level_0\n0,a,b\n", "line 2 has \"0\" in column 1"),
         (b"id,price\n1,2,50\n", "col.names = NA"),
+        (b",n,m\n,sum,max\nc,,\na,1,3\n", "both seem to name the columns"),
+        (b"\"name\" \"at\"\n\"Ada\" 2026-01-02 03:04:05\n", "in column 3, which has no name"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
         (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
@@ -133,6 +135,7 @@ fn tables_of_r_need_no_flags() {
         assert_eq!(read(table.replace('_', delimiter)), expected, "{delimiter:?}");
     }
     assert_eq!(read(table.replace('_', "\t").replace('"', "")), expected);
+    assert_eq!(read("\"a\"\t\"b\"\n\"1\"\t\"x\"\t\n"), json!([{"index":"1","a":"x","b":""}]));
     assert_eq!(read("\"x\"\n\"1\" 5\n"), json!([{"index":"1","x":"5"}]));
     assert_eq!(read("\"a\" \"b\"\n\"Fiat 128\" 1 2\n"), json!([{"index":"Fiat 128","a":"1","b":"2"}]));
     assert_eq!(read("\"a\" \"b\"\n1 \"x y\"\n"), json!([{"a":"1","b":"x y"}]));
