@@ -77,7 +77,7 @@ fn root_cause(error: &str) -> Option<&str> {
     let is_trace = error.lines().any(|line| line.trim_start().starts_with("at "));
     let named = |line| {
         let line = str::trim(line);
-        line.strip_prefix("Caused by: ").or_else(|| line.strip_prefix("[cause]: "))
+        ["Caused by: ", "caused by ", "[cause]: "].into_iter().find_map(|start| line.strip_prefix(start))
     };
     error.lines().rev().filter(|_| is_trace).find_map(named).filter(|text| !text.is_empty())
 }

@@ -10,10 +10,14 @@ const LINE_BYTES_MAX: usize = 1_024;
 const BEFORE_CODES: [&str; 7] = ["status", "code", "errno", "error", "http", "exit", "signal"];
 /// Counts follow these words too, so only an HTTP error status at the end of the text is kept after them.
 const BEFORE_STATUSES: [&str; 4] = [" returned ", " responded ", " responded with ", " failed with "];
+/// Quoted text after these words is the input of a parser, even if it looks like an identifier.
+const BEFORE_VALUES: [&str; 3] = ["invalid literal", "could not convert", "Unexpected token"];
 /// The members of a JSON error that contain its message.
 const MESSAGE_KEYS: [&str; 4] = ["error", "message", "detail", "reason"];
 /// A port from this number on is probably that of a client, and differs for each connection.
 const CLIENT_PORT_MIN: u16 = 32_768;
+/// Follows the cause in the traceback of `raise … from`.
+const PYTHON_CAUSE: &str = "The above exception was the direct cause";
 /// Replaces a word that contains a digit, `@` or a path separator.
 const WORD: &str = "#";
 /// Replaces quoted text.
@@ -24,32 +28,47 @@ const QUOTE: &str = "'…'";
 /// quoted message are kept.
 pub(super) fn pattern(error: &str) -> String {
     let line = headline(error);
-    let below = crate::attempt_log::without_log(error).rsplit_once(line).unwrap_or_default().1;
-    let joined = invalid_field(line, below)
-        .or_else(|| message_below(error, line).map(str::to_owned))
-        .map(|message| format!("{line} {message}"));
-    let line = joined.as_deref().unwrap_or(line);
-    let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
-    let (error_type, message) = split_type(&line[..end]);
-    generalize(error_type, message).trim_end().chars().take(PATTERN_CHARS_MAX).collect()
+    let (above, below) = crate::attempt_log::without_log(error).rsplit_once(line).unwrap_or_default();
+    let pattern = match (invalid_field(line, below), message_below(error, line)) {
+        (Some(field), _) => field,
+        (None, Some(message)) => of_line(&format!("{line} {message}")),
+        (None, None) => of_line(line),
+    };
+    let cause =
+        above.rsplit_once(PYTHON_CAUSE).map(|(cause, _)| split_type(headline(cause)).0.trim_end_matches(':'));
+    let cause =
+        cause.filter(|name| !name.is_empty()).map(|name| format!(" (from {name})")).unwrap_or_default();
+    pattern.trim_end().chars().chain(cause.chars()).take(PATTERN_CHARS_MAX).collect()
 }
 
-/// Returns the first field and the type of its error, which pydantic and zod write below their first line.
+fn of_line(line: &str) -> String {
+    let end = (0..=line.len().min(LINE_BYTES_MAX)).rfind(|end| line.is_char_boundary(*end)).unwrap_or(0);
+    let (error_type, message) = split_type(&line[..end]);
+    generalize(error_type, message)
+}
+
+/// Returns the pattern with the first field and the type of its error, which pydantic and zod write below their
+/// first line.
 fn invalid_field(line: &str, below: &str) -> Option<String> {
-    let between = |start, end: [char; 2]| below.split_once(start)?.1.split(end).next();
-    let (path, kind) = if line.contains(" validation error") {
-        (
-            below.lines().nth(1).filter(|field| !field.starts_with(' ')).unwrap_or_default(),
-            between("type=", [',', ')'])?,
-        )
+    let between = |start, end: &[char]| below.split_once(start)?.1.split(end).next();
+    let (model, path, kind) = if let Some((_, model)) = line.split_once(" validation error") {
+        let path = below.lines().nth(1).filter(|field| !field.starts_with(' '));
+        (model.split_once(" for")?.1, path.unwrap_or_default(), between("type=", &[',', ')'])?)
     } else if line.ends_with("ZodError: [") {
-        (between("\"path\": [", [']'; 2])?, between("\"code\": \"", ['"'; 2])?)
+        // The alternatives of a union have paths of their own, which are indented further.
+        ("", between("\n    \"path\": [", &[']'])?, between("\n    \"code\": \"", &['"'])?)
     } else {
         return None;
     };
-    let names = path.split(['.', ',']).map(|name| name.trim().trim_matches('"'));
-    let names: Vec<_> = names.filter(|name| name.parse::<u64>().is_err()).collect();
-    Some(format!("({}: {kind})", names.join(".")))
+    // Anything else is an index, or probably the key of a map.
+    let is_field = |name: &&str| {
+        name.starts_with(|c: char| !c.is_numeric())
+            && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+            && name.chars().filter(char::is_ascii_digit).count() <= 1
+    };
+    let names: Vec<_> =
+        path.split(['.', ',']).map(|name| name.trim().trim_matches('"')).filter(is_field).collect();
+    Some(format!("{}{model} ({}: {})", split_type(line).0, names.join("."), kind.lines().next()?))
 }
 
 /// If a word is an address or a port, returns it without the host. The port tells a database from a cache,
@@ -101,7 +120,8 @@ fn generalize(error_type: &str, mut rest: &str) -> String {
     let mut expects_code = true;
     while let Some(first) = rest.chars().next() {
         let length = if let Some((text, length)) = quoted(rest, &out) {
-            let is_identifier = text.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
+            let is_identifier = text.chars().all(|c| c.is_ascii_alphabetic() || c == '_')
+                && !BEFORE_VALUES.iter().any(|words| out.contains(words));
             if is_cause(text, out.get(error_type.len()..).unwrap_or_default(), expects_code) {
                 out = format!("{out}'{}'", generalize("", text));
             } else {
