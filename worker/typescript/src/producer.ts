@@ -424,9 +424,18 @@ function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
   }
 }
 
-/** The caller may have reused the payload's object for its next job. */
+/** The caller may have reused the payload's object for its next job, or may do so while a hook waits. */
 function sentPayload(draft: Draft): unknown {
-  return isPayloadOf(draft, draft.payload) ? draft.payload : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
+  return isPayloadOf(draft, draft.payload) ? copyOf(draft.payload) : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
+}
+
+/** Copies plain objects, arrays and dates. An instance of another class keeps its methods, which `structuredClone` would drop. */
+function copyOf(value: unknown): unknown {
+  if (value instanceof Date) return new Date(value);
+  if (typeof value !== "object" || value === null || "toJSON" in value) return value;
+  if (Array.isArray(value)) return value.map(copyOf);
+  const isPlain = Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) === null;
+  return isPlain ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, copyOf(item)])) : value;
 }
 
 function refuseNewPayload(): never {

@@ -79,6 +79,16 @@ describe("hooks", { concurrency: 4 }, () => {
     assert.deepEqual([stored.map((job) => [job.group, job.run_at, job.expires_at]), site.logged], [wanted, []]);
   });
 
+  it("keep their payload if the caller changes its object while they wait", async (t) => {
+    const [site, own] = [await server(t), { to: { tenant: "a" }, at: new Date(0) }];
+    const beforeEnqueue = async (job) => {
+      const { to, at } = job.payload;
+      await Promise.resolve().then(() => (own.to.tenant = "b"));
+      job.group = `${to.tenant}${at.getTime()}`;
+    };
+    assert.equal((await site.job(await site.client({ beforeEnqueue }).define("send").enqueue(own))).group, "a0");
+  });
+
   it("leave no change in a request that is sent again", async (t) => {
     const jobs = (await server(t)).client({ beforeEnqueue: (job) => (job.unique.key += ":acme") });
     const request = jobs.define("send").job(1, { unique: { key: "sync" } });

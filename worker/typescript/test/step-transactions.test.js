@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { Windlass } from "windlass-queue";
 import { postgres } from "./support/postgres.js";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
-import { launch } from "./support/server.js";
+import { launch, server, startWorker } from "./support/server.js";
 
 test("steps and transactions of pg", async (t) => {
   const { pool, url } = await postgres(t);
@@ -31,6 +31,15 @@ test("steps and transactions of pg", async (t) => {
       assert.match(program.errors.join("\n"), /step\("a"\) is inside a database transaction/);
     });
   }
+
+  await t.test("a step that leaves its own transaction open causes a warning", async (t) => {
+    const [site, client] = [await server(t), await pool.connect()];
+    const jobs = site.client();
+    const own = jobs.define("main");
+    startWorker(t, jobs, [own.handle((_, job) => job.step("a", () => client.query("BEGIN").then(() => client.query("SELECT 1")).then(() => 1)))]);
+    await site.state(await own.enqueue(), "succeeded").finally(() => client.release(true));
+    assert.match(site.logged.join("\n"), /step\("a"\) seems to leave its database transaction open/);
+  });
 
   for (const [helper, start] of Object.entries(HELPERS)) {
     await t.test(`a step that uses an older transaction is refused in the ${helper}`, async (t) => {

@@ -37,8 +37,8 @@ const SEARCH_EVERY_MS = 1_000;
 const sessions = new WeakMap<Client, Session>();
 /** The sessions whose transaction a handler has opened. */
 const open = new Set<Session>();
-/** Each running step or turn of a loop with its number, and the older transactions that it has used. */
-const steps = new WeakMap<Operation | Turn, { number: number; used: Map<Session, Origin> }>();
+/** Each running step or turn of a loop with the transactions that it has used. */
+const steps = new WeakMap<Operation | Turn, Map<Session, Origin>>();
 let begunSteps = 0;
 let searchedAt = -Infinity;
 const wrapped = new Set<Client>();
@@ -85,8 +85,7 @@ function record(client: Client): void {
   const { transaction } = session;
   if (!transaction || transaction.call !== origin.call) return;
   const note = (part: Operation | Turn): void => {
-    const step = steps.get(part);
-    if (step && step.number > transaction.begunSteps) step.used.set(session, transaction);
+    steps.get(part)?.set(session, transaction);
   };
   const place = currentPlace.getStore();
   for (let operation = place?.inside; operation; operation = operation.inside) note(operation);
@@ -110,12 +109,15 @@ function watch(client: Client, last: Origin): Session {
  * Call this before the function of a step or turn. The result throws if that has used an older transaction, which is still open.
  * Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever.
  */
-export function watchStep(operation: Operation, turn?: Turn): () => void {
-  const used = new Map<Session, Origin>();
-  if (wrapped.size > 0) steps.set(turn ?? operation, { number: ++begunSteps, used });
+export function watchStep(run: { warn(message: string): void }, operation: Operation, turn?: Turn): () => void {
+  const [used, number] = [new Map<Session, Origin>(), ++begunSteps];
+  steps.set(turn ?? operation, used);
   return () => {
-    if (![...used].some(([session, transaction]) => session.transaction === transaction)) return;
+    const left = [...used].filter(([session, transaction]) => session.transaction === transaction);
+    if (left.length === 0) return;
     const cause = "a rollback would undo its work, but not the record that it is done";
+    // A newer transaction may belong to another job, whose callback a limiter has run in this step.
+    if (left.every(([, transaction]) => transaction.begunSteps >= number)) return run.warn(`${operation.label} seems to leave its database transaction open, and ${cause}; commit inside it`);
     throw new Dead(`${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each ${turn ? "turn" : "step"}`);
   };
 }

@@ -53,7 +53,7 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   const turn = new Turn(operation.turn, name, before.turn, record && !isPlaceholder(record) ? record : undefined);
-  const checkTransactions = watchStep(operation, turn);
+  const checkTransactions = watchStep(run, operation, turn);
   let next: unknown;
   try {
     next = await run.within(operation, { turn }, async () => work(run.decode(name, before.state)));

@@ -76,7 +76,7 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   let [value, json]: [unknown, string | undefined] = [undefined, undefined];
-  const checkTransactions = watchStep(operation);
+  const checkTransactions = watchStep(run, operation);
   try {
     // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
     value = await run.within(operation, { inside: operation }, async () => work());
