@@ -91,6 +91,7 @@ pub use admission::{DeclaredRules, Origin, Rules};
 pub use chunks::ChunkShape;
 pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
+pub use history::RetentionPreview;
 pub use ids::{Horizon, Memory, Most};
 pub use lease_batches::LeaseRecords;
 pub use length::{Length, OVER_LENGTH};

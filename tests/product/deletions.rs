@@ -100,6 +100,41 @@ fn size_limit_counts_the_dead_jobs_that_get_a_retention_with_it() {
 }
 
 #[test]
+fn size_limit_counts_the_small_old_jobs_that_make_room_for_large_ones() {
+    let site = with_stored_jobs();
+    (0..2).for_each(|_| site.running_job("k", json!({"payload": "x".repeat(10_000)})).ack(Value::Null));
+    let fields = "do=retention:set&queue=default&old_max_bytes=&max_bytes=15kB";
+    assert_eq!(details(&site, fields), "This deletes 4 jobs.");
+    site.ok("PUT /queues/default/retention", &json!({"max_bytes": 15_000}));
+    site.until("/queues/default/retention", |view| view["jobs"] == 1);
+}
+
+#[test]
+fn size_limit_counts_the_workflows_of_dead_jobs() {
+    let site = Site::new();
+    site.ok("PUT /queues/default/retention", &json!({"dead_ms": 86_400_000}));
+    site.start("w", json!({"a": {"payload": "x".repeat(20_000)}}));
+    site.take("a").die("refused");
+    assert_mentions(
+        &details(&site, "do=retention:set&queue=default&old_max_bytes=&max_bytes=15kB"),
+        &["1 workflow"],
+    );
+}
+
+#[test]
+fn bulk_cancellation_reaches_a_job_that_fails_behind_its_cursor() {
+    let site = Site::new();
+    let running = site.running_job("k", json!({}));
+    // These fill the first page, and the rate limit delays the second one.
+    (0..2).for_each(|_| drop(site.ok("POST /jobs", &json!({"kind": "k", "payload": "x".repeat(2_200_000)}))));
+    let id = site.ok("POST /bulk", &json!({"act": "cancel", "filter": "kind:k", "pace": 1}))["id"].take();
+    site.until(&format!("/bulk/{id}"), |view| view["done"] != 0);
+    running.report("fail", json!({"error": "flaky", "retry_in_ms": 3_600_000}));
+    site.until(&format!("/bulk/{id}"), |view| view["state"] == "done");
+    assert_eq!(running.view()["state"], "cancelled");
+}
+
+#[test]
 fn bulk_deletion_says_that_it_cancels_workflows() {
     let site = Site::new();
     site.start("w", json!({"a": {}}));

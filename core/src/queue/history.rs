@@ -7,11 +7,14 @@
 //! so a change applies to the jobs that are already stored.
 
 mod lists;
+mod preview;
 pub(super) mod read;
 
 use std::sync::Arc;
 
+use self::lists::Fate;
 pub(super) use self::lists::History;
+pub use self::preview::RetentionPreview;
 use super::command::Stored;
 use super::effect::Ticket;
 use super::machine::{EffectsBuilder, Queue};
@@ -36,12 +39,6 @@ impl Queue {
     #[must_use]
     pub fn stored_ended(&self) -> u64 {
         self.ended.stored()
-    }
-
-    /// Returns the number of jobs in `state` that are stored for the queue's retention.
-    #[must_use]
-    pub fn retained(&self, state: JobState) -> u64 {
-        self.ended.history.jobs(state)
     }
 
     /// Returns a sequence number above those of all jobs in the history that have ended in `state`, or `None`
@@ -157,18 +154,13 @@ impl Queue {
                 continue;
             };
             if !self.is_stale_record(&job.id, place, in_chunk) {
-                let ended_at = job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at);
-                let is_due = self.ended.history.must_delete(&scan, state, ended_at, now);
-                if !is_due && ended_at <= now {
-                    self.ended.history.stop_at(&mut scan, state, ended_at);
-                    continue;
-                }
-                // A job with an end time in the future has ended while the clock was wrong. It must not
-                // delay the deletion of the jobs after it.
-                if !is_due || self.is_protected(&job, state, ended_at, now) {
-                    self.ended.history.skip(state, (record_bytes(&job), self.steps.sizes.of(&job)), now);
-                } else {
-                    self.delete_from_history(place, state, job, fx);
+                let facts = self.end_and_protection(&job, state, now);
+                match self.ended.history.fate(&mut scan, state, facts, now) {
+                    Fate::NotDue => continue,
+                    Fate::Skipped => {
+                        self.ended.history.skip(state, (record_bytes(&job), self.steps.sizes.of(&job)), now);
+                    }
+                    Fate::Deleted => self.delete_from_history(place, state, job, fx),
                 }
             }
             self.ended.history.advance(state, seq);
@@ -188,6 +180,11 @@ impl Queue {
         let end = if state == JobState::Dead { End::Deleted } else { end_of(state) };
         self.erase(place, &Arc::new(job), end, fx);
         self.ended.history.wait_for(self.commits.current());
+    }
+
+    fn end_and_protection(&self, job: &Job, state: JobState, now: Timestamp) -> (Timestamp, bool) {
+        let ended_at = job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at);
+        (ended_at, self.is_protected(job, state, ended_at, now))
     }
 
     /// Whether deleting a job now would break another guarantee. The job may have its own retention time,

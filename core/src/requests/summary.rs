@@ -23,10 +23,11 @@ pub struct SummaryQuery {
 }
 
 impl SummaryQuery {
-    /// Returns the query for the jobs of `filter` that a workflow still needs.
+    /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
     #[must_use]
-    pub fn needed_by_workflows(filter: &str) -> Box<SummaryQuery> {
-        let filter = format!("{filter} header.windlass-workflow:* -state:succeeded,cancelled,expired");
+    pub fn needed_by_workflows(filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+        let dead = if act.touches(crate::job::JobState::Dead) { "" } else { ",dead" };
+        let filter = format!("{filter} header.windlass-workflow:* -state:succeeded,cancelled,expired{dead}");
         Box::new(SummaryQuery { filter, ..SummaryQuery::default() })
     }
 }

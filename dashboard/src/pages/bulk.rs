@@ -188,7 +188,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
         let touched = found.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();
         if act != BulkAct::Retry {
-            let mut query = SummaryQuery::needed_by_workflows(&page.op.view.filter);
+            let mut query = SummaryQuery::needed_by_workflows(&page.op.view.filter, page.op.view.act);
             query.within_ms = within_ms;
             let counts = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(query)).await?.counts;
             page.of_workflows = counts.values().sum();

@@ -139,7 +139,7 @@ pub(super) async fn act(
         }
         let (matched, scanned) = (output::jobs(counted.matched), output::count(counted.scanned));
         if act != BulkAct::Retry {
-            note_workflows(server, &counted.filter).await;
+            note_workflows(server, &counted.filter, act).await;
         }
         if !output::confirmed(format!("{} {matched} (of {scanned} scanned)?", act.name()))? {
             output::note("no jobs were changed");
@@ -158,8 +158,9 @@ pub(super) async fn act(
     print_outcome(&ended, out)
 }
 
-async fn note_workflows(server: &Server, filter: &str) {
-    let request = Request::SummarizeJobs(windlass_core::requests::SummaryQuery::needed_by_workflows(filter));
+async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
+    let request =
+        Request::SummarizeJobs(windlass_core::requests::SummaryQuery::needed_by_workflows(filter, act));
     // Older servers cannot count them.
     let Ok(summary) = server.get::<Box<windlass_core::requests::JobSummary>>(request).await else { return };
     let (jobs, at_least) =

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::filter::Filter;
-use windlass_core::job::{GROUP, JobState, clip};
+use windlass_core::job::{GROUP, JobState, OnCancel, clip};
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView, Response,
@@ -35,6 +35,8 @@ const KEPT_MAX: usize = 100;
 const RUNNING_MAX: usize = 4;
 /// The maximum number of jobs that a rate-limited operation changes in one step.
 const BURST_JOBS: u32 = 64;
+/// The maximum number of further passes in which a cancellation looks for jobs that it has missed.
+const CANCEL_SWEEPS_MAX: usize = 8;
 /// The maximum length of the reason that a user can give for a bulk operation, in bytes.
 const REASON_BYTES_MAX: usize = 512;
 
@@ -287,6 +289,20 @@ impl BulkRun {
         self.pass(pace, &mut next_at, is_due).await?;
         if has_deferred {
             self.pass(pace, &mut next_at, |job| may_block_group(job, self.began)).await?;
+        }
+        // A job whose attempt fails moves behind the cursor.
+        for _ in (0..CANCEL_SWEEPS_MAX).filter(|_| self.act == BulkAct::Cancel) {
+            let mut has_found = false;
+            let is_left = |job: &JobView| {
+                let is_left = !job.cancel_requested
+                    && matches!(OnCancel::of(&job.headers), None | Some(OnCancel::Wake));
+                has_found |= is_left;
+                is_left
+            };
+            self.pass(pace, &mut next_at, is_left).await?;
+            if !has_found {
+                break;
+            }
         }
         Ok(())
     }

@@ -7,21 +7,22 @@ use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
 use windlass_core::limits::PAGE_MAX;
 use windlass_core::queue::Queue;
+use windlass_core::queue::read::load;
 use windlass_core::requests::{
-    ApiError, Deletion, DeletionCount, ErrorCode, JobQuery, JobView, Retention, RetentionChange,
+    ApiError, Deletion, DeletionCount, ErrorCode, JobQuery, JobView, RetentionChange,
 };
 use windlass_core::time::Now;
 use windlass_core::workflow::read;
 
 use super::DispatcherParts;
-use crate::queue::QueueHandle;
+use crate::queue::{QueueHandle, unreadable};
 
 /// The maximum number of jobs of one state that a count looks at, so that the question comes soon.
 const SCANNED_MAX: u64 = 50_000;
 /// The maximum number of workflows that a count looks up.
 const WORKFLOWS_MAX: usize = 1_000;
-/// The approximate size of a job's key and its fields of fixed size, in bytes.
-const RECORD_BYTES: usize = 100;
+/// The maximum number of pages that the count for a retention reads. Most have about 1 MiB.
+const HISTORY_PAGES_MAX: usize = 256;
 
 /// A count in progress.
 struct Counter<'a> {
@@ -44,12 +45,6 @@ fn totals(queue: &Queue, now: Now) -> Vec<(JobState, u64)> {
     totals
 }
 
-fn estimated_bytes(job: &JobView) -> u64 {
-    let errors = job.attempts.iter().map(|attempt| attempt.error.len() + RECORD_BYTES / 2);
-    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
-    (RECORD_BYTES + job.payload.data.len() + job.reason.len() + errors.chain(headers).sum::<usize>()) as u64
-}
-
 impl DispatcherParts {
     pub(super) async fn count_deletion(
         &self,
@@ -60,7 +55,12 @@ impl DispatcherParts {
         let mut counter =
             Counter { parts: self, queue: name, count: DeletionCount::default(), workflows: BTreeSet::new() };
         match deletion {
-            Deletion::Queue => counter.all(&queue, |_| true).await?,
+            Deletion::Queue => {
+                counter.all(&queue, |_| true).await?;
+                // A node that is held has no job yet.
+                let using = counter.using_workflow().await?;
+                counter.workflows.extend(using);
+            }
             Deletion::Purge { all } => {
                 counter.all(&queue, |state| state != JobState::Running && (all || !state.is_final())).await?;
             }
@@ -69,7 +69,7 @@ impl DispatcherParts {
                 let jobs = counter.scan(JobState::Dead, |job| job.kind == kind).await?;
                 counter.count.add_jobs(JobState::Dead, jobs);
             }
-            Deletion::Retention(change) => counter.retention(&queue, &change).await?,
+            Deletion::Retention(change) => counter.retention(&queue, *change).await?,
             Deletion::Jobs(ids) => counter.jobs(&queue, ids).await?,
             _ => return Err(ApiError::new(ErrorCode::Unsupported, "this deletion cannot be counted")),
         }
@@ -82,15 +82,18 @@ impl DispatcherParts {
 }
 
 impl Counter<'_> {
+    async fn using_workflow(&self) -> Result<Option<WorkflowId>, ApiError> {
+        let name = self.queue.clone();
+        Ok(self.parts.workflows().read(move |store| read::using(store, &name)).await?.map(|it| it.id()))
+    }
+
     /// Counts all jobs in the states that are deleted.
     async fn all(
         &mut self,
         queue: &QueueHandle,
         is_deleted: impl Fn(JobState) -> bool,
     ) -> Result<(), ApiError> {
-        let name = self.queue.clone();
-        let has_workflows =
-            self.parts.workflows().read(move |store| read::using(store, &name)).await?.is_some();
+        let has_workflows = self.using_workflow().await?.is_some();
         for (state, jobs) in queue.read(totals).await?.into_iter().filter(|it| it.1 > 0 && is_deleted(it.0)) {
             self.count.add_jobs(state, jobs);
             if has_workflows && state != JobState::Succeeded {
@@ -113,42 +116,28 @@ impl Counter<'_> {
         Ok(())
     }
 
-    async fn retention(&mut self, queue: &QueueHandle, change: &RetentionChange) -> Result<(), ApiError> {
+    async fn retention(&mut self, queue: &QueueHandle, change: RetentionChange) -> Result<(), ApiError> {
         change.validate()?;
-        let read =
-            |queue: &Queue, _| (queue.retention(), Retention::STATES.map(|state| queue.retained(state)));
-        let ((mut view, retained), now) = (queue.read(read).await?, self.parts.clock.now().wall);
-        let new = change.apply_to(view.retention);
-        for (state, retained) in Retention::STATES.into_iter().zip(retained) {
-            let is_dead = state == JobState::Dead;
-            let jobs = match (view.retention.time_ms(state), new.time_ms(state)) {
-                (Some(_), None) if !is_dead => retained,
-                (old, Some(new)) if old.map_or(is_dead, |old| new < old) => {
-                    let is_old = |job: &JobView| {
-                        job.ended_at
-                            .is_some_and(|at| now.since_ms(at) >= new.max(job.retention_ms.unwrap_or(0)))
-                    };
-                    self.scan(state, is_old).await?
-                }
-                _ => 0,
-            };
-            self.count.add_jobs(state, jobs);
+        let begin = move |queue: &Queue, now: Now| queue.preview_retention(&change, now.wall);
+        let Some(mut preview) = queue.read(begin).await? else { return Ok(()) };
+        self.count.stored += preview.unread;
+        let no = queue.keys_no();
+        for _ in 0..HISTORY_PAGES_MAX {
+            let Some(from) = preview.next_load() else { return Ok(()) };
+            if self.count.jobs() - preview.unread >= SCANNED_MAX {
+                break;
+            }
+            let page =
+                self.parts.writer.read(move |store| load(store, no, from)).await.map_err(unreadable)?;
+            let deleted;
+            (deleted, preview) =
+                queue.read(move |queue, _| (queue.preview_page(&mut preview, page), preview)).await?;
+            for job in deleted {
+                self.count.add_jobs(job.state, 1);
+                self.note_workflow(&job);
+            }
         }
-        if new.max_bytes.is_some()
-            && new.time_ms(JobState::Dead).is_some()
-            && view.retention.time_ms(JobState::Dead).is_none()
-        {
-            // Dead jobs count against the size limit only once they have a time.
-            let add = |job: &JobView| {
-                (view.jobs, view.bytes) = (view.jobs + 1, view.bytes + estimated_bytes(job));
-                false
-            };
-            self.scan(JobState::Dead, add).await?;
-        }
-        // A size limit deletes the oldest jobs, which are taken to have the average size.
-        let excess = new.max_bytes.map_or(0, |max| view.bytes.saturating_sub(max));
-        let jobs = excess.div_ceil((view.bytes / view.jobs.max(1)).max(1)).min(view.jobs);
-        self.count.stored += jobs.saturating_sub(self.count.jobs());
+        self.count.is_partial = true;
         Ok(())
     }
 

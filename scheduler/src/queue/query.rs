@@ -2,6 +2,7 @@
 //!
 //! If the filter contains complete job ids, these jobs are looked up directly before any scan.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -67,6 +68,8 @@ struct Filling<'f> {
     now: Timestamp,
     limit: usize,
     page: JobPage,
+    /// The index of each job in the page.
+    places: HashMap<JobId, usize>,
     bytes: usize,
 }
 
@@ -81,7 +84,19 @@ impl Filling<'_> {
         let is_repeated = segment != PageSegment::ById && self.ids.contains(&job.id);
         if !is_repeated && segment.shows(job.state) && self.filter.matches(&job, self.now) {
             self.bytes += bytes_of(&job);
-            self.page.jobs.push(job);
+            // A job that moves on during the scan is found again.
+            match self
+                .places
+                .get(&job.id)
+                .map(|at| &mut self.page.jobs[*at])
+                .filter(|it| it.queue == job.queue)
+            {
+                Some(earlier) => *earlier = job,
+                None => {
+                    self.places.insert(job.id, self.page.jobs.len());
+                    self.page.jobs.push(job);
+                }
+            }
         }
     }
 }
@@ -137,7 +152,8 @@ impl QueueRegistry {
         let searched = filter.searched_id();
         let ids = required.as_deref().unwrap_or(searched.as_slice());
         let page = JobPage::default();
-        let mut filling = Filling { limit: limit as usize, page, bytes: 0, filter, ids, now };
+        let mut filling =
+            Filling { limit: limit as usize, page, places: HashMap::new(), bytes: 0, filter, ids, now };
         let is_scanning = cursor.as_ref().is_some_and(|cursor| cursor.segment != PageSegment::ById);
         if !is_scanning && !ids.is_empty() {
             let next = look_up(&queues, cursor.as_ref(), &mut filling).await?;
@@ -159,8 +175,8 @@ impl QueueRegistry {
             for (index, segment) in segments.iter().enumerate().skip(first) {
                 let last =
                     resumed.filter(|_| index == first).map(|cursor| cursor.last.clone()).unwrap_or_default();
-                if Some(index) == first_ended && last.is_empty() {
-                    // A job that has left the earlier segments reaches the later ones only with its commit.
+                if (index == 0 || Some(index) == first_ended) && last.is_empty() {
+                    // A job that has left one segment reaches the next one only with its commit.
                     let _ = timeout_at(deadline, queue.ask::<u64>(Op::Flush)).await;
                 }
                 if let Some(last) = fill(self.writer(), &queue, *segment, last, now, &mut filling).await? {

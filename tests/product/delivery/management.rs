@@ -206,7 +206,7 @@ async fn list_has_a_job_while_its_end_is_being_committed() -> anyhow::Result<()>
         let id = client.enqueue(Job::of_kind("k").retention(Duration::from_secs(600))).await?.id;
         let (cancelled, page) = tokio::join!(client.cancel(id), client.list_jobs(JobQuery::default()));
         cancelled?;
-        assert!(page?.jobs.iter().any(|job| job.id == id));
+        assert_eq!(page?.jobs.iter().filter(|job| job.id == id).count(), 1);
     }
     Ok(())
 }

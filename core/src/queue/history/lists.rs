@@ -18,7 +18,7 @@ const RECHECK_MS: u64 = 600_000;
 const FIRST_PAGE_BYTES: usize = 1024;
 
 /// The stored jobs of one final state.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct List {
     jobs: u64,
     /// The size of the jobs without their steps.
@@ -63,6 +63,14 @@ impl Scan {
     pub(super) fn reads(&self, state: JobState) -> bool {
         self.lists[index(state)]
     }
+}
+
+/// The decision of a scan about one job.
+pub(super) enum Fate {
+    /// The scan of its list ends here.
+    NotDue,
+    Skipped,
+    Deleted,
 }
 
 /// The retention of a queue, and the state of the lists that it applies to.
@@ -195,6 +203,19 @@ impl History {
         self.schedule(now);
     }
 
+    /// Returns a copy with another retention, and the time of its first scan. The copy lacks the lists that
+    /// are no longer retained; the number of their jobs is returned too.
+    pub(super) fn with_retention(&self, retention: Retention, now: Timestamp) -> (History, Timestamp, u64) {
+        let counts_steps = self.counts_steps || retention.max_bytes != self.retention.max_bytes;
+        let mut copy = History { retention, counts_steps, lists: self.lists.clone(), ..History::default() };
+        let dropped = Retention::STATES
+            .into_iter()
+            .filter(|it| *it != JobState::Dead && retention.time_ms(*it).is_none());
+        let jobs = dropped.map(|state| std::mem::take(&mut copy.lists[index(state)]).jobs).sum();
+        copy.restart(now);
+        (copy, round_up(now), jobs)
+    }
+
     /// Delays the next scan until the batch `ticket` is durable.
     pub(super) fn wait_for(&mut self, ticket: Ticket) {
         self.after = ticket;
@@ -265,21 +286,24 @@ impl History {
         self.scan.take().filter(|scan| !scan.is_outdated)
     }
 
-    /// Whether a job is too old, or must make room for newer jobs.
-    pub(super) fn must_delete(
-        &self,
-        scan: &Scan,
+    /// Decides whether a job is too old, or must make room for newer jobs.
+    pub(super) fn fate(
+        &mut self,
+        scan: &mut Scan,
         state: JobState,
-        ended_at: Timestamp,
+        (ended_at, is_protected): (Timestamp, bool),
         now: Timestamp,
-    ) -> bool {
-        self.expiry(state, ended_at).is_some_and(|at| at <= now) || scan.by_size && self.is_too_large(state)
-    }
-
-    /// Ends the scan of one list at a job that is not due yet.
-    pub(super) fn stop_at(&mut self, scan: &mut Scan, state: JobState, ended_at: Timestamp) {
-        scan.lists[index(state)] = false;
-        self.lists[index(state)].scan_at = self.expiry(state, ended_at);
+    ) -> Fate {
+        let expiry = self.expiry(state, ended_at);
+        let is_due = expiry.is_some_and(|at| at <= now) || scan.by_size && self.is_too_large(state);
+        // A job with an end time in the future has ended while the clock was wrong. It must not delay the
+        // deletion of the jobs after it.
+        if !is_due && ended_at <= now {
+            scan.lists[index(state)] = false;
+            self.lists[index(state)].scan_at = expiry;
+            return Fate::NotDue;
+        }
+        if is_due && !is_protected { Fate::Deleted } else { Fate::Skipped }
     }
 
     /// Records that a job stays although the scan continues after it.
