@@ -203,6 +203,10 @@ impl Leases {
         overdue
     }
 
+    pub(super) fn workers(&self) -> Vec<WorkerId> {
+        self.holders.keys().copied().collect()
+    }
+
     pub(super) fn is_overdue(&self, worker: &WorkerId, now: Mono) -> bool {
         self.holders.get(worker).is_some_and(|holder| holder.deadline <= now)
     }

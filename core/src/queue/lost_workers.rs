@@ -33,6 +33,12 @@ impl Queue {
         self.leases.extend_all(until);
     }
 
+    /// Returns the workers that have running jobs.
+    #[must_use]
+    pub fn lease_holders(&self) -> Vec<WorkerId> {
+        self.leases.workers()
+    }
+
     pub(super) fn away(&mut self, now: Now, worker: &WorkerId) {
         self.stop_serving(worker);
         self.leases.set_deadline(worker, now.mono.plus_ms(self.config.resume_grace_ms));

@@ -14,10 +14,11 @@
 //! A worker belongs to the access token that it registered with. No other token may act for it, and it is
 //! removed when its token expires or is revoked.
 //!
-//! This state does not survive a restart. When a worker presents an unknown lease, the lease is checked
+//! Only the times of long leases survive a restart. When a worker presents an unknown lease, it is checked
 //! against its queue and the worker is registered again.
 
 mod expiry;
+mod long_leases;
 mod reports;
 mod table;
 
@@ -57,6 +58,8 @@ const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// A fetch returns without jobs this long after its wait, if its leases are still not durable. The libraries
 /// give up after 10 s, and jobs must not be sent to a client that has gone.
 const FETCH_OVERRUN: Duration = Duration::from_secs(7);
+/// A worker that sends no request for this many heartbeat intervals may be cut off.
+const GAP_HEARTBEATS: u64 = 8;
 /// Maximum length of the reason for which a worker is reported as lost, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
 
@@ -140,7 +143,9 @@ impl HttpWorkers {
         });
         let owner = Arc::downgrade(&inner);
         actix_rt::spawn(keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms));
-        HttpWorkers { inner }
+        let workers = HttpWorkers { inner };
+        actix_rt::spawn(workers.clone().recover_long_leases());
+        workers
     }
 
     fn parts(&self) -> &HttpWorkersParts {
@@ -225,11 +230,10 @@ impl HttpWorkers {
         let table = self.table();
         let may_have_missed =
             |known: &KnownWorker| known.is_resuming() || known.lists_leases && table.leases.is_holder(worker);
-        if table.workers.get(&worker).is_some_and(may_have_missed) {
-            wait_ms.min(lease_ms / 2)
-        } else {
-            wait_ms
-        }
+        let Some(known) = table.workers.get(&worker).filter(|known| may_have_missed(known)) else {
+            return wait_ms;
+        };
+        wait_ms.min(known.gap_ms.map_or(lease_ms, |gap_ms| gap_ms.min(lease_ms)) / 2)
     }
 
     /// Fetches jobs for a worker, after its earlier fetches have finished.
@@ -264,7 +268,7 @@ impl HttpWorkers {
         let now = self.parts().clock.now().mono;
         let mut table = self.table();
         let Some(known) = table.workers.get_mut(&worker) else { return self.parts().lease_ms };
-        (known.last_active, known.last_request) = (now, now);
+        known.record_request(now);
         known.worker.link.record_activity(now);
         known.lease_ms = lease_ms.unwrap_or(known.lease_ms);
         known.lease_ms
@@ -475,18 +479,23 @@ impl HttpWorkers {
         let fetches = Semaphore::new(limits::FETCHES_WAITING_MAX);
         let (caller, turn) = (Arc::clone(caller), tokio::sync::Mutex::default());
         let worker = Arc::new(HttpWorker { id, caller, link, inbox, fetches, turn });
-        let lease_ms = self.parts().lease_ms;
+        let mut table = self.table();
+        let expected = table.long.expected.get(&id);
+        expected.iter().flat_map(|it| &it.queues).for_each(|queue| worker.link.touch(queue));
+        let lease_ms = expected.map_or(self.parts().lease_ms, |it| it.lease_ms);
         let may_resume = last_active < self.inner.opened_at.plus_ms(2 * lease_ms);
         let known = KnownWorker {
             worker: Arc::clone(&worker),
             last_active,
             lease_ms,
             last_request: last_active,
+            steady_since: last_active,
+            gap_ms: lists_leases.then_some(GAP_HEARTBEATS * self.parts().heartbeat_ms),
             lists_leases,
             timeouts,
             resumes_since: may_resume.then_some(last_active),
         };
-        self.table().workers.insert(id, known);
+        table.workers.insert(id, known);
         Ok(worker)
     }
 }

@@ -76,6 +76,30 @@ fn job_that_a_restarted_server_had_not_sent_uses_no_attempt() {
 }
 
 #[test]
+fn missed_job_does_not_wait_for_the_end_of_a_long_lease() {
+    let site = Site::with(&["--lease", "10m", "--heartbeat", "200ms"]);
+    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+    let missed = site.take(json!({"wait_ms": 0, "client": "windlass-test"}));
+    assert_eq!(take_again(&site, &missed, None)["id"], id);
+}
+
+#[test]
+fn long_lease_outlasts_a_restart() {
+    let mut site = Site::open();
+    let [long, expired, short] = [600_000, 1_000, 3_000].map(|lease_ms| {
+        site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+        site.take(json!({"wait_ms": 0, "lease_ms": lease_ms}))
+    });
+    // The check that ends this lease has also stored the long one, and the enqueue waits for that commit.
+    site.until(expired.id(), "dead", TIMEOUT);
+    site.enqueue(json!({"kind": "other"}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    site.until(short.id(), "dead", TIMEOUT);
+    assert_eq!(site.report(&long, "ack", json!({})).status, 200);
+}
+
+#[test]
 fn fetch_that_its_client_has_closed_takes_no_job() {
     let site = Site::open();
     let stream = begin_fetch(&site, "windlass-test");

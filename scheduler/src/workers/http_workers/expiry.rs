@@ -34,12 +34,19 @@ impl LeaseOwner for HttpWorkers {
             table.workers.values().filter(|known| known.is_resuming()).flat_map(|known| {
                 known.worker.link.touched().into_iter().map(|queue| (known.worker.id, queue))
             });
-        table.leases.holders().map(|(holder, queue)| (holder, queue.clone())).chain(resuming).collect()
+        table
+            .leases
+            .holders()
+            .map(|(holder, queue)| (holder, queue.clone()))
+            .chain(resuming)
+            .chain(table.long.holders())
+            .collect()
     }
 
     fn end_overdue(&self, now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
         let is_held = self.parts().clock.leases_held_until(now).is_some();
         self.release_missed_leases();
+        self.store_long_leases(now);
         for (worker, end) in self.take_gone(now, is_held) {
             let session = worker.link.session;
             match end {
@@ -74,19 +81,30 @@ impl HttpWorkers {
     /// little later, and all must count as lost together, so that they are separated from a job that crashes
     /// it.
     fn take_overdue(&self, now: Mono, max: usize) -> Vec<(LeaseKey, Held<HttpLease>)> {
-        let HttpTable { workers, leases } = &mut *self.table();
+        let HttpTable { workers, leases, .. } = &mut *self.table();
         let may_be_dead =
             |id| workers.get(&id).is_some_and(|known| known.last_active.plus_ms(known.lease_ms / 2) <= now);
-        leases
-            .take_overdue_if(now, max, |held| held.with.timed_out(now).is_some() || !may_be_dead(held.holder))
+        let mut overdue = leases.take_overdue_if(now, max, |held| {
+            held.with.timed_out(now).is_some() || !may_be_dead(held.holder)
+        });
+        // With a long lease, a job that has not arrived would wait long, and could exceed its timeout.
+        if max > 0 && workers.values().any(|known| known.gap_ms.is_some_and(|ms| known.lease_ms > 2 * ms)) {
+            overdue.extend(leases.take_if(|held| {
+                workers.get(&held.holder).is_some_and(|known| known.has_surely_missed(&held.with))
+            }));
+        }
+        overdue
     }
 
     /// Releases the leases from before a restart that a live worker has not listed within its lease time. The
     /// server stopped before it could send these jobs.
     fn release_missed_leases(&self) {
-        let HttpTable { workers, leases } = &mut *self.table();
+        let HttpTable { workers, leases, .. } = &mut *self.table();
         for known in workers.values_mut().filter(|known| known.lists_leases) {
-            if known.resumes_since.take_if(|at| at.plus_ms(known.lease_ms) <= known.last_request).is_some() {
+            let is_over =
+                |at: Mono| at.plus_ms(known.lease_ms) <= known.last_request || known.has_listed_all_since(at);
+            if known.resumes_since.is_some_and(is_over) {
+                known.resumes_since = None;
                 let worker = known.worker.id;
                 for queue in known.worker.link.touched() {
                     queue.tell(vec![Op::Tell(Command::ResumeRecovered {

@@ -12,6 +12,7 @@ use windlass_core::requests::LeaseStatus;
 use windlass_core::time::Mono;
 use windlass_core::wire::{LeaseRef, Token, Verdict};
 
+use super::long_leases::LongLeases;
 use crate::queue::QueueHandle;
 use crate::workers::inbox::Inbox;
 use crate::workers::leases::{Held, Leases};
@@ -51,6 +52,11 @@ pub(super) struct KnownWorker {
     pub(super) lease_ms: u64,
     /// When the worker's last request arrived. Unlike a waiting fetch, it proves that the worker was alive.
     pub(super) last_request: Mono,
+    /// The longest normal time between two requests, if the worker is known to send frequent heartbeats however
+    /// long its lease is.
+    pub(super) gap_ms: Option<u64>,
+    /// When the first request after a longer gap arrived.
+    pub(super) steady_since: Mono,
     /// Whether the worker is known to list its leases in heartbeats, so that it lacks a job that it omits.
     pub(super) lists_leases: bool,
     pub(super) timeouts: Timeouts,
@@ -67,6 +73,24 @@ pub(super) enum Timeouts {
 }
 
 impl KnownWorker {
+    pub(super) fn record_request(&mut self, now: Mono) {
+        if self.gap_ms.is_some_and(|ms| self.last_request.plus_ms(ms) < now) {
+            self.steady_since = now;
+        }
+        (self.last_active, self.last_request) = (now, now);
+    }
+
+    /// Whether so many requests have arrived since `at` that they would have listed every job of the worker.
+    /// One request proves nothing, because after an outage a fetch may come before the first heartbeat.
+    pub(super) fn has_listed_all_since(&self, at: Mono) -> bool {
+        self.gap_ms.is_some_and(|ms| at.max(self.steady_since).plus_ms(2 * ms) <= self.last_request)
+    }
+
+    /// Whether a lease can be released before it expires.
+    pub(super) fn has_surely_missed(&self, lease: &HttpLease) -> bool {
+        lease.unlisted_since.is_some_and(|at| self.has_listed_all_since(at))
+    }
+
     /// Whether the worker may hold leases from before a restart that it has yet to list.
     pub(super) fn is_resuming(&self) -> bool {
         self.lists_leases && self.resumes_since.is_some()
@@ -74,8 +98,9 @@ impl KnownWorker {
 
     /// Whether the worker was still alive well after a delivery, and has never listed it.
     pub(super) fn has_missed(&self, lease: &HttpLease) -> bool {
-        self.lists_leases
-            && lease.unlisted_since.is_some_and(|at| at.plus_ms(self.lease_ms / 4) <= self.last_request)
+        self.has_surely_missed(lease)
+            || self.lists_leases
+                && lease.unlisted_since.is_some_and(|at| at.plus_ms(self.lease_ms / 4) <= self.last_request)
     }
 }
 
@@ -137,6 +162,7 @@ impl HttpLease {
 pub(super) struct HttpTable {
     pub(super) workers: BTreeMap<WorkerId, KnownWorker>,
     pub(super) leases: Leases<LeaseKey, HttpLease>,
+    pub(super) long: LongLeases,
 }
 
 pub(super) fn key(lease: &LeaseRef) -> LeaseKey {
