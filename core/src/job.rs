@@ -293,6 +293,7 @@ impl JobOptions {
             (EXCHANGE, Some(ROUTING_KEY_BYTES_MAX)),
             (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
             (DEAD_LETTER, Some(0)),
+            (COMPARE, Some(BY_ID.len())),
             (WORKFLOW, Some(Membership::BYTES_MAX)),
             (STREAM_OFFSET, Some(u64::MAX.ilog10() as usize + 1)),
             (STEPS, Some(limits::STEP_NAME_BYTES_MAX)),

@@ -86,7 +86,10 @@ fn operation(route: &Route, op: &OperationDoc) -> Value {
     let mut parameters: Vec<Value> = names.map(in_path).chain(op.query.iter().map(in_query)).collect();
     match op.body {
         Some(BodyDoc::Json(schema))
-            if matches!(&*schema.name(), "NewJob" | "NewJobs" | "NewMessage" | "NewWorkflow") =>
+            if matches!(
+                &*schema.name(),
+                "NewJob" | "NewJobs" | "NewMessage" | "NewMessages" | "NewWorkflow"
+            ) =>
         {
             parameters.push(idempotency_key());
         }

@@ -28,7 +28,7 @@ mod streams;
 mod traffic;
 pub(crate) mod workflow_inbox;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -38,7 +38,7 @@ use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
 use streams::Streams;
-pub(crate) use streams::{ConnectedReader, Found, Lane, PageMemory, StreamCursor};
+pub(crate) use streams::{ConnectedReader, Found, Lane, MemoryWait, PageMemory, StreamCursor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
@@ -124,17 +124,6 @@ impl Targets {
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &QueueName> {
         self.queues.iter().map(|(queue, _)| queue.name()).chain(&self.stream_names)
-    }
-
-    /// Adds the destinations of `other` that are not in `known`, and adds their names to `known`.
-    pub(crate) fn add(&mut self, other: Targets, known: &mut BTreeSet<QueueName>) {
-        self.queues.extend(other.queues.into_iter().filter(|(queue, _)| known.insert(queue.name().clone())));
-        for (stream, name) in other.streams.into_iter().zip(other.stream_names) {
-            if known.insert(name.clone()) {
-                self.streams.push(stream);
-                self.stream_names.push(name);
-            }
-        }
     }
 
     /// See [`Appends::check_size`].
@@ -359,13 +348,13 @@ impl Router {
     pub(crate) fn route(
         &self,
         exchange: &str,
-        routing_key: &str,
+        routing_keys: &[&str],
         message: MessageFacts<'_>,
     ) -> Result<Targets, RoutingError> {
         if !exchange.is_empty() && self.state().table.exchange(exchange)?.internal {
             return Err(RoutingError::Internal(exchange.to_owned()));
         }
-        self.route_from_server(exchange, routing_key, message)
+        self.route_from_server(exchange, routing_keys, message)
     }
 
     /// Routes a message that the server itself publishes, which may use internal exchanges. The default
@@ -376,15 +365,15 @@ impl Router {
     pub(crate) fn route_from_server(
         &self,
         exchange: &str,
-        routing_key: &str,
+        routing_keys: &[&str],
         message: MessageFacts<'_>,
     ) -> Result<Targets, RoutingError> {
         let state = self.state();
         let names = if exchange.is_empty() {
             // An unknown queue makes the message unroutable, which is not an error.
-            QueueName::new(routing_key).into_iter().collect()
+            routing_keys.iter().filter_map(|key| QueueName::new(key).ok()).collect()
         } else {
-            state.table.route(exchange, routing_key, message)?
+            state.table.route_any(exchange, routing_keys, message)?
         };
         let mut targets = Targets::default();
         for name in names {

@@ -187,6 +187,19 @@ fn reused_idempotency_key_is_refused_for_a_batch_of_another_length_and_after_ret
 }
 
 #[test]
+fn queue_refuses_a_longer_batch_under_a_key_whose_messages_have_finished() {
+    let site = Site::new();
+    site.ok("PUT /subscriptions/default", &json!({"topics": ["a"]}));
+    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0}));
+    let send = |count| {
+        site.send("POST /publish", &[("Idempotency-Key", "k")], &batch("a", 0..count)).unwrap().status
+    };
+    assert_eq!(send(1), 201);
+    site.take("a").ack(Value::Null);
+    assert_eq!([1, 3].map(send), [201, 422]);
+}
+
+#[test]
 fn stream_receives_job_events_and_the_messages_of_schedules() {
     let site = site();
     site.ok("POST /exchanges/windlass.events/bindings", &json!({"queue": "log", "routing_key": "job.#"}));

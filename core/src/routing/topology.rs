@@ -327,6 +327,20 @@ impl Topology {
         routing_key: &str,
         message: MessageFacts<'_>,
     ) -> Result<BTreeSet<QueueName>, RoutingError> {
+        self.route_any(exchange, &[routing_key], message)
+    }
+
+    /// Like [`route`](Topology::route), for a message with several routing keys. An alternate exchange gets it
+    /// only if none of them matches.
+    ///
+    /// # Errors
+    /// [`RoutingError::NoExchange`] if the exchange does not exist.
+    pub fn route_any(
+        &self,
+        exchange: &str,
+        routing_keys: &[&str],
+        message: MessageFacts<'_>,
+    ) -> Result<BTreeSet<QueueName>, RoutingError> {
         self.exchange(exchange)?;
         // The message is only converted and parsed if a binding has a filter, and then once for all of them.
         let job = OnceCell::new();
@@ -341,7 +355,7 @@ impl Topology {
         while let Some(name) = pending.pop() {
             let Some(exchange) = self.exchanges.get(name).filter(|_| visited.insert(name)) else { continue };
             let mut has_match = false;
-            for binding in exchange.candidates(routing_key).filter(&passes) {
+            for binding in routing_keys.iter().flat_map(|key| exchange.candidates(key)).filter(&passes) {
                 has_match = true;
                 match &binding.to {
                     Destination::Queue(queue) => drop(queues.insert(queue.clone())),

@@ -310,13 +310,13 @@ impl Logs {
     }
 
     /// Removes the consumers that have had unread messages for `expiry_ms` milliseconds without a use, and
-    /// returns them. It must be called regularly, because it also notices when that begins.
+    /// returns their names and offsets. It must be called regularly, to notice when that begins.
     pub fn expire_consumers(
         &mut self,
         stream: StreamNo,
         expiry_ms: Option<u64>,
         now: Timestamp,
-    ) -> Vec<Reader> {
+    ) -> Vec<(String, u64)> {
         let Some(Log { positions, readers, bounds, .. }) = self.logs.get_mut(&stream) else {
             return Vec::new();
         };
@@ -329,12 +329,12 @@ impl Logs {
             let since =
                 before.get(name).filter(|(offset, _)| *offset == position.offset).map_or(now, |it| it.1);
             if now.since_ms(since) >= expiry_ms {
-                expired.push(reader.clone());
+                expired.push((name.clone(), position.offset));
             } else {
                 readers.idle.insert(name.clone(), (position.offset, since));
             }
         }
-        expired.iter().for_each(|reader| _ = positions.remove(reader));
+        expired.iter().for_each(|(name, _)| _ = positions.remove(&Reader::Consumer(name.clone())));
         expired
     }
 

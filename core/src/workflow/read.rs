@@ -320,7 +320,9 @@ pub fn children_in_loop(
 ) -> Result<Vec<Workflow>, ReadError> {
     let (mark, mut found) = (format!("@{name}:"), Vec::new());
     for id in ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))? {
-        found.extend(by_id(store, id)?.filter(|it| it.parent().is_some_and(|parent| parent.step.contains(&mark))));
+        found.extend(
+            by_id(store, id)?.filter(|it| it.parent().is_some_and(|parent| parent.step.contains(&mark))),
+        );
     }
     Ok(found)
 }

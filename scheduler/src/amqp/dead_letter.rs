@@ -213,8 +213,8 @@ pub(super) fn route(
     let mut letter = message.job(properties, now).ok()?;
     dead_letter::inherit(&mut letter.job, options, death.queue, death.reason == REJECTED);
     letter.job.validate(now).ok()?;
-    let targets = letter.targets(&message.routing_key, &more_keys, |key, facts| {
-        router.route_from_server(&message.exchange, key, facts)
+    let targets = letter.targets(&message.routing_key, &more_keys, |keys, facts| {
+        router.route_from_server(&message.exchange, keys, facts)
     });
     let (mut copies, mut cycles) = (Vec::new(), 0);
     // A dead-letter exchange that is not declared yet is not an error. The message just has no destination.

@@ -3,7 +3,6 @@
 //! [decoded](windlass_core::job::amqp) for other protocols.
 
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -230,7 +229,7 @@ impl MessageJob {
         &self,
         routing_key: &str,
         more_keys: &[String],
-        route: impl Fn(&str, MessageFacts<'_>) -> Result<Targets, RoutingError>,
+        route: impl Fn(&[&str], MessageFacts<'_>) -> Result<Targets, RoutingError>,
     ) -> Result<Targets, RoutingError> {
         let header = |name: &str| {
             Some(match self.headers.get(name)? {
@@ -243,14 +242,8 @@ impl MessageJob {
         let view = OnceCell::new();
         let job = || Some(view.get_or_init(|| preview(self.job.clone())).clone());
         let facts = MessageFacts { header: &header, job: &job };
-        let mut targets = route(routing_key, facts)?;
-        if !more_keys.is_empty() {
-            let mut found: BTreeSet<_> = targets.names().cloned().collect();
-            for key in more_keys {
-                targets.add(route(key, facts)?, &mut found);
-            }
-        }
-        Ok(targets)
+        let keys: Vec<_> = [routing_key].into_iter().chain(more_keys.iter().map(String::as_str)).collect();
+        route(&keys, facts)
     }
 
     /// Applies a queue's settings to `copy`, which is the job without its payload and headers.

@@ -387,8 +387,8 @@ impl AmqpSession {
         job.apply_delay(now, || {
             router.with_table(|table| table.exchange(&message.exchange).is_ok_and(|record| record.is_delayed))
         })?;
-        let targets = job.targets(&message.routing_key, &more_keys, |key, facts| {
-            router.route(&message.exchange, key, facts)
+        let targets = job.targets(&message.routing_key, &more_keys, |keys, facts| {
+            router.route(&message.exchange, keys, facts)
         })?;
         self.allow_publish(&message.exchange, targets.names())?;
         targets.check_size(&job.job).map_err(super::declare::refused)?;

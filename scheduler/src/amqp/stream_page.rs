@@ -14,7 +14,7 @@ use super::message::DeliveredJob;
 use super::method::put_deliver;
 use super::session::AmqpSession;
 use super::streams::{OFFSET, StreamReads};
-use crate::routing::{Found, PageMemory, StreamCursor};
+use crate::routing::{Found, MemoryWait, PageMemory, StreamCursor};
 
 const TURN: Duration = Duration::from_millis(UnsentPage::TURN_MS);
 
@@ -74,7 +74,12 @@ impl LargePage {
     /// Returns the read for the released messages, once the client has taken everything before them.
     pub(super) fn next_read(&self) -> Option<StreamCursor> {
         let (offset, messages) = self.unsent.missing().filter(|_| self.unsent.bytes().is_empty())?;
-        Some(StreamCursor { offset, size: PageSize { messages, ..self.cursor.size }, ..self.cursor.clone() })
+        Some(StreamCursor {
+            offset,
+            size: PageSize { messages, ..self.cursor.size },
+            wait: MemoryWait::Resuming,
+            ..self.cursor.clone()
+        })
     }
 
     pub(super) fn is_released(&self) -> bool {

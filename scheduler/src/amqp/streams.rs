@@ -22,7 +22,7 @@ use super::method::Method;
 use super::session::AmqpSession;
 use super::stream_page::{LargePage, Recipient};
 use crate::queue::consumers::ConsumerId;
-use crate::routing::{ConnectedReader, Found, Lane, StreamCursor};
+use crate::routing::{ConnectedReader, Found, Lane, MemoryWait, StreamCursor};
 
 const MAX_AGE: &str = "x-max-age";
 const MAX_BYTES: &str = "x-max-length-bytes";
@@ -207,7 +207,7 @@ impl AmqpSession {
                 selection: Arc::default(),
                 size,
                 lane: Lane::Clients,
-                times_out: false,
+                wait: MemoryWait::Unlimited,
             },
             credit,
             waiting: None,

@@ -112,6 +112,11 @@ impl DispatcherParts {
         if let Some(why) = why_kind_waits(queue, job).await {
             return Some(why);
         }
+        if self.registry.consumers().table().lacks_memory(queue.no(), job.payload.data.len() as u64) {
+            let advice =
+                "close the consumers that have stalled (see `windlass worker list`), or raise --memory";
+            return Some(format!("unacknowledged AMQP messages have reached their memory limit; {advice}"));
+        }
         let needs = needs_in(&job.headers).map(str::to_owned).collect::<Vec<_>>();
         if !needs.is_empty() && !self.has_worker(&job.queue, &needs).await {
             let labels = needs.join(", ");

@@ -148,7 +148,8 @@ impl DispatcherParts {
             return Err(denied("the access token does not cover the queues of the job's children"));
         }
         let workflows = Workflows::of(&self.router);
-        let reset = |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
+        let reset =
+            |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
         for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
             // This refuses the reset while they can run.
             workflows.discard(children.id()).await?;
@@ -170,7 +171,10 @@ impl DispatcherParts {
 
     async fn children_in_loop(&self, job: &JobView, name: String) -> Result<Vec<Workflow>, ApiError> {
         let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
-        self.writer.read(move |store| read::children_in_loop(store, (&queue, id, at), &name)).await.map_err(unreadable)
+        self.writer
+            .read(move |store| read::children_in_loop(store, (&queue, id, at), &name))
+            .await
+            .map_err(unreadable)
     }
 
     /// Returns the workflow that a job has started for one of its waits.
@@ -203,8 +207,7 @@ impl DispatcherParts {
             None => None,
         };
         let children = if children.is_some() { children } else { self.children_of(job, step).await };
-        let Some(children) = children.filter(|found| found.is_visible_to(grant))
-        else {
+        let Some(children) = children.filter(|found| found.is_visible_to(grant)) else {
             if let Some(reason) = self.why_backing_off(job, step).await {
                 return Some(reason);
             }

@@ -15,7 +15,7 @@ use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
 
 use super::DispatcherParts;
-use crate::routing::{Lane, StreamCursor};
+use crate::routing::{Lane, MemoryWait, StreamCursor};
 
 type Reply = Result<Response, ApiError>;
 
@@ -83,7 +83,8 @@ impl DispatcherParts {
         let offset = self.router.stream_offset(stream, start).await?;
         let _permit = (read.wait_ms > 0).then(|| self.router.admit_stream_reader()).transpose()?;
         let size = PageSize { messages, bytes: limits::STREAM_PAGE_BYTES_MAX };
-        let cursor = StreamCursor { stream, offset, selection, size, lane: Lane::Clients, times_out: true };
+        let cursor =
+            StreamCursor { stream, offset, selection, size, lane: Lane::Clients, wait: MemoryWait::Limited };
         let stores_position = read.skip_deleted || read.consumer.is_some();
         let found =
             self.router.read_stream(cursor, (Duration::from_millis(read.wait_ms), stores_position)).await?;

@@ -67,7 +67,8 @@ impl Router {
             let detail = format_args!("event {routing_key:?}: {}", error.0);
             return self.dropped().record(DropReason::Invalid, 1, detail);
         }
-        let targets = MessageFacts::of(&event, |facts| self.route_from_server(exchange, routing_key, facts));
+        let targets =
+            MessageFacts::of(&event, |facts| self.route_from_server(exchange, &[routing_key], facts));
         let targets = targets.unwrap_or_default();
         if targets.is_empty() {
             let detail = format_args!("no queue matches {routing_key:?} on the exchange {exchange:?}");

@@ -85,7 +85,7 @@ impl Router {
     pub(crate) fn check_destination(&self, job: &JobSpec) -> Result<(), ApiError> {
         let Some((exchange, routing_key)) = job.destination() else { return Ok(()) };
         check_length("routing key", routing_key)?;
-        self.route(exchange, routing_key, MessageFacts::NONE)?;
+        self.route(exchange, &[routing_key], MessageFacts::NONE)?;
         Ok(())
     }
 
@@ -194,7 +194,7 @@ impl Router {
 
     pub(super) fn route_message(&self, job: &JobSpec, facts: MessageFacts<'_>) -> Result<Targets, Refused> {
         let (exchange, routing_key) = job.destination().unwrap_or_default();
-        self.route(exchange, routing_key, facts).map_err(|error| (DropReason::Unroutable, error.into()))
+        self.route(exchange, &[routing_key], facts).map_err(|error| (DropReason::Unroutable, error.into()))
     }
 
     pub(super) fn copies(&self, job: &JobSpec, queues: &[(QueueHandle, QueueSettings)]) -> Vec<CopyFor> {

@@ -44,14 +44,21 @@ impl KeyedMessages {
         let Some(request) = self.request else { return Ok(()) };
         for (queue, mut ids) in self.queues.into_values() {
             ids.retain(|id| self.contents.contains_key(id));
+            let count = ids.len();
             let maybe_known = move |queue: &Queue, _| {
                 ids.retain(|id| queue.holds(id) || queue.may_store(id));
                 ids
             };
-            for id in queue.read(maybe_known).await? {
-                if let Some(known) = queue.job(id).await?.filter(|known| known.has_details())
-                    && self.contents.remove(&id).is_some_and(|sent| sent != (known.kind, known.payload))
-                {
+            let maybe_known = queue.read(maybe_known).await?;
+            let has_new = maybe_known.len() < count;
+            for id in maybe_known {
+                let Some(known) = queue.job(id).await? else { continue };
+                // Without its content, only the other messages show that this is not the same batch.
+                let differs = match known.has_details() {
+                    true => self.contents.remove(&id).is_some_and(|sent| sent != (known.kind, known.payload)),
+                    false => has_new,
+                };
+                if differs {
                     return Err(reused_key(&format!("a different message ({id})")));
                 }
             }

@@ -5,6 +5,7 @@
 //! the store.
 //!
 //! - `read` reads pages and waits for new messages, and `memory` limits the pages of all readers.
+//! - `lines` lets the streams take turns at these limits.
 //! - `consumers` stores the positions of named consumers, and `connected` lists the other readers.
 //! - `feeds` turns messages into the jobs of subscribed queues.
 //! - `upkeep` deletes old messages and deleted streams, and starts the feeds.
@@ -12,6 +13,7 @@
 mod connected;
 mod consumers;
 mod feeds;
+mod lines;
 mod memory;
 mod read;
 mod upkeep;
@@ -31,7 +33,7 @@ use windlass_core::time::Timestamp;
 
 pub(crate) use connected::ConnectedReader;
 use memory::PageBudget;
-pub(crate) use memory::{Lane, PageMemory};
+pub(crate) use memory::{Lane, MemoryWait, PageMemory};
 pub(crate) use read::{Found, StreamCursor};
 pub(super) use upkeep::keep_streams;
 
@@ -49,6 +51,7 @@ pub(super) struct Streams {
     /// Notified when a stream or a subscription has changed.
     changed: Notify,
     scans: Semaphore,
+    scan_lines: lines::Lines<(StreamNo, Lane), { SCANS_MAX - 1 }>,
     cache: Arc<Mutex<ChunkCache>>,
     /// The budgets by [`Lane`].
     pages: [PageBudget; 2],
@@ -82,6 +85,7 @@ impl Streams {
             state: Mutex::new(State { logs, appended: BTreeMap::new(), is_stopping: false }),
             changed: Notify::new(),
             scans: Semaphore::new(SCANS_MAX),
+            scan_lines: lines::Lines::default(),
             cache: Arc::new(Mutex::new(ChunkCache::new(limits.stream_page_bytes / 2))),
             pages: [(); 2].map(|()| PageBudget::new(limits.stream_page_bytes)),
             readers: Arc::new(Semaphore::new(STREAM_READERS_MAX)),

@@ -70,7 +70,11 @@ fn woken_job_shows_the_error_of_a_child_whose_compensation_is_dead() {
     compensating(run_child(&site, &order, "success").1).wait("courier", None);
     site.post(&format!("{}/cancel", order.path()));
     let woken = site.take("order");
-    site.refused(&format!("POST {}/wake-on-cancel", woken.path()), &woken.with_lease(json!({})), "stale_lease");
+    site.refused(
+        &format!("POST {}/wake-on-cancel", woken.path()),
+        &woken.with_lease(json!({})),
+        "stale_lease",
+    );
     site.take("member").die("the bank is closed");
     until_job(&site, &order, |job| text(&job["reason"]).contains("the bank is closed"));
 }

@@ -13,6 +13,8 @@ const REDUCED_BYTES: u64 = 64 * 1024;
 /// Even when the node is at its limit for unacknowledged messages, each connection may hold one message of up
 /// to this size.
 const SMALL_MESSAGE_BYTES: u64 = 8 * 1024;
+/// The part of the node's limit that the consumers of one queue leave to other queues. It exceeds a message.
+const OTHER_QUEUES_BYTES: u64 = 6 * MIB;
 
 /// A node's limit on the bytes of unacknowledged messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +43,12 @@ impl ByteLimits {
     /// Whether a connection or the node has used up half of what it may hold.
     pub(super) fn is_half_used(self, connection_holds: u64, node_holds: u64) -> bool {
         connection_holds >= self.node / 4 || node_holds >= self.node / 2
+    }
+
+    /// Returns the node's total as it counts for the consumers of a queue.
+    pub(super) fn total_for_queue(self, queue_holds: u64, node_holds: u64) -> u64 {
+        let share = self.node.saturating_sub(OTHER_QUEUES_BYTES).max(self.node / 4 * 3);
+        if queue_holds >= share { node_holds.max(self.node) } else { node_holds }
     }
 
     /// Returns how many more bytes may be delivered to a connection. The last delivered message may exceed

@@ -88,6 +88,7 @@ pub(super) struct ConnectionEntry {
 pub(crate) struct ConsumerTable {
     limits: ByteLimits,
     held_bytes: u64,
+    held_by_queue: BTreeMap<QueueNo, u64>,
     deliveries: u64,
     pub(super) connections: BTreeMap<u32, ConnectionEntry>,
     pub(super) consumers: BTreeMap<ConsumerId, ConsumerEntry>,
@@ -250,8 +251,25 @@ impl ConsumerTable {
             return Length::default();
         };
         let jobs = if consumer.is_subscribed { connection.prefetch_room(id, consumer) } else { 0 };
-        let bytes = self.byte_room(id.connection, next_bytes).min(connection.unsent_room());
+        let of_queue = self.held_by_queue.get(&consumer.queue.no()).copied().unwrap_or(0);
+        let total = self.limits.total_for_queue(of_queue, self.held_bytes);
+        let bytes = self.limits.room(connection.held_bytes, total, next_bytes).min(connection.unsent_room());
         if jobs == 0 || bytes == 0 { Length::default() } else { Length { jobs, bytes } }
+    }
+
+    /// Whether a consumer of a queue gets no messages because of the memory of the unacknowledged ones.
+    pub(crate) fn lacks_memory(&self, queue: QueueNo, next_bytes: u64) -> bool {
+        let first = (queue, *of_channels(0, 0..=0).start());
+        self.by_queue.range(first..).take_while(|(no, _)| *no == queue).any(|(_, id)| {
+            let Some((connection, consumer)) =
+                self.connections.get(&id.connection).zip(self.consumers.get(id))
+            else {
+                return false;
+            };
+            connection.prefetch_room(*id, consumer) > 0
+                && connection.unsent_room() > 0
+                && self.credit(*id, next_bytes).jobs == 0
+        })
     }
 
     /// Whether a connection has used up half of the memory for its unacknowledged messages.
@@ -295,7 +313,7 @@ impl ConsumerTable {
                 node_bytes = self.held_bytes,
                 left_out,
                 "deliveries are paused because unacknowledged messages have reached their memory limit; \
-                 set a prefetch count or raise --memory"
+                 close consumers that have stalled, set a prefetch count or raise --memory"
             );
         }
         credit
@@ -312,6 +330,8 @@ impl ConsumerTable {
         if consumer.options.acknowledgement != Acknowledgement::Unlimited {
             connection.channels.entry(id.channel).or_default().unacked += jobs.jobs;
         }
+        let queue = consumer.queue.no();
+        *self.held_by_queue.entry(queue).or_default() += jobs.bytes;
         self.held_bytes += jobs.bytes;
     }
 
@@ -363,9 +383,12 @@ impl ConsumerTable {
         {
             channel.unacked = channel.unacked.saturating_sub(jobs.jobs);
         }
+        let queue = consumer.queue.no();
         if !consumer.is_subscribed && consumer.held.jobs == 0 {
             self.consumers.remove(&id);
         }
+        let left = self.held_by_queue.remove(&queue).unwrap_or(0).saturating_sub(jobs.bytes);
+        self.held_by_queue.extend((left > 0).then_some((queue, left)));
         self.held_bytes = self.held_bytes.saturating_sub(jobs.bytes);
     }
 

@@ -13,7 +13,7 @@ use windlass_core::routing::{Change, Feed, QueueSettings, Topology};
 use windlass_core::stream::{Entry, FeedRoom, Hold, Position, Reader, Selection};
 use windlass_core::transfer::JobCopy;
 
-use super::{Lane, StreamCursor};
+use super::{Lane, MemoryWait, StreamCursor};
 use crate::background::Next;
 use crate::dropped::DropReason;
 use crate::queue::{QueueHandle, unwritten};
@@ -115,7 +115,7 @@ impl Feeder {
             selection,
             size,
             lane: Lane::Feeds,
-            times_out: false,
+            wait: MemoryWait::Unlimited,
         };
         let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
         if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {

@@ -9,6 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use windlass_core::stream::{Entry, PageSize, StreamNo};
 
+use super::lines::Lines;
 use crate::mutex::lock;
 
 /// A page of this size is not counted, so that slow readers of large pages cannot stop all others.
@@ -21,10 +22,20 @@ const MEMORY_WAIT: Duration = Duration::from_secs(20);
 const SCARCE: Duration = Duration::from_millis(500);
 
 /// The kind of reader. Each kind has its own budget, so that no client can stop the subscriptions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Lane {
     Clients,
     Feeds,
+}
+
+/// How a reader waits for the memory for a large message. Each way has a line of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum MemoryWait {
+    /// The read ends with `Busy` after [`MEMORY_WAIT`]. Each further attempt loads the message again.
+    Limited,
+    Unlimited,
+    /// Without a limit, for the rest of a released page. Its connection can send no heartbeat meanwhile.
+    Resuming,
 }
 
 /// The memory of a page, which is free again when this is dropped.
@@ -62,6 +73,7 @@ pub(super) struct PageBudget {
     starved_at: Mutex<Option<(Instant, StreamNo)>>,
     /// When a page has last found no room in `bytes`.
     refused_at: Mutex<Option<Instant>>,
+    lines: Lines<(StreamNo, MemoryWait), 1>,
 }
 
 fn take(pool: &Arc<Semaphore>, bytes: u32) -> Option<PageMemory> {
@@ -73,8 +85,17 @@ impl PageBudget {
         let bytes_max = bytes_max.clamp(1, 1 << 28);
         let [bytes, spare, singles] =
             [bytes_max, bytes_max / 4, bytes_max / 2].map(|bytes| Arc::new(Semaphore::new(bytes)));
-        let (single_of, starved_at, refused_at) = Default::default();
-        PageBudget { bytes, bytes_max: bytes_max as u32, spare, singles, single_of, starved_at, refused_at }
+        let (single_of, starved_at, refused_at, lines) = Default::default();
+        PageBudget {
+            bytes,
+            bytes_max: bytes_max as u32,
+            spare,
+            singles,
+            single_of,
+            starved_at,
+            refused_at,
+            lines,
+        }
     }
 
     /// Returns the bytes to reserve for a page. One that exceeds the budget takes all of it.
@@ -112,10 +133,12 @@ impl PageBudget {
         })
     }
 
-    /// Waits for the memory, up to [`MEMORY_WAIT`] if it `times_out`. Readers get it in the order of their
-    /// calls.
-    pub(super) async fn reserve(&self, stream: StreamNo, bytes: u32, times_out: bool) -> Option<PageMemory> {
-        let shared = Arc::clone(&self.bytes).acquire_many_owned(bytes);
+    /// Waits for the memory. The lines take turns.
+    pub(super) async fn reserve(&self, stream: StreamNo, bytes: u32, wait: MemoryWait) -> Option<PageMemory> {
+        let shared = async {
+            let _first = self.lines.pass((stream, wait)).await;
+            Arc::clone(&self.bytes).acquire_many_owned(bytes).await
+        };
         // Another reader of the stream may only have had its single message for a moment.
         let single = async {
             loop {
@@ -129,7 +152,7 @@ impl PageBudget {
             loop {
                 tokio::time::sleep(MEMORY_WAIT).await;
                 *lock(&self.starved_at) = Some((Instant::now(), stream));
-                if times_out {
+                if wait == MemoryWait::Limited {
                     return;
                 }
             }
@@ -168,8 +191,20 @@ mod tests {
             tokio::time::sleep(10 * MEMORY_WAIT).await;
             drop(stalled);
         };
-        let (memory, ()) = tokio::join!(budget.reserve(1, 4 << 20, false), release);
+        let (memory, ()) = tokio::join!(budget.reserve(1, 4 << 20, MemoryWait::Unlimited), release);
         assert!(memory.is_some() && budget.starved() == Some(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reader_does_not_wait_behind_all_readers_of_another_stream() {
+        let (budget, order) = (PageBudget::new(4 << 20), Mutex::new(Vec::new()));
+        let read = async |stream| {
+            let _memory = budget.reserve(stream, 3 << 20, MemoryWait::Unlimited).await;
+            lock(&order).push(stream);
+            tokio::time::sleep(Duration::from_millis(230)).await;
+        };
+        futures_util::future::join_all([1, 1, 1, 1, 1, 2].map(&read)).await;
+        assert_eq!(*lock(&order), [1, 1, 2, 1, 1, 1]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,8 +212,11 @@ mod tests {
         let budget = PageBudget::new(32 << 20);
         let _stalled: Vec<_> = std::iter::from_fn(|| budget.try_reserve_smallest(1, 4 << 20)).collect();
         let first = budget.try_reserve_smallest(2, 4 << 20).unwrap();
-        let (second, ()) = tokio::join!(budget.reserve(2, 4 << 20, true), async { drop(first) });
+        let (second, ()) =
+            tokio::join!(budget.reserve(2, 4 << 20, MemoryWait::Limited), async { drop(first) });
         assert!(second.is_some() && budget.starved().is_none());
-        assert!(budget.reserve(1, 4 << 20, true).await.is_none() && budget.starved() == Some(1));
+        assert!(
+            budget.reserve(1, 4 << 20, MemoryWait::Limited).await.is_none() && budget.starved() == Some(1)
+        );
     }
 }

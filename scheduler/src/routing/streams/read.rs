@@ -11,7 +11,7 @@ use windlass_core::store::{ReadError, Store};
 use windlass_core::stream::{Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page};
 use windlass_core::time::Timestamp;
 
-use super::memory::{FREE_PAGE, Lane, PageMemory};
+use super::memory::{FREE_PAGE, Lane, MemoryWait, PageMemory};
 use crate::queue::{stopping, unreadable};
 use crate::routing::Router;
 
@@ -26,8 +26,7 @@ pub(crate) struct StreamCursor {
     pub(crate) selection: Arc<Selection>,
     pub(crate) size: PageSize,
     pub(crate) lane: Lane,
-    /// Whether the wait for memory ends with `Busy`. Each further attempt would load the message again.
-    pub(crate) times_out: bool,
+    pub(crate) wait: MemoryWait,
 }
 
 /// The result of [`Router::read_stream`].
@@ -170,7 +169,11 @@ impl Router {
             let (stream, offsets, selection) =
                 (cursor.stream, cursor.offset..end, Arc::clone(&cursor.selection));
             let cache = Arc::clone(&self.inner.streams.cache);
-            self.scan(move |store| read_cached_page((store, &cache), stream, offsets, (&selection, size)))
+            async move {
+                let _place = self.inner.streams.scan_lines.pass((stream, cursor.lane)).await;
+                self.scan(move |store| read_cached_page((store, &cache), stream, offsets, (&selection, size)))
+                    .await
+            }
         };
         let mut page = read(end, cursor.size).await?;
         if let Some(memory) = budget.try_reserve(budget.needed(&page.entries)) {
@@ -199,7 +202,7 @@ impl Router {
         drop(page);
         let busy =
             || ApiError::new(ErrorCode::Busy, "other readers hold the memory for large messages; try again");
-        let memory = budget.reserve(cursor.stream, needed, cursor.times_out).await.ok_or_else(busy)?;
+        let memory = budget.reserve(cursor.stream, needed, cursor.wait).await.ok_or_else(busy)?;
         Ok((read(end, PageSize { messages: count, ..cursor.size }).await?, memory))
     }
 }

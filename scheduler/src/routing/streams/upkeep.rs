@@ -155,9 +155,9 @@ impl Router {
         let expiry_ms = self.with_table(|table| table.options(name).consumer_expiry_ms);
         let deletions: Vec<_> = {
             let logs = &mut streams.state().logs;
-            let delete = |reader: Reader| {
-                tracing::warn!(stream = %name, ?reader, "deleting a consumer that has expired");
-                self.submit_in_order(reader.write(no, None))
+            let delete = |(consumer, offset): (String, u64)| {
+                tracing::warn!(stream = %name, consumer, offset, "a consumer has expired; `stream seek` restores it");
+                self.submit_in_order(Reader::Consumer(consumer).write(no, None))
             };
             logs.expire_consumers(no, expiry_ms, now).into_iter().map(delete).collect()
         };

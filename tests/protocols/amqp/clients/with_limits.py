@@ -294,6 +294,33 @@ def stalled_readers_neither_block_others_nor_lose_messages():
     assert all(list(reader) == [texts] for reader in readers)
 
 
+def alternate_exchange_with_several_routing_keys():
+    channel.exchange_declare("main", arguments={"alternate-exchange": "amq.fanout"})
+    for queue, exchange in [("matched", "main"), ("unrouted", "amq.fanout")]:
+        declare(queue)
+        channel.queue_bind(queue, exchange)
+    for key in ("matched", "other"):
+        channel.basic_publish("main", "unknown", key, pika.BasicProperties(headers={"CC": [key]}))
+    assert (take("matched")[2], take("unrouted")[2]) == (b"matched", b"other")
+
+
+def stalled_consumers_leave_memory_for_another_queue():
+    for queue, messages in [("hoarded", 30), ("spared", 1)]:
+        declare(queue)
+        for _ in range(messages):
+            channel.basic_publish("", queue, bytes(3 * MIB))
+    with contextlib.ExitStack() as connections:
+        for queue in ["hoarded"] * 30 + ["spared"]:
+            consumer = connections.enter_context(connect()).channel()
+            consumer.basic_qos(prefetch_count=1)
+            if queue == "spared":
+                until(lambda: "memory limit" in str(api("/queues/hoarded")["waits_because"]))
+            consumer.basic_consume(queue, lambda *_: None)
+        until(lambda: count("spared", "running"))
+        for queue in ("hoarded", "spared"):
+            channel.queue_delete(queue)
+
+
 def unfinished_messages():
     sender = connect()
     numbers = [sender.channel().channel_number for _ in range(120)]
@@ -326,9 +353,12 @@ expiry_with_http_fetches()
 consumer_that_misses_messages()
 refused_message_beside_a_subscription()
 full_queue_gets_all_messages_from_its_subscription()
+alternate_exchange_with_several_routing_keys()
 many_readers_of_large_messages()
 stalled_readers_neither_block_others_nor_lose_messages()
 unfinished_messages()
 if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():
     sizes = {name: int(kib) << 10 for name, kib in re.findall(r"(\w+):\s+(\d+) kB", status.read_text())}
     assert sizes["VmHWM"] - sizes["RssFile"] < ALLOWED_BYTES, sizes
+# This comes after the check, because `--test` keeps the stored messages in memory too.
+stalled_consumers_leave_memory_for_another_queue()
