@@ -3,6 +3,7 @@
 import collections
 import itertools
 import math
+import sqlite3
 import subprocess
 import sys
 from collections.abc import Generator, Iterable
@@ -13,6 +14,7 @@ import pydantic
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
+from windlass_queue import Windlass, current_job
 from windlass_queue._codec import Codec
 
 CLASSES = {
@@ -120,3 +122,85 @@ for leaf in (1, pathlib.Path()):
         Codec(typing.Any, "value").encode(nodes)
 """
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+class Invoice(pydantic.BaseModel):
+    lines: Iterable[int]
+
+
+def failing(*items):
+    yield from items
+    raise ConnectionError("database away")
+
+
+def closed_cursor():
+    cursor = sqlite3.connect(":memory:").execute("SELECT 1")
+    cursor.connection.close()
+    return cursor
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_result_fails_the_attempt_only_if_its_generator_has_not_finished(windlass_fake, strict):
+    jobs, used = Windlass(strict_values=strict), Invoice(lines=[1])
+    list(used.lines)
+    results = [Invoice(lines=it) for it in (failing(1), (it for it in ["x", 2]), [1], ["x"])] + [used, closed_cursor()]
+
+    @jobs.job(max_attempts=1)
+    def bill(index: int) -> Invoice:
+        return results[index]
+
+    handles = [bill.enqueue(index) for index in range(6)]
+    windlass_fake.run_all(jobs, raise_errors=False)
+    assert [it.status().state for it in handles] == ["dead"] * 2 + ["succeeded"] * 4
+    assert strict or "database away" in handles[0].status().reason
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_error_of_a_generator_is_an_error_of_the_step(windlass_fake, is_async):
+    jobs, values = Windlass(), [Invoice(lines=failing(1)), Invoice(lines=[1, 2]), Invoice(lines=(it for it in "x"))]
+
+    def load() -> Invoice:
+        return values.pop(0)
+
+    async def aload() -> Invoice:
+        return load()
+
+    @jobs.job
+    async def bill() -> None:
+        job, function = current_job(), aload if is_async else load
+        with pytest.raises(ConnectionError):
+            await job.astep("load", function)
+        assert list((await job.astep("load", function)).lines) == [1, 2]
+        await job.astep("invalid", function)
+
+    handle = bill.enqueue()
+    windlass_fake.run_all(jobs, raise_errors=False)
+    assert "'invalid' has run, but its result cannot be saved" in handle.status().reason
+
+
+def test_payload_whose_items_are_gone_is_refused(windlass_fake):
+    jobs = Windlass()
+    for send in (jobs.job(kind="k")(lambda value: None).enqueue, lambda value: jobs.publish("a", value)):
+        shared, generator = Invoice(lines=[1]), (it for it in [1])
+        send([shared.model_copy(), generator])
+        for value in [shared, generator, failing(1), Invoice(lines=failing()), Invoice(lines=[1, "x", 3])] * 2:
+            with pytest.raises(TypeError, match="reading the"):
+                send(value)
+
+
+def test_rest_of_an_iterator_can_be_sent():
+    next((invoice := Invoice(lines=[1, 2])).lines)
+    assert Codec(Invoice, "value").encode(invoice, refuses_used=True) == {"lines": [2]}
+
+
+@pytest.mark.parametrize("form", [list, set])
+def test_generator_may_reuse_a_buffer(box_of, form):
+    box, buffer = box_of(Any), form()
+
+    def pages():
+        for number in (1, 2):
+            buffer.add(number) if form is set else buffer.append(number)
+            yield box(rows=buffer)
+            buffer.clear()
+
+    assert [*map(rows_of, encode(Iterable[box], pages()))] == [[1], [2]]

@@ -790,7 +790,7 @@ def _message(
     app: Windlass, topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
 ) -> OutgoingJob[Any]:
     refuse_unknown(options, MessageOptions)
-    topic, payload = topic.strip(), codec_for(payload, app.strict_values, "message").encode(payload)
+    topic, payload = topic.strip(), codec_for(payload, app.strict_values, "message").encode(payload, refuses_used=True)
     if not topic:
         raise ValueError("the topic is empty")
     return OutgoingJob(topic, payload, queue="", topic=topic, exchange=exchange, must_route=must_route, **options)

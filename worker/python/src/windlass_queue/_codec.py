@@ -70,16 +70,19 @@ class Codec:
             cause = error.message.partition(". ")[0]
             raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
 
-    def encode(self, value: Any) -> Any:
-        """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
-        valid, plain = self._encode(value)
+    def encode(self, value: Any, *, refuses_used: bool = False) -> Any:
+        """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore.
+
+        Payloads set `refuses_used`. A result or a state may have an iterator that the handler has read to its end.
+        """
+        valid, plain = self._encode(value, refuses_used)
         return sort_sets(valid, plain) if self._has_sets else plain
 
-    def _encode(self, value: Any) -> tuple[Any, Any]:
+    def _encode(self, value: Any, refuses_used: bool) -> tuple[Any, Any]:
         """Returns the validated value too."""
         try:
             if not self._strict and not is_built_in(value):
-                value = read_iterators(value)
+                value = read_iterators(value, refuses_used=refuses_used)
             valid = self._adapter.validate_python((value,))
             if not self._strict and self._has_iterators:
                 valid = read_iterators(valid)
@@ -285,7 +288,7 @@ class Signature:
 
     def _encode(self, codec: Codec, value: Any) -> Any:
         try:
-            return codec.encode(value)
+            return codec.encode(value, refuses_used=True)
         except TypeError:
             if (found := _find_placeholder(value, ())) is None:
                 raise

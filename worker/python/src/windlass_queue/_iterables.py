@@ -7,6 +7,7 @@ import copy
 import dataclasses
 import types
 import typing
+import weakref
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Any
 
@@ -17,6 +18,11 @@ from ._comparison import class_of, is_iterator
 
 #: How deep a value is searched for iterators. Each level takes up to three frames of the stack.
 _DEPTH_MAX = 100
+#: The containers besides `list` and `dict` that are safe to copy. Other subclasses may be immutable.
+_COPIED = (set, bytearray, collections.deque, collections.defaultdict, collections.OrderedDict, collections.Counter)
+
+#: The generators from which this module has taken items or an error.
+_used: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
 class _Items(list[Any]):
@@ -32,63 +38,112 @@ class _Items(list[Any]):
         return self[self._position - 1]
 
 
-def read_iterators(value: Any) -> Any:
+class Unreadable:
+    """Replaces an iterator that has failed, so that a second try does not send only its remaining items."""
+
+    def __init__(self, source: Iterator[Any], error: Exception) -> None:
+        self.source, self.error = source, error
+
+    def __iter__(self) -> Unreadable:
+        return self
+
+    def __next__(self) -> Any:
+        raise self.refusal() from self.error
+
+    def refusal(self) -> ValueError:
+        cause = f"{type(self.error).__name__}: {self.error}"
+        return ValueError(f"reading the {type(self.source).__name__} failed with {cause}")
+
+    def has_invalid_item(self) -> bool:
+        return isinstance(self.error, pydantic.ValidationError) and self.error.title == "ValidatorIterator"
+
+
+def is_validating(value: object) -> bool:
+    """Whether this is pydantic's wrapper around the value of an `Iterable` field. Its class is not exported."""
+    return type(value).__name__ == "ValidatorIterator"
+
+
+def read_iterators(value: Any, *, refuses_used: bool = False) -> Any:
     """Returns the value with a list in place of each iterator.
 
     Models and dataclasses get the list in place, or they would be empty when they are sent again.
     """
-    return _Reader().read(value, ())
+    value, failure = try_read_iterators(value, refuses_used=refuses_used)
+    if failure is not None:
+        raise failure.refusal() from failure.error
+    return value
+
+
+def try_read_iterators(value: Any, *, refuses_used: bool = False) -> tuple[Any, Unreadable | None]:
+    """Like `read_iterators`, but returns the first failure, which also replaces its iterator in the value."""
+    reader = _Reader(refuses_used)
+    return reader.read(value, ()), reader.failure
 
 
 class _Reader:
-    def __init__(self) -> None:
+    def __init__(self, refuses_used: bool) -> None:
+        self.failure: Unreadable | None = None
+        self._refuses_used = refuses_used
         #: An iterator may occur twice. It is kept, so that no other object gets its id.
-        self._known: dict[int, tuple[object, _Items]] = {}
+        self._known: dict[int, tuple[object, _Items | Unreadable]] = {}
         self._replacements = 0
         self._has_cycle = False
 
-    def read(self, value: Any, outer: tuple[int, ...]) -> Any:
+    def read(self, value: Any, outer: tuple[int, ...], copies: bool = False) -> Any:
+        """Items are read with `copies`, because a generator may yield the same object again with other contents."""
         cls = type(value)
         if value is None or cls in (str, int, float, bool, _Items) or len(outer) == _DEPTH_MAX:
             return value
         # A value with a cycle has no JSON form, and could take exponential time.
         self._has_cycle |= id(value) in outer
-        if self._has_cycle:
+        if self._has_cycle or self.failure:
             return value
         outer = (*outer, id(value))
         if cls is dict:
-            return {key: self.read(item, outer) for key, item in value.items()}
+            return {key: self.read(item, outer, copies) for key, item in value.items()}
         if cls in (list, tuple):
-            return cls([self.read(item, outer) for item in value])
+            return cls([self.read(item, outer, copies) for item in value])
         if class_of(value):
-            for name, item in self._changed(_fields_of(value), outer).items():
-                object.__setattr__(value, name, item)
-        elif isinstance(value, (dict, list, tuple, collections.deque)):
-            changed = self._changed(value.items() if isinstance(value, dict) else enumerate(value), outer)
-            return _with_items(value, changed) if changed else value
+            return self._read_object(value, outer, copies)
+        if isinstance(value, (dict, list, tuple, collections.deque)):
+            before, items = self._replacements, value.items() if isinstance(value, dict) else enumerate(value)
+            changed = {key: new for key, item in items if (new := self.read(item, outer, copies)) is not item}
+            is_copied = self._replacements > before or (copies and (cls in _COPIED or hasattr(cls, "_fields")))
+            return _with_items(value, changed) if is_copied else value
+        if cls is Unreadable:
+            self.failure = value
         elif is_iterator(value):
-            return self._items_of(value, outer)
-        return value
+            self._replacements += 1
+            if id(value) not in self._known:
+                self._known[id(value)] = value, self._items_of(value, outer)
+            return self._known[id(value)][1]
+        return copy.copy(value) if copies and cls in _COPIED else value
 
-    def _changed(self, items: Iterable[tuple[Any, Any]], outer: tuple[int, ...]) -> dict[Any, Any]:
-        changed = {}
-        for key, item in items:
-            before, new = self._replacements, self.read(item, outer)
+    def _read_object(self, value: Any, outer: tuple[int, ...], copies: bool) -> Any:
+        result = copy.copy(value) if copies else value
+        for name, item in _fields_of(value):
+            before, new = self._replacements, self.read(item, outer, copies)
             if self._replacements > before:
-                changed[key] = new
-        return changed
+                object.__setattr__(value, name, new)
+            if copies and new is not item:
+                object.__setattr__(result, name, new)
+        return result
 
-    def _items_of(self, iterator: Iterator[Any], outer: tuple[int, ...]) -> _Items:
-        self._replacements += 1
-        if id(iterator) not in self._known:
-            try:
-                # A generator may yield the same object with other contents.
-                read = (self.read(item, outer) for item in iterator)
-                self._known[id(iterator)] = iterator, _Items(copy.copy(it) if class_of(it) else it for it in read)
-            except Exception as error:
-                cause = f"{type(error).__name__}: {error}"
-                raise ValueError(f"reading the {type(iterator).__name__} failed with {cause}") from error
-        return self._known[id(iterator)][1]
+    def _items_of(self, iterator: Any, outer: tuple[int, ...]) -> _Items | Unreadable:
+        items, is_generator = _Items(), isinstance(iterator, types.GeneratorType)
+        was_used = iterator in _used if is_generator else is_validating(iterator) and iterator.index > 0
+        try:
+            for item in iterator:
+                items.append(self.read(item, outer, copies=True))
+                if self.failure:
+                    break
+            if self._refuses_used and was_used and (is_generator or not items):
+                raise ValueError("its items have already been read; pass a list, and annotate a field as a list")
+        except Exception as error:  # noqa: BLE001  A generator can raise anything.
+            self.failure = Unreadable(iterator, error)
+        if is_generator and (items or self.failure):
+            _used.add(iterator)
+        return self.failure or items
 
 
 def _fields_of(value: Any) -> list[tuple[str, Any]]:

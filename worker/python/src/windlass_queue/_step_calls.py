@@ -8,14 +8,17 @@ import inspect
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
+from ._comparison import is_built_in
 from ._errors import Dead, WindlassError
 from ._forks import ending_forks
 from ._handler_errors import is_snooze
 from ._http import in_thread
+from ._iterables import try_read_iterators
 from ._step_table import FAILED, Key
 from ._step_values import check_not_coroutine, encode, result_codec, unwrap
 from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
+from ._unfinished import find_unfinished
 
 if TYPE_CHECKING:
     from ._steps import Steps
@@ -84,7 +87,17 @@ class StepCall:
                 cause = "a rollback would undo its work, but not the record that it is done"
                 raise Dead(f"the step {self._name!r} has not committed its writes, and {cause}; commit in its function")
 
+    def _run_generators(self) -> None:
+        """The errors and writes of a generator in the value count as those of the function."""
+        with self._calling():
+            self._value, failure = try_read_iterators(self._value)
+            # An invalid item or a closed cursor would fail every attempt, so `_encode` reports it.
+            if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
+                raise failure.error
+
     def _save(self) -> None:
+        if not self._steps.app.strict_values and not is_built_in(self._value):
+            self._run_generators()
         plain, data = self._failure or self._encode()
         earlier = self._steps.table.failure(self._name)
         forget = {Key("waits", earlier.wait)} if earlier is not None and earlier.wait is not None else set()

@@ -5,17 +5,19 @@ from __future__ import annotations
 import collections
 import contextlib
 import dataclasses
+import gc
 import inspect
 import itertools
 import subprocess
 import threading
-from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from concurrent.futures import Future
 from multiprocessing.process import BaseProcess
 from typing import Any
 
 from pydantic import BaseModel
 
+from ._iterables import Unreadable, is_validating
 from ._options import OutgoingJob
 from ._workflow import Workflow
 
@@ -53,6 +55,8 @@ def _describe_running(value: Any) -> str | None:
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, (map, filter, zip, enumerate)) or module == "itertools":
         return f"a {name} object, which computes its items only when they are read; return a list"
+    if isinstance(value, Unreadable) and find_unfinished(value.source):
+        return f"an iterator that has not finished: {value.refusal()}"
     if isinstance(value, BaseException):
         return f"the exception {name}, so a part of the work has failed; raise it, or return its text"
     if isinstance(value, OutgoingJob):
@@ -75,6 +79,9 @@ def _parts(value: Any) -> Iterable[Any]:
         return itertools.chain(value.keys(), value.values())
     if isinstance(value, (list, tuple, set, frozenset, collections.deque, ValuesView, ItemsView, KeysView)):
         return value
+    if is_validating(value):
+        # pydantic has no other way to tell whether it has wrapped a generator or a plain list.
+        return [it for it in gc.get_referents(value) if isinstance(it, Iterator)]
     if dataclasses.is_dataclass(value):
         return (getattr(value, field.name, None) for field in dataclasses.fields(value))
     return vars(value).values() if isinstance(value, BaseModel) else ()
