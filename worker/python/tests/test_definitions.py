@@ -7,6 +7,8 @@ import sqlalchemy
 from windlass_queue import Windlass, current_job
 
 LASTING = [
+    ["CREATE TEMP TABLE t (a int)", "WITH d AS (DELETE FROM t RETURNING a) DELETE FROM kept"],
+    ["CREATE TEMP TABLE t (a int)", "TRUNCATE t, kept"],
     ["CREATE INDEX ON kept (a)"],
     ['create unique index if not exists "on" on only public."kept"(a)'],
     ["DROP TABLE kept"],
@@ -18,6 +20,8 @@ LASTING = [
     ["SELECT a INTO other FROM kept"],
 ]
 TEMPORARY = [
+    ["CREATE TEMP TABLE t (a int)", "INSERT INTO t(a) VALUES (1)", 'UPDATE ONLY "t" SET a = 2', "TRUNCATE TABLE t"],
+    ["CREATE TEMP TABLE t (a int)", "ALTER TABLE t ADD b int", "WITH d AS (DELETE FROM t RETURNING a) SELECT 1"],
     ["DROP TABLE IF EXISTS t", "CREATE TEMP TABLE t (a int)", "CREATE INDEX i ON T(a)", 'DROP INDEX i; DROP TABLE "t"'],
     ['CREATE OR REPLACE TEMPORARY VIEW "a b" AS SELECT 1', 'DROP VIEW "a b" CASCADE'],
     ["SELECT a INTO TEMP t FROM kept", "CREATE INDEX ON t (a)", "DROP TABLE IF EXISTS pg_temp.other"],

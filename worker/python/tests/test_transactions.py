@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import importlib.util
 import json
 import os
@@ -547,7 +548,7 @@ def test_step_inside_a_block_of_a_driver_is_refused(windlass_fake, database, dri
             await connection.close()
 
     (blocking if driver == "psycopg" else asynchronous).enqueue()
-    with pytest.raises(RuntimeError, match="'inside' is inside a database transaction"):
+    with pytest.raises(RuntimeError, match=r"'inside' is inside a database transaction.*read-only"):
         windlass_fake.run_all(jobs)
 
 
@@ -594,6 +595,81 @@ def test_progress_is_not_saved_over_uncommitted_writes(windlass_fake, database, 
     assert (handle.status().state, "not committed" in handle.status().reason) == (
         ("succeeded", False) if commits else ("dead", True)
     )
+
+
+@pytest.fixture
+def account_session():
+    class Base(orm.DeclarativeBase): ...
+
+    class Account(Base):
+        __tablename__ = "accounts"
+        id = sqlalchemy.Column(sqlalchemy.Integer, primary_key=True)
+
+    Base.metadata.create_all(engine := sqlalchemy.create_engine("sqlite://"))
+    with orm.Session(engine) as session:
+        session.add(Account(id=1))
+        session.commit()
+        yield Account, session
+    engine.dispose()
+
+
+def is_step_refused(runner, function, before=int):
+    jobs = Windlass()
+
+    @jobs.job
+    def order() -> None:
+        before()
+        current_job().step("s", function)
+
+    handle = order.enqueue()
+    contextvars.copy_context().run(runner.run_all, jobs, raise_errors=False)
+    assert handle.status().state == "succeeded" or "has not committed" in handle.status().reason
+    return handle.status().state == "dead"
+
+
+@pytest.mark.parametrize("write", ["statement", "new", "changed"])
+def test_transaction_of_an_earlier_handler_counts_unlike_that_of_a_test(windlass_fake, account_session, write):
+    account, session = account_session
+    function = {
+        "statement": lambda: session.query(account).delete(),
+        "new": lambda: session.add(account()),
+        "changed": lambda: setattr(session.get(account, 1), "id", 2),
+    }[write]
+    assert not is_step_refused(windlass_fake, lambda: session.query(account).count())
+    assert is_step_refused(windlass_fake, function)
+    session.rollback()
+    session.query(account).count()
+    assert not is_step_refused(windlass_fake, function)
+
+
+def test_query_of_a_step_may_flush_earlier_changes(windlass_fake, account_session):
+    account, session = account_session
+    assert not is_step_refused(windlass_fake, lambda: session.query(account).count(), lambda: session.add(account()))
+    assert is_step_refused(windlass_fake, lambda: session.query(account).delete(), lambda: session.add(account()))
+
+
+def test_writes_of_a_generator_belong_to_its_step(windlass_fake, account_session):
+    account, session = account_session
+    assert is_step_refused(windlass_fake, lambda: (session.query(account).delete() for _ in [1]))
+
+
+@pytest.mark.parametrize("first", ["SELECT 1", "DELETE FROM windlass_outbox"])
+@pytest.mark.parametrize("is_forced", [True, False])
+def test_writes_of_a_block_that_is_rolled_back_do_not_count(windlass_fake, database, first, is_forced):
+    def dry_run() -> None:
+        connection.execute(first)
+        with connection.transaction(force_rollback=is_forced):
+            connection.execute("DELETE FROM windlass_outbox")
+            if not is_forced:
+                raise psycopg.Rollback
+
+    with psycopg.connect(database) as connection:
+        assert is_step_refused(windlass_fake, dry_run) == (first != "SELECT 1")
+
+
+def test_writes_name_their_table():
+    for statement in ('COPY "t" (a, b) FROM STDIN', "INSERT OR REPLACE INTO t VALUES (1)", "MERGE INTO t USING u"):
+        assert targets_of(statement) == {"t"}
 
 
 def is_write(statement, **options):

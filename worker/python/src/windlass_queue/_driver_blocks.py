@@ -24,6 +24,8 @@ _blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", d
 _written: ContextVar[dict[Any, set[str]] | None] = ContextVar("windlass_driver_writes", default=None)
 #: The connections whose present transaction a handler has begun. That of a test's fixture does not count.
 _begun: weakref.WeakSet[Any] = weakref.WeakSet()
+#: The objects that had been changed when each block of psycopg began. Its rollback undoes only the others.
+_written_before: weakref.WeakKeyDictionary[Any, set[str]] = weakref.WeakKeyDictionary()
 #: The status that libpq reports outside a transaction.
 _IDLE = 0
 #: These packages send their statements through psycopg, and are asked about their transactions directly.
@@ -40,10 +42,14 @@ def _enter(block: Any, *_: Any, **__: Any) -> None:
         _blocks.set((*_blocks.get(), block))
     if getattr(block, "_outer_transaction", False):
         _begin(block.connection)
+    if hasattr(block, "force_rollback"):
+        _written_before[block] = set((_written.get() or {}).get(block.connection, ()))
 
 
-def _leave(block: Any, *_: Any, **__: Any) -> None:
+def _leave(block: Any, error_type: object = None, *_: Any, **__: Any) -> None:
     _blocks.set(tuple(it for it in _blocks.get() if it is not block))
+    if block in _written_before and (error_type or block.force_rollback) and (written := _written.get()):
+        written[block.connection] = _written_before[block]
 
 
 def _begin(connection: Any) -> None:

@@ -17,17 +17,20 @@ _WRITE = re.compile(
 )
 _TEMPORARY = r"(?:local |global )?temp(?:orary)? "
 _NAME = r'[\w$".]+'
+_NAMES = rf"{_NAME}(?: ?, ?{_NAME})*"
+#: The tables of a match of `_WRITE`.
+_WRITTEN = re.compile(rf"[;() ]*(?!call|do)\w+ (?:(?:or \w+|ignore|into|from|table|only) )*({_NAMES})")
 #: A statement that defines or refreshes a lasting object.
 _DEFINITION = re.compile(
     rf"(?:^|;) ?(?:create (?!(?:or replace )?{_TEMPORARY}|(?:unique )?index\b)|select [^;]*?\binto (?!{_TEMPORARY})"
-    r"|(?:alter|refresh|grant|revoke|comment|reindex|cluster|reassign|import|security) )"
+    r"|(?:alter(?! table )|refresh|grant|revoke|comment|reindex|cluster|reassign|import|security) )"
 )
 _CREATE_TEMPORARY = re.compile(
     rf"\b(?:create|replace|into) {_TEMPORARY}(?:recursive )?(?:table |view |sequence |trigger )?"
     rf"(?:if not exists )?({_NAME})"
 )
 _CREATE_INDEX = re.compile(rf"(?:^|;) ?create (?:unique )?index (?:({_NAME}) )*?on (?:only )?({_NAME})")
-_DROP = re.compile(rf"(?:^|;) ?drop \w+ (?:if exists )?({_NAME}(?: ?, ?{_NAME})*)")
+_DROP_OR_ALTER = re.compile(rf"(?:^|;) ?(?:drop \w+|alter table) (?:if exists )?(?:only )?({_NAMES})")
 #: How much of a statement is examined, in characters. The rest of a long one is nearly always data.
 _EXAMINED_MAX = 4096
 #: Stands for the target of a write that counts whatever its name is.
@@ -40,24 +43,25 @@ _temporary: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDiction
 def targets_of(statement: object, *, with_definitions: bool = True) -> set[str]:
     """Returns the objects that a statement changes, for `has_lasting`, and records the temporary ones."""
     words = _words_of(statement)
-    targets = {_UNNAMED} if _WRITE.search(words) else set()
+    temporary = _temporary_names()
+    temporary.update(map(_unquoted, _CREATE_TEMPORARY.findall(words)))
+    writes = (_WRITTEN.match(words, it.start()) for it in _WRITE.finditer(words))
+    targets = {_unquoted(name) for it in writes for name in (it[1] if it else _UNNAMED).split(",")}
     if not with_definitions:
         return targets
     if _DEFINITION.search(words):
         targets.add(_UNNAMED)
-    temporary = _temporary_names()
-    temporary.update(map(_unquoted, _CREATE_TEMPORARY.findall(words)))
     for index, table in _CREATE_INDEX.findall(words):
         if has_lasting([_unquoted(table)]):
             targets.add(_UNNAMED)
         else:
             temporary.add(_unquoted(index))
-    return targets | {_unquoted(name) for names in _DROP.findall(words) for name in names.split(",")}
+    return targets | {_unquoted(name) for names in _DROP_OR_ALTER.findall(words) for name in names.split(",")}
 
 
 def has_lasting(targets: Iterable[str]) -> bool:
     """Ask as late as possible, because `DROP TABLE IF EXISTS t` often precedes `CREATE TEMP TABLE t`."""
-    return any(it not in _temporary_names() and not it.startswith("pg_temp.") for it in targets)
+    return any(it.removeprefix("temp.") not in _temporary_names() and not it.startswith("pg_temp.") for it in targets)
 
 
 def _temporary_names() -> set[str]:

@@ -215,7 +215,7 @@ class Steps:
         self.check_alive()
         if any(it not in self.job._outer_transactions for it in _transaction.list_open()):
             cause = "a rollback would undo the work, but not the record that it is done"
-            advice = "open the transaction inside the function of each step"
+            advice = "open the transaction inside the function of each step, or make it read-only (psycopg, asyncpg)"
             raise RuntimeError(f"the step or wait {name!r} is inside a database transaction, and {cause}; {advice}")
         scope = self.scope()
         if (may_wait or key.space == "waits") and scope.step is not None:
