@@ -345,3 +345,26 @@ def test_worker_warns_when_all_its_slots_wait_for_results(jobs, echo, caplog, mo
         until(lambda: "all 1 slots wait in result()" in caplog.text)
         with running_worker(jobs):
             assert handle.result(DEADLINE) == 1
+
+
+@pytest.mark.parametrize("ending", ["recovery", "second stop", "stop timeout", "lease"])
+def test_worker_retries_signing_off_after_a_lost_fetch(jobs, proxy, server, echo, ending):
+    handle = echo.using(max_attempts=1).enqueue(1)
+    proxy.fault = lambda path, _: CUT if path == "/fetch" else (502, b"") if path.startswith("/workers/") else None
+    with running_worker(jobs, lease="5s" if ending == "lease" else "5m", stop_timeout="never") as worker:
+        until(lambda: states(server) == ["running"])
+        worker.stop(6 if ending == "stop timeout" else None)
+        until(lambda: len(proxy.bodies(f"/workers/{worker.id}")) > 2 or worker.finished.is_set())
+        if ending == "recovery":
+            proxy.fault = lambda path, body: None
+        elif ending == "second stop":
+            worker.stop(0)
+    assert len(proxy.bodies(f"/workers/{worker.id}")) > 2
+    assert ending != "recovery" or handle.status().state == "ready"
+
+
+def test_worker_whose_connections_are_refused_stops_at_once(jobs, proxy, echo, caplog):
+    proxy.close()
+    with running_worker(jobs, lease="5m", stop_timeout="never"):
+        until(lambda: "cannot fetch jobs" in caplog.text)
+    assert "cannot sign off" not in caplog.text

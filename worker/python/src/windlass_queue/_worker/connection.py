@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from .._errors import StoreFull, WindlassError
-from .._http import Connection, Settings, is_transient, malformed
+from .._http import Connection, Settings, is_from_proxy, is_transient, malformed
 from .._node import Node
 
 #: The server's limit for the leases in one heartbeat.
@@ -24,6 +23,8 @@ class WorkerConnection(Connection):
         self._headers["Windlass-Timeouts"] = "worker"
         #: Set when the server says that the namespace does not exist. If it is created again, it is empty.
         self.was_deleted = False
+        #: The monotonic time until which the server may hold a lease from a fetch whose response has not arrived.
+        self.in_doubt_until = 0.0
 
     def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
         if lacks_namespace(error):
@@ -76,8 +77,11 @@ def check_recorded(response: Any) -> None:
         raise malformed("the response does not confirm the outcome")
 
 
-def leave(server: Connection, worker_id: str) -> None:
-    """Unregisters a worker, ends its waiting fetch and releases its jobs."""
-    # After an error, the server has already removed the worker, or will when its heartbeats stop.
-    with contextlib.suppress(WindlassError):
+def leave(server: Connection, worker_id: str) -> bool:
+    """Unregisters a worker, ends its waiting fetch and releases its jobs. Returns whether the server has responded."""
+    try:
         server.send("DELETE", f"/workers/{worker_id}", timeout=HEARTBEAT_TIMEOUT)
+    except WindlassError as error:
+        # The server has already removed the worker, or will when its heartbeats stop.
+        return not is_transient(error) and not is_from_proxy(error)
+    return True

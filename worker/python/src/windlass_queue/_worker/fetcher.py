@@ -11,15 +11,16 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from .._errors import WindlassError
+from .._errors import Unreachable, WindlassError
 from .._flows import ServerFlows
 from .._handlers import Handler, Registry
-from .._http import Connection, is_from_proxy, malformed
+from .._http import is_from_proxy, malformed
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
 from .._sentry import capture
 from .allowance import Allowance
 from .calls import Call, Calls
+from .connection import WorkerConnection
 from .deliveries import parse_fetched
 from .leases import TICK, LeasedJob, Leases
 from .options import WorkerOptions
@@ -78,7 +79,7 @@ class _Gathering:
 class Fetcher:
     """The loop that takes jobs. It never holds a job for which it has no slot."""
 
-    server: Connection
+    server: WorkerConnection
     #: The index of the server in the worker's list of namespaces.
     namespace: int
     handlers: Registry
@@ -161,12 +162,16 @@ class Fetcher:
     def _fetch(self, request: Mapping[str, Any], count: int, wait: float) -> int:
         """Returns the number of jobs that have arrived."""
         body = encode_json({**request, "count": count, "wait_ms": round(wait * 1000)})
-        started = time.monotonic()
+        started, earlier_doubt = time.monotonic(), self.server.in_doubt_until
+        self.server.in_doubt_until = started + wait + max(self.leases.duration, (self.options.lease_ms or 0) / 1000)
         try:
             jobs = self._read(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
         except WindlassError as error:
+            if not _may_have_lost_jobs(error):
+                self.server.in_doubt_until = earlier_doubt
             self._on_error(error)
             return 0
+        self.server.in_doubt_until = earlier_doubt
         if self._failures > 1:
             log.info("the server responds again")
         self._failures, self._has_fetched = 0, True
@@ -251,6 +256,11 @@ class Fetcher:
         gathering.expects_more = True
         gathering.size += _size(job.payload)
         return self._gatherings.pop(handler).call if gathering.room() == 0 else None
+
+
+def _may_have_lost_jobs(error: WindlassError) -> bool:
+    """Whether a failed fetch may have reached the server, whose response has not arrived."""
+    return is_from_proxy(error) or (isinstance(error, Unreachable) and not error.status and not error._is_unsent)
 
 
 def _size(payload: Any) -> int:

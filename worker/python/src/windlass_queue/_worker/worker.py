@@ -296,9 +296,9 @@ class Worker:
             self._calls.close()
             if self._supervision is not None:
                 self._supervision.pool.close()
-            self._drain(self._accept(request))
+            deadline = self._drain(self._accept(request))
             self._interrupt_jobs()
-            self._leave()
+            self._leave(deadline)
         finally:
             self.finished.set()
             if self._status is not None:
@@ -368,8 +368,8 @@ class Worker:
             job._is_worker_stopping = True
         return request
 
-    def _drain(self, deadline: float) -> None:
-        """Waits until the jobs have ended and are reported, or until the deadline."""
+    def _drain(self, deadline: float) -> float:
+        """Waits until the jobs have ended and are reported, or until the deadline. Returns the current deadline."""
         while (remaining := deadline - time.monotonic()) > 0:
             active = set(self._calls.in_progress()) - self._stuck
             if self._status is not None:
@@ -378,10 +378,11 @@ class Worker:
             if active:
                 self._calls.wait_until_idle(min(remaining, TICK))
             elif all(reporter.flush(min(remaining, TICK)) for reporter in self._reporters):
-                return
+                break
             self._check_times()
             while not self._stop_requests.empty():
                 deadline = min(deadline, self._accept(self._stop_requests.get()))
+        return deadline
 
     def _interrupt_jobs(self) -> None:
         """Lets the remaining handlers clean up before their jobs can start elsewhere."""
@@ -396,7 +397,7 @@ class Worker:
                 self._supervision.kill_subprocesses()
             self._calls.abandon_all()
 
-    def _leave(self) -> None:
+    def _leave(self, deadline: float) -> None:
         # A namespace that is away must not delay the others.
         others = [self._spawn("leave", partial(self._leave_namespace, it)) for it in range(1, len(self._servers))]
         self._leave_namespace(0)
@@ -405,6 +406,23 @@ class Worker:
         self._calls.end_threads()
         if self._supervision is not None:
             self._supervision.pool.kill(STOP_GRACE)
+        # A worker that the server has refused reports its error at once.
+        if self._error is None:
+            self._leave_again(deadline)
+
+    def _leave_again(self, deadline: float) -> None:
+        """Retries while the server may hold a job that never arrived, which would otherwise lose an attempt."""
+        has_warned = False
+        while servers := [it for it in self._servers if time.monotonic() < min(it.in_doubt_until, deadline)]:
+            if not has_warned:
+                has_warned = True
+                log.warning("cannot sign off, and the response to a fetch may have been lost; retrying")
+            try:
+                deadline = min(deadline, self._accept(self._stop_requests.get(timeout=TICK)))
+            except queue.Empty:
+                for server in servers:
+                    if leave(server, self.id):
+                        server.in_doubt_until = 0.0
 
     def _leave_namespace(self, namespace: int) -> None:
         server, reporter, fetch_thread = (
@@ -414,12 +432,14 @@ class Worker:
         )
         reporter.flush(REPORT_GRACE)
         is_fetching = fetch_thread.is_alive()
-        leave(server, self.id)
+        has_left = leave(server, self.id)
         if is_fetching:
             # A fetch that was on its way to the server has registered the worker again.
             fetch_thread.join(REPORT_GRACE)
-            leave(server, self.id)
+            has_left = leave(server, self.id)
             reporter.flush(TICK)
+        if has_left:
+            server.in_doubt_until = 0.0
         reporter.close()
 
 
