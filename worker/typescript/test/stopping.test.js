@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { describe, it } from "node:test";
 import { Snooze } from "windlass-queue";
 import { gone, incidents, subprocessOf } from "./support/incidents.js";
-import { gate, server, startWorker, until } from "./support/server.js";
+import { gate, proxy, server, startWorker, until, workerProcess } from "./support/server.js";
 
 describe("a stopping worker", { concurrency: 4 }, () => {
   it("lets the signal end a process that a web server keeps alive", async (t) => {
@@ -23,6 +23,31 @@ describe("a stopping worker", { concurrency: 4 }, () => {
     worker.kill("SIGTERM");
     assert.deepEqual(await worker.ended, [7, null]);
   });
+
+  for (const ending of ["recovery", "second signal", "stop timeout", "end of the lease"]) {
+    it(`retries signing off after a lost fetch until the ${ending}`, async (t) => {
+      const site = await server(t);
+      const handle = await site.client().define("sleep", { maxAttempts: 1 }).enqueue([1]);
+      let isDown = true;
+      const front = await proxy(t, site, ({ path }, forward) => {
+        if (path === "/fetch") return forward().then(() => null);
+        return isDown && path.startsWith("/workers/") ? { status: 502 } : forward();
+      });
+      const worker = workerProcess(t, front.url, { lease: ending === "end of the lease" ? "5s" : "5m", stopTimeout: ending === "stop timeout" ? "5s" : "never" });
+      await until(async () => (await site.job(handle)).state === "running");
+      worker.kill("SIGTERM");
+      await until(() => front.requests.filter(({ path }) => path.startsWith("/workers/")).length > 1);
+      let hasEnded = false;
+      void worker.ended.then(() => (hasEnded = true));
+      isDown = ending !== "recovery";
+      await until(() => {
+        // A signal that closely follows the first one is ignored.
+        if (ending === "second signal") worker.kill("SIGTERM");
+        return hasEnded;
+      });
+      if (!isDown) assert.equal((await site.job(handle)).state, "ready");
+    });
+  }
 
   it("finishes the running steps, and releases the job instead of beginning another", async (t) => {
     const site = await server(t);

@@ -30,6 +30,11 @@ export class BlockedStop {
     });
   }
 
+  /** Whether a signal has arrived, and neither the stop timeout nor a second signal has followed. */
+  get hasTimeLeft(): boolean {
+    return this.#firstSignalAt !== undefined && !this.#isChecking;
+  }
+
   onAnswer(): void {
     this.#unanswered = 0;
   }

@@ -26,7 +26,7 @@ const calls: Calls = {
   backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
   flush: async () => void (await Promise.all(sessions.map((session) => session.flush()))),
-  leave: async () => void (await Promise.all(sessions.map((session) => session.leave()))),
+  leave: async () => void (await Promise.all(sessions.map((session) => session.leave(() => blockedStop?.hasTimeLeft ?? false)))),
 };
 
 parentPort?.on("message", async (message: ToThread) => {

@@ -1,6 +1,6 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { type Connection, isTransient, pauseMs, type Request, segment } from "../../connection.js";
+import { type Connection, hadNoEffect, isTransient, pauseMs, type Request, segment } from "../../connection.js";
 import { sleep } from "../../duration.js";
 import { hasCode, messageOf, WindlassError } from "../../errors.js";
 import type { Log } from "../../log.js";
@@ -62,6 +62,9 @@ export class Session implements Calls {
   #hasWarnedOfSilence = false;
   #fetchFailures = 0;
   #isServerAway = false;
+  #pendingFetches = 0;
+  /** The value of `performance.now()` at which the last fetch failed whose response may have had jobs. */
+  #lostFetchAt = -Infinity;
 
   constructor(connection: Connection, namespace: number, post: (message: FromThread) => void, settings: ThreadSettings) {
     this.#namespace = namespace;
@@ -81,9 +84,12 @@ export class Session implements Calls {
     this.#identities.set(request.worker, { id: worker, token });
     const body = JSON.stringify({ ...request, worker, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
+    if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number") this.#leaseMs = request.lease_ms;
+    this.#pendingFetches++;
     try {
-      response = await ask(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS);
+      response = await ask<typeof response.body>(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS).finally(() => this.#pendingFetches--);
     } catch (error) {
+      if (isFromProxy(error) || (error instanceof WindlassError && !error.status && !hadNoEffect(error))) this.#lostFetchAt = performance.now();
       // An id belongs to the old token until the server has removed that token's workers.
       if (hasCode(error, "denied") && token !== this.#token) {
         this.#identities.set(request.worker, { id: crypto.randomUUID(), token: this.#token });
@@ -226,12 +232,27 @@ export class Session implements Calls {
     return this.#reporter.flush();
   }
 
-  async leave(): Promise<void> {
+  /** Retries while the server may hold a job that never arrived, which would otherwise lose an attempt. */
+  async leave(mayRetry = () => false): Promise<void> {
     const { unsent } = this.#reporter;
     if (unsent > 0) this.#log("warn", `the outcomes of ${unsent} jobs could not be reported; they run again, or are dead if that was their last attempt`);
-    // If this fails, the server removes the worker when its requests stop.
-    const remove = (id: string) => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS);
-    await Promise.allSettled([...this.#workers].map(remove));
+    const doubtEndsAt = (this.#pendingFetches > 0 ? performance.now() : this.#lostFetchAt) + this.#leaseMs;
+    const isInDoubt = (): boolean => performance.now() < doubtEndsAt;
+    const remove = async (id: string): Promise<void> => {
+      for (let failures = 1; ; failures++) {
+        try {
+          return void (await this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS));
+        } catch (error) {
+          // The server also removes the worker when its requests stop.
+          if (!(isTransient(error) || isFromProxy(error)) || !isInDoubt() || !mayRetry()) return;
+          if (failures === 1) this.#log("warn", "cannot sign off, and the response to a fetch may have been lost; retrying");
+          await sleep(pauseMs(failures));
+        }
+      }
+    };
+    // The lost fetch may have been the first of its id.
+    const unconfirmed = isInDoubt() ? [...this.#identities.values()].map(({ id }) => id) : [];
+    await Promise.all([...new Set([...this.#workers, ...unconfirmed])].map(remove));
   }
 
   async #sendHeartbeats(): Promise<never> {
