@@ -93,6 +93,7 @@ class Submission:
     def _message_batch(self, messages: Iterable[OutgoingJob[Any]]) -> list[Prepared]:
         """Prepares messages for one request. Their ids make it safe to repeat."""
         batch: list[Prepared] = []
+        by_id: dict[str, OutgoingJob[Any]] = {}
         size = len('{"messages":[]}')
         for message in messages:
             batch.append(self._prepare(message, marks_id=True))
@@ -102,6 +103,9 @@ class Submission:
                 raise ValueError(f"publish_many cannot be part of a transaction; {advice}")
             if (job.exchange, job.must_route) != (first.exchange, first.must_route):
                 raise ValueError("all messages of publish_many must have the same exchange and must_route")
+            earlier = by_id.setdefault(batch[-1].id, job)
+            if job.idempotency_key is None and (earlier.topic, earlier.payload) != (job.topic, job.payload):
+                raise ValueError(f"two different messages have the id {job.id}; give each message its own id")
             size += len(batch[-1].data) + len('"topic":,,') + len(encode_json(job.topic))
             if len(batch) > _MESSAGES_MAX or size > _MESSAGES_BYTES_MAX:
                 limits = f"{_MESSAGES_MAX:,} messages and {_MESSAGES_BYTES_MAX >> 20} MiB"
