@@ -201,6 +201,9 @@ def _scheduled(job: object) -> dict[str, Any]:
         raise TypeError(f"a schedule takes a job such as report.job(...) or a workflow, not {type(job).__name__}")
     for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
         if getattr(job, option) is not None:
+            if option == "run_at" and job._run_at_name != option:
+                # Django's `using` ignores `None`.
+                raise ValueError(f"a scheduled task cannot have {job._run_at_name}; pass the task without it")
             raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
     return job.body()
 

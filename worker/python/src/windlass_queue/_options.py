@@ -209,6 +209,8 @@ class OutgoingJob(Generic[R_co]):
     aliases: Sequence[str] = dataclasses.field(default=(), repr=False)
     #: The namespaces of the client on which the job was declared.
     _origin: Origin | None = dataclasses.field(default=None, repr=False)
+    #: The name of `run_at` in errors. Django's tasks call it `run_after`.
+    _run_at_name: str = dataclasses.field(default="run_at", repr=False)
 
     def __post_init__(self) -> None:
         if (type(self.needs), type(self.tags), type(self.headers)) != (list, list, dict):
@@ -268,5 +270,8 @@ class OutgoingJob(Generic[R_co]):
             if (duration := getattr(self, name)) is not None:
                 options[f"{name}_ms"] = milliseconds(duration, name, clamp=name == "delay")
         body = {"kind": self.kind, "payload": self.payload, **without_none(options)}
-        check_body(body)
+        try:
+            check_body(body)
+        except ValueError as error:
+            raise ValueError(str(error).replace("run_at", self._run_at_name)) from None
         return body

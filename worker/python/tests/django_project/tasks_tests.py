@@ -327,3 +327,12 @@ def test_transaction_that_a_job_leaves_open_is_rolled_back(worker):
 def test_session_state_does_not_reach_the_next_job_by_default(worker):
     for swap in (transactions.swap_search_path, transactions.swap_search_path_isolated):
         assert "acme" not in [swap.enqueue("acme").result(DEADLINE) for _ in range(2)]
+
+
+@pytest.mark.parametrize("days", [-30_000, 4_000])
+def test_errors_name_run_after(windlass_fake, days):
+    late = tasks.describe_task.using(run_after=timezone.now() + timedelta(days=days))
+    with pytest.raises(ValueError, match="run_after is"):
+        late.enqueue()
+    with pytest.raises(ValueError, match="cannot have run_after"):
+        Windlass().schedule("late", late, every="1h")

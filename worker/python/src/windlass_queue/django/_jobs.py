@@ -67,6 +67,7 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
         queue=task.queue_name,
         priority=int(task.priority),
         run_at=run_at,
+        _run_at_name="run_after",
         headers=headers,
         **entry.job_options() | own_options(task),
     )
