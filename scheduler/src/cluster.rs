@@ -13,6 +13,7 @@
 //!   those nodes belong to the cluster.
 //! - [`shard_watch`] reads the leader rows of all shards, and tells the node which to claim and to release.
 //! - `port_probe` checks whether an owner that has stopped sending heartbeats still accepts connections.
+//! - `takeovers` notifies a replaced owner that cannot reach the database.
 //! - `invitations` limits the number of workers in the gossip.
 //! - [`proxy`] forwards every connection from a standby's ports to the owner.
 //!
@@ -34,6 +35,7 @@ pub(crate) mod peer_addresses;
 pub(crate) mod port_probe;
 pub mod proxy;
 pub mod shard_watch;
+pub(crate) mod takeovers;
 
 pub use actor::Cluster;
 pub use gossip::{GossipConfig, GossipError};

@@ -147,11 +147,9 @@ impl Dispatcher {
         let caller = Arc::clone(&self.caller);
         async move {
             match parts {
-                // A purge can outlast the timeout of its client. In a task of its own, it still finishes and
-                // is audited.
-                Some(parts) if matches!(request, Request::PurgeQueue { .. }) => {
-                    let purge = tokio::spawn(async move { parts.handle(&caller, request).await });
-                    purge.await.unwrap_or_else(|_| Err(stopping()))
+                // A change can outlast the timeout of its client, and must still be audited.
+                Some(parts) if Operation::of(&request).for_role(caller.grant.role).is_audited() => {
+                    crate::poll::to_its_end(async move { parts.handle(&caller, request).await }).await
                 }
                 Some(parts) => parts.handle(&caller, request).await,
                 None => Err(stopping()),

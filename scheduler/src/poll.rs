@@ -1,4 +1,4 @@
-//! Provides a wrapper for futures that wait for rare events, so that they are not polled on every request.
+//! Provides wrappers that change when a future is polled.
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
@@ -7,4 +7,23 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 pub(crate) async fn on_own_wake<T>(future: impl Future<Output = T>) -> T {
     let mut alone = FuturesUnordered::from_iter([future]);
     alone.next().await.expect("the set contains exactly one future")
+}
+
+/// Awaits `work`. If the caller stops waiting, `work` goes on in a task of its own. Spawning it at once would
+/// let the caller's later requests overtake it.
+pub(crate) async fn to_its_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    struct Unfinished<T: Send + 'static>(Option<futures_util::future::BoxFuture<'static, T>>);
+    impl<T: Send + 'static> Drop for Unfinished<T> {
+        fn drop(&mut self) {
+            if let (Some(work), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current())
+                && !std::thread::panicking()
+            {
+                runtime.spawn(work);
+            }
+        }
+    }
+    let mut unfinished = Unfinished(None);
+    let output = unfinished.0.insert(Box::pin(work)).await;
+    unfinished.0 = None;
+    output
 }

@@ -28,7 +28,7 @@ mod streams;
 mod traffic;
 pub(crate) mod workflow_inbox;
 
-use std::collections::{BTreeMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

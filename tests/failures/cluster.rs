@@ -8,6 +8,7 @@ mod catalog;
 mod certificates;
 mod conformance;
 mod copies;
+mod cut_off;
 mod database;
 pub(crate) mod fleet;
 mod follow;

@@ -180,6 +180,13 @@ fn long_gap_between_reads_restarts_the_failover_timeout() {
 }
 
 #[test]
+fn slow_database_delays_a_takeover_but_does_not_prevent_it() {
+    let mut watch = watch("a", Some("b"), &["a", "b"]);
+    let claimed_at = (0..100_000).step_by(1_000).find(|ms| watch.between(*ms, ms + 900) == CLAIM);
+    assert_eq!(claimed_at, Some(24_000));
+}
+
+#[test]
 fn drained_node_does_not_claim_the_shard_until_its_hold_time_has_passed() {
     let mut watch = watch("a", None, &["a"]);
     watch.standby.hold_until(Mono(30_000));

@@ -191,6 +191,10 @@ fn healthy(view: &ClusterView) -> Result<(), CliError> {
             Err(CliError::failure("cluster: the server does not know yet which node owns the queues"))
         }
         None => Ok(()),
+        Some(_) if !view.shards.iter().all(|shard| has_no_owner(&shard)) => Err(CliError::failure(
+            "cluster: some namespaces have no live owner, so their jobs are not delivered; see `windlass \
+             namespace list`",
+        )),
         Some(_) => Err(CliError::failure(
             "cluster: the queues have no live owner, so no jobs are delivered; start a node, or check the \
              log of a running node",

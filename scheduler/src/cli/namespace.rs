@@ -323,19 +323,20 @@ fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
 
 fn show(view: &NamespaceView, out: Output) -> Result<(), CliError> {
     let (settings, figures) = (view.settings, view.figures);
+    let known = |text| if view.is_unknown() || view.owner.is_none() { "?".to_owned() } else { text };
     let rows = [
         ("owner", view.owner.clone().unwrap_or_else(|| "none".to_owned())),
         ("pin", view.pin.clone().unwrap_or_else(|| "none".to_owned())),
         ("database", view.database.clone().unwrap_or_else(|| MAIN_DATABASE.to_owned())),
         ("memory", settings.memory_bytes.map_or_else(|| "the server's --memory".to_owned(), size_text)),
-        ("size", of(bytes(figures.bytes), settings.max_bytes.map(size_text))),
+        ("size", of(known(bytes(figures.bytes)), settings.max_bytes.map(size_text))),
         (
             "connections",
-            of(figures.connections.to_string(), settings.max_connections.map(|max| max.to_string())),
+            of(known(figures.connections.to_string()), settings.max_connections.map(|max| max.to_string())),
         ),
-        ("queues", count(figures.queues.into())),
-        ("jobs", count(figures.jobs)),
-        ("schedules", count(figures.schedules.into())),
+        ("queues", known(count(figures.queues.into()))),
+        ("jobs", known(count(figures.jobs))),
+        ("schedules", known(count(figures.schedules.into()))),
     ];
     let rows = rows.into_iter().chain(view.error.as_ref().map(|error| ("error", shown(error).to_string())));
     let rows = rows.map(|(name, value)| vec![name.into(), value.into()]);

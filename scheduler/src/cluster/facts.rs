@@ -42,8 +42,7 @@ pub const WORKERS: &str = "workers";
 /// nodes.
 pub const CONNECTIONS: &str = "connections";
 
-/// Maximum number of gossip key-value pairs kept per member. This is more than twice the number that a node
-/// publishes.
+/// Maximum number of gossip key-value pairs kept per member. A node publishes about half as many.
 pub(super) const FACTS_MAX: usize = 32;
 /// Maximum length of a key or value, in bytes. Addresses are shorter than this.
 pub(super) const FACT_BYTES_MAX: usize = 256;

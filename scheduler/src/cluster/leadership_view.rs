@@ -166,7 +166,19 @@ impl OwnerHistory {
     }
 
     /// Reads the shards whose leader row in `view` names another owner or epoch than the published one.
-    pub(crate) async fn follow(&self, view: &ClusterView, databases: &Databases) {
+    pub(crate) async fn follow(
+        &self,
+        view: &ClusterView,
+        databases: &Databases,
+        now: windlass_core::time::Mono,
+    ) {
+        let age_ms = view.read_at.map_or(0, |at| now.0.saturating_sub(at.0));
+        let nodes = view
+            .nodes
+            .iter()
+            .map(node_of_row)
+            .map(|node| ClusterNode { lag_ms: node.lag_ms + age_ms, ..node });
+        self.publish.send_modify(|published| published.nodes = nodes.collect());
         self.shards
             .borrow_mut()
             .retain(|shard, _| view.namespaces.active().any(|record| record.shard == *shard));
@@ -180,7 +192,6 @@ impl OwnerHistory {
             }
         }
         self.publish_shards();
-        self.publish.send_modify(|published| published.nodes = view.nodes.iter().map(node_of_row).collect());
     }
 
     /// Reads and publishes a shard's leader row and history. If the read fails, the previous state remains.

@@ -39,7 +39,10 @@ pub fn node_list(
             clock_skew_ms: None,
             ..node_from_facts(&departed.member.id, &departed.member.facts)
         };
-        nodes.entry(last.name.clone()).or_insert(last);
+        // A recent heartbeat in the database shows that only the gossip is blocked.
+        if nodes.get(&last.name).is_none_or(|known| known.lag_ms >= limits::NODE_SILENCE_MS) {
+            nodes.insert(last.name.clone(), last);
+        }
     }
     for member in membership.live.values().filter(|member| member.role == facts::SERVER) {
         let drains = nodes.get(&member.id).is_some_and(|known| known.state == NodeState::Draining);

@@ -16,6 +16,7 @@ use super::leadership::SharedNode;
 use super::pg_catalog::PgCatalog;
 use super::run::NodeOrder;
 use super::term::{Term, TermPlan, memory_of, store_config_of};
+use crate::cluster::takeovers::Takeovers;
 use crate::listener::ProxyHeaderKey;
 use crate::namespaces::CatalogEditor;
 use crate::store::namespaces::adopt;
@@ -31,6 +32,8 @@ const AFTER_FAILURE: Duration = Duration::from_secs(5);
 const AFTER_FAILURE_MAX: Duration = Duration::from_secs(60);
 /// Interval at which the owner checks whether its store has failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which an owner without its database checks whether it has been replaced.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// An order to claim a shard.
 pub(super) struct Claim {
@@ -93,6 +96,9 @@ impl SharedNode {
         };
         let nonce = Nonce(host.config.chance.u128());
         let Some(store) = self.claim(&record, &claim, nonce).await? else { return Ok(TermEnd::Orderly) };
+        if claim.row.seat.owner.is_some() {
+            self.takeovers.announce(&host.joined.cluster, claim.row.nonce);
+        }
         let is_default = name.is_default();
         if is_default {
             self.peers.read(nonce);
@@ -122,7 +128,7 @@ impl SharedNode {
         self.watch.serving(claim.shard);
         self.show(NodeState::Owner, store.epoch());
         self.report_started();
-        Ok(self.serve(term, &store, &claim).await)
+        Ok(self.serve(term, (&store, nonce), &claim).await)
     }
 
     /// Claims the shard and opens its store. Returns `None` if another node claimed it first.
@@ -152,12 +158,18 @@ impl SharedNode {
     }
 
     /// Serves until the node is stopped, or releases or loses the shard.
-    async fn serve(&self, term: Term, store: &PgStore, claim: &Claim) -> TermEnd {
+    async fn serve(&self, term: Term, (store, nonce): (&PgStore, Nonce), claim: &Claim) -> TermEnd {
         let failed = async {
             while store.failure().is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
+        let replaced = async {
+            while store.trouble().is_none() || !Takeovers::has_ended(&self.host.joined.cluster, nonce) {
+                tokio::time::sleep(GOSSIP_INTERVAL).await;
+            }
+        };
+        let lost = futures_util::future::select(Box::pin(failed), Box::pin(replaced));
         // Stop gracefully on request, but immediately if ownership was lost.
         let (order, end) = tokio::select! {
             biased;
@@ -165,7 +177,7 @@ impl SharedNode {
             () = term.ended() => (NodeOrder::Kill, TermEnd::Lost),
             () = claim.release.cancelled() => (NodeOrder::Stop, TermEnd::Orderly),
             () = term.outdated() => (NodeOrder::Stop, TermEnd::Orderly),
-            () = failed => {
+            _ = lost => {
                 tracing::warn!(shard = claim.shard, "this node is no longer the owner and becomes a standby");
                 (NodeOrder::Kill, TermEnd::Lost)
             }

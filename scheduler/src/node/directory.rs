@@ -192,10 +192,8 @@ impl Table {
             view.error = own_error;
             return;
         };
-        // The leader row names the owner even after that node's reports have been removed.
-        let owner =
-            cluster.rows.get(&view.shard).and_then(|row| row.seat.owner.as_ref()).map(ToString::to_string);
-        let owner = owner.filter(|owner| *owner != self.node);
+        let owner = super::reports::owner_of(&cluster, &self.reports.borrow(), view.shard);
+        let owner = owner.map(ToString::to_string).filter(|owner| *owner != self.node);
         let problem = cluster.problems.get(&view.shard).copied();
         let reports = self.reports.borrow();
         let of_owner = owner.as_ref().and_then(|owner| reports.get(owner)?.namespaces.get(&view.shard));

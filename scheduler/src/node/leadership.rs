@@ -42,6 +42,7 @@ use crate::cluster::leadership_view::OwnerHistory;
 use crate::cluster::peer_addresses::PeerAddresses;
 use crate::cluster::proxy::Protocol;
 use crate::cluster::shard_watch::{ClusterView, ShardOrder, ShardWatch, WatchSettings};
+use crate::cluster::takeovers::Takeovers;
 use crate::cluster::{DrainOrder, NodeLoad, facts, keep_heartbeat, no_other_node};
 use crate::listener::ProxyHeaders;
 use crate::store::postgres::database::{Database, DbConnection, DbError};
@@ -68,6 +69,7 @@ pub(super) struct SharedNode {
     pub(super) roles: PortRoles,
     pub(super) owners: OwnerHistory,
     pub(super) peers: PeerAddresses,
+    pub(super) takeovers: Takeovers,
     /// For each shard that this node claims or serves, the signal to release it.
     pub(super) releases: RefCell<BTreeMap<ShardNo, CancellationToken>>,
     /// For each shard whose last term failed to start, the delay that followed.
@@ -175,6 +177,7 @@ impl SharedNode {
             releases: RefCell::default(),
             delays: RefCell::default(),
             shown: Cell::default(),
+            takeovers: Takeovers::default(),
             ready: Cell::new(Some(ready)),
             host,
             name,
@@ -274,7 +277,7 @@ impl SharedNode {
                 // Only the namespaces of this node show the history.
                 if !table.all_local().is_empty() {
                     let view = Arc::clone(&views.borrow());
-                    self.owners.follow(&view, &self.databases).await;
+                    self.owners.follow(&view, &self.databases, table.clock.now().mono).await;
                 }
             }
         };

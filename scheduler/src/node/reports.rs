@@ -9,8 +9,10 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::MissedTickBehavior;
 use windlass_core::cluster::ShardNo;
+use windlass_core::id::NodeName;
 use windlass_core::job::clip;
 use windlass_core::limits;
+use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::NamespaceFigures;
 
 use super::table::Table;
@@ -43,6 +45,21 @@ pub(super) struct NamespaceReport {
     /// `None` if the namespace did not respond in time.
     pub(super) figures: Option<NamespaceFigures>,
     pub(super) error: Option<String>,
+}
+
+/// Returns the owner of a shard. If this node cannot read the shard's database, the reports are newer than the
+/// leader row.
+pub(super) fn owner_of<'a>(view: &'a ClusterView, reports: &Reports, shard: ShardNo) -> Option<&'a NodeName> {
+    let serves = |node: &&NodeName| {
+        let report = reports.get(node.as_str()).and_then(|report| report.namespaces.get(&shard));
+        report.is_some_and(|report| report.is_served && report.error.is_none())
+    };
+    let row = view.rows.get(&shard);
+    let has_newer_reports =
+        (row.is_none() || view.problems.contains_key(&shard)) && !view.problems.contains_key(&DEFAULT_SHARD);
+    let live =
+        view.nodes.iter().filter(|node| has_newer_reports && node.status.silent_ms < limits::NODE_SILENCE_MS);
+    live.map(|node| &node.status.name).find(serves).or_else(|| row?.seat.owner.as_ref())
 }
 
 impl Table {
@@ -102,9 +119,9 @@ impl Table {
             });
             let peers: BTreeMap<_, _> = peers.collect();
             let owners = view
-                .rows
-                .iter()
-                .filter_map(|(shard, row)| Some((*shard, peers.get(row.seat.owner.as_ref()?)?)));
+                .namespaces
+                .active()
+                .filter_map(|it| Some((it.shard, peers.get(owner_of(view, &reports, it.shard)?)?)));
             owners.map(|(shard, peer)| (shard, Arc::clone(peer))).collect()
         };
         self.places.send_if_modified(|places| {

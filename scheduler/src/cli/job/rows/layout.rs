@@ -67,7 +67,8 @@ impl Sample {
     /// in R's `write.table`. The extra cell could also come from an unquoted delimiter, so the names must be in
     /// quotes like the header, or count the rows of a table with tabs.
     pub(super) fn header_with_row_names(&self, start: &str) -> Option<Record> {
-        let (header, rows) = self.rows.split_first().filter(|(header, rows)| header.line == 1 && !rows.is_empty())?;
+        let (header, rows) =
+            self.rows.split_first().filter(|(header, rows)| header.line == 1 && !rows.is_empty())?;
         let is_quoted = start.lines().take(2).all(|line| line.starts_with('"'));
         let is_counted = (1_u64..).zip(rows).all(|(number, row)| row.cells[0].parse() == Ok(number));
         let mut names = BTreeSet::new();
