@@ -47,8 +47,8 @@ fn of_line(line: &str) -> String {
     generalize(error_type, message)
 }
 
-/// Returns the pattern with the first field and the type of its error, which pydantic and zod write below their
-/// first line.
+/// Returns the pattern with the first field and the type of its error, which pydantic and zod write below
+/// their first line.
 fn invalid_field(line: &str, below: &str) -> Option<String> {
     let between = |start, end: &[char]| below.split_once(start)?.1.split(end).next();
     let (model, path, kind) = if let Some((_, model)) = line.split_once(" validation error") {
@@ -78,7 +78,7 @@ fn service_port(word: &str, before: &str) -> Option<String> {
     let is_connection = || before.to_ascii_lowercase().contains("conn");
     match word.rsplit_once(':') {
         Some((host, port)) => {
-            let is_ip = host.rsplit('/').next()?.parse::<std::net::IpAddr>().is_ok();
+            let is_ip = host.rsplit('/').next()?.parse::<core::net::IpAddr>().is_ok();
             let is_name =
                 ["REFUSED ", "REFUSED ::", " to ", " host "].iter().any(|end| before.ends_with(end));
             (is_service(port) && (is_ip || is_name && is_connection())).then(|| format!("{WORD}:{port}"))

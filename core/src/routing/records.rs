@@ -222,8 +222,8 @@ impl Topology {
         Ok(Recovered { table, skipped, cleanup: cleanup.batches })
     }
 
-    /// Removes the transient auto-delete exchanges without bindings. Those of exclusive queues are not stored,
-    /// so nothing else would delete such an exchange.
+    /// Removes the transient auto-delete exchanges without bindings. Those of exclusive queues are not
+    /// stored, so nothing else would delete such an exchange.
     fn remove_unbound_exchanges(&mut self, cleanup: &mut Plan) {
         let unbound = self.exchanges.iter().filter(|(name, exchange)| {
             exchange.record.auto_delete

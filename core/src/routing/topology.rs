@@ -330,8 +330,8 @@ impl Topology {
         self.route_any(exchange, &[routing_key], message)
     }
 
-    /// Like [`route`](Topology::route), for a message with several routing keys. An alternate exchange gets it
-    /// only if none of them matches.
+    /// Like [`route`](Topology::route), for a message with several routing keys. An alternate exchange gets
+    /// it only if none of them matches.
     ///
     /// # Errors
     /// [`RoutingError::NoExchange`] if the exchange does not exist.

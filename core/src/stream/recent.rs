@@ -64,8 +64,8 @@ impl RecentRequests {
         known.find(|(id, at)| at.is_none_or(|at| is_recent((at, *id), self.chosen_ms, now))).map(|(id, _)| id)
     }
 
-    /// Returns the id by which a stream may know a request. The libraries send only the id that follows from an
-    /// idempotency key, and the same message may have come with the key itself.
+    /// Returns the id by which a stream may know a request. The libraries send only the id that follows from
+    /// an idempotency key, and the same message may have come with the key itself.
     pub(super) fn resolve(&self, (stream, id): RequestKey, now: Timestamp) -> JobId {
         id.time().is_none().then(|| self.with_key(stream, &key_part(id), now)).flatten().unwrap_or(id)
     }

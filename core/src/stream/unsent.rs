@@ -15,8 +15,8 @@ struct Start {
 
 /// The encoded messages of a page that have not been sent yet.
 ///
-/// Messages never change, so the page of a slow client can be [released](UnsentPage::release) in the middle of
-/// a message, and [loaded](UnsentPage::load) again when the client goes on.
+/// Messages never change, so the page of a slow client can be [released](UnsentPage::release) in the middle
+/// of a message, and [loaded](UnsentPage::load) again when the client goes on.
 #[derive(Debug)]
 pub struct UnsentPage {
     bytes: Bytes,

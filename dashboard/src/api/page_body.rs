@@ -110,7 +110,8 @@ impl PageBody {
     }
 }
 
-/// Runs until the loaded messages have been sent or released. The body is not polled while its client is slow.
+/// Runs until the loaded messages have been sent or released. The body is not polled while its client is
+/// slow.
 async fn release_when_needed(dashboard: Dashboard, unsent: Weak<RefCell<Unsent>>) {
     loop {
         actix_web::rt::time::sleep(Duration::from_millis(UnsentPage::TURN_MS)).await;

@@ -141,6 +141,9 @@ fn forced(text: &str) -> Option<AmqpError> {
 }
 
 fn lost_page(session: &AmqpSession) -> Option<AmqpError> {
+    if !session.stream_reads.is_lost {
+        return None;
+    }
     let text = "the client stopped reading in a message of a stream, which is no longer available";
     tracing::warn!(from = session.caller.from, "closing an AMQP connection: {text}");
     forced(text)
@@ -183,11 +186,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 Ok(Flow::Continue) => {}
                 end => return end.err(),
             }
-            if let Err(error) = session.reservations.expire() {
+            if let Some(error) = session.reservations.expire().err().or_else(|| lost_page(session)) {
                 return Some(error);
-            }
-            if session.stream_reads.is_lost {
-                return lost_page(session);
             }
             session.deliver();
             session.flush();

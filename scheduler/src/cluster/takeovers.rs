@@ -1,7 +1,8 @@
-//! Tells a replaced owner through the gossip that its term has ended. If it cannot reach the database, it would
-//! otherwise keep its clients away from the new owner.
+//! Tells a replaced owner through the gossip that its term has ended. If it cannot reach the database, it
+//! would otherwise keep its clients away from the new owner.
 //!
-//! The notice is an HMAC with the nonce of that term, so only a node that has read the leader row can send it.
+//! The notice is an HMAC with the nonce of that term, so only a node that has read the leader row can send
+//! it.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;

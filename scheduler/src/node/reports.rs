@@ -47,8 +47,8 @@ pub(super) struct NamespaceReport {
     pub(super) error: Option<String>,
 }
 
-/// Returns the owner of a shard. If this node cannot read the shard's database, the reports are newer than the
-/// leader row.
+/// Returns the owner of a shard. If this node cannot read the shard's database, the reports are newer than
+/// the leader row.
 pub(super) fn owner_of<'a>(view: &'a ClusterView, reports: &Reports, shard: ShardNo) -> Option<&'a NodeName> {
     let serves = |node: &&NodeName| {
         let report = reports.get(node.as_str()).and_then(|report| report.namespaces.get(&shard));

@@ -1,5 +1,5 @@
-//! Lets the long leases of HTTP workers outlast a restart or a move. A queue gives a recovered lease only a few
-//! seconds, and a proxy may need longer to find the server again.
+//! Lets the long leases of HTTP workers outlast a restart or a move. A queue gives a recovered lease only a
+//! few seconds, and a proxy may need longer to find the server again.
 
 use std::collections::BTreeMap;
 

@@ -52,8 +52,8 @@ pub(super) struct KnownWorker {
     pub(super) lease_ms: u64,
     /// When the worker's last request arrived. Unlike a waiting fetch, it proves that the worker was alive.
     pub(super) last_request: Mono,
-    /// The longest normal time between two requests, if the worker is known to send frequent heartbeats however
-    /// long its lease is.
+    /// The longest normal time between two requests, if the worker is known to send frequent heartbeats
+    /// however long its lease is.
     pub(super) gap_ms: Option<u64>,
     /// When the first request after a longer gap arrived.
     pub(super) steady_since: Mono,

@@ -63,9 +63,9 @@ impl Sample {
         }
     }
 
-    /// Returns the header with an empty first cell, if the rows begin with names for which it has no column, as
-    /// in R's `write.table`. The extra cell could also come from an unquoted delimiter, so the names must be in
-    /// quotes like the header, or count the rows of a table with tabs.
+    /// Returns the header with an empty first cell, if the rows begin with names for which it has no column,
+    /// as in R's `write.table`. The extra cell could also come from an unquoted delimiter, so the names must
+    /// be in quotes like the header, or count the rows of a table with tabs.
     pub(super) fn header_with_row_names(&self, start: &str) -> Option<Record> {
         let (header, rows) =
             self.rows.split_first().filter(|(header, rows)| header.line == 1 && !rows.is_empty())?;
