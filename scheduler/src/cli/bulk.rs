@@ -131,6 +131,7 @@ pub(super) async fn act(
         let text = format!("bulk {}: cannot ask for confirmation without a terminal; pass --yes", act.name());
         return Err(CliError::usage(text));
     }
+    let mut confirmed = 0;
     if args.dry_run || asks {
         let counted =
             wait_until_finished(server, server.get(Request::StartBulk(spec.clone())).await?, out).await?;
@@ -147,14 +148,19 @@ pub(super) async fn act(
         }
         // Restrict the filter to the jobs that were counted, because the user's confirmation does not cover
         // jobs that arrived later.
-        spec.filter = counted.filter;
+        (spec.filter, confirmed) = (counted.filter, counted.matched);
     }
     let started: Box<BulkView> = server.get(Request::StartBulk(BulkSpec { dry_run: false, ..spec })).await?;
     if args.detach {
         return show(&started, out);
     }
     out.hint(format!("started operation {}; to stop it, run: windlass bulk stop {0}", started.id));
-    let ended = wait_until_finished(server, started, out).await?;
+    let mut ended = wait_until_finished(server, started, out).await?;
+    if ended.state == BulkState::Done {
+        // Jobs that changed while the question was open no longer match.
+        ended.skipped += confirmed.saturating_sub(ended.matched);
+        ended.matched = ended.matched.max(confirmed);
+    }
     print_outcome(&ended, out)
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 use windlass_core::cluster::ShardNo;
+use windlass_core::id::NodeName;
 use windlass_core::limits;
 use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::{ApiError, ClusterNode, ErrorCode, MoveView, NodeState};
@@ -166,9 +167,11 @@ impl OwnerHistory {
     }
 
     /// Reads the shards whose leader row in `view` names another owner or epoch than the published one.
+    /// `reported` has the owners of the shards whose database this node cannot read.
     pub(crate) async fn follow(
         &self,
         view: &ClusterView,
+        reported: BTreeMap<ShardNo, NodeName>,
         databases: &Databases,
         now: windlass_core::time::Mono,
     ) {
@@ -184,6 +187,11 @@ impl OwnerHistory {
             .retain(|shard, _| view.namespaces.active().any(|record| record.shard == *shard));
         for record in view.namespaces.active() {
             let Some(row) = view.rows.get(&record.shard) else { continue };
+            if let Some(owner) = reported.get(&record.shard) {
+                let mut shards = self.shards.borrow_mut();
+                shards.entry(record.shard).and_modify(|(known, _)| known.seat.owner = Some(owner.clone()));
+                continue;
+            }
             let is_same =
                 |known: &ShardRow| (known.seat.epoch, &known.seat.owner) == (row.seat.epoch, &row.seat.owner);
             let is_known = self.shards.borrow().get(&record.shard).is_some_and(|(known, _)| is_same(known));

@@ -199,10 +199,16 @@ impl DispatcherParts {
         });
         edit.await?;
         let mut catalogs = scope.catalog.subscribe();
-        let decided =
-            catalogs.wait_for(|catalog| !catalog.active().any(|it| it.shard == shard && it.is_closing));
+        // On a slow database, this node may not have read its own change yet.
+        let decided = catalogs.wait_for(|current| {
+            let active = current.active().find(|it| it.shard == shard);
+            active.is_none_or(|it| closes && !it.is_closing && !Arc::ptr_eq(current, &catalog))
+        });
         let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
         let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
+            if !closes {
+                return Ok(Response::Done { count: 1 });
+            }
             let text = format!(
                 "namespace {name} will be deleted if it is still empty; see `windlass namespace list`"
             );

@@ -51,7 +51,14 @@ impl Directory for Table {
         let Some(view) = self.watch.get().map(|watch| watch.view().borrow().clone()) else { return false };
         let silent = view.nodes.iter().map(|row| &row.status).filter(|row| row.silent_ms >= NODE_SILENCE_MS);
         let silent: Vec<&str> = silent.map(|row| row.name.as_str()).collect();
-        self.places.borrow().remote.values().any(|owner| !silent.contains(&owner.name.as_str()))
+        let places = self.places.borrow();
+        // A node that was replaced while it was cut off from the database cannot find the new owner.
+        let is_cut_off = self.catalog.is_outdated()
+            && view.rows.iter().any(|(shard, row)| {
+                row.seat.owner.as_ref().is_some_and(|owner| owner.as_str() == self.node)
+                    && !places.local.contains_key(shard)
+            });
+        !is_cut_off && places.remote.values().any(|owner| !silent.contains(&owner.name.as_str()))
     }
 
     fn is_in_maintenance(&self) -> bool {

@@ -277,7 +277,8 @@ impl SharedNode {
                 // Only the namespaces of this node show the history.
                 if !table.all_local().is_empty() {
                     let view = Arc::clone(&views.borrow());
-                    self.owners.follow(&view, &self.databases, table.clock.now().mono).await;
+                    let reported = table.reported_owners(&view);
+                    self.owners.follow(&view, reported, &self.databases, table.clock.now().mono).await;
                 }
             }
         };

@@ -104,6 +104,12 @@ impl Table {
         self.reports.send_replace(reports.collect());
     }
 
+    /// Returns the owners of the shards whose leader rows this node cannot read.
+    pub(super) fn reported_owners(&self, view: &ClusterView) -> BTreeMap<ShardNo, NodeName> {
+        let (reports, unread) = (self.reports.borrow(), view.problems.keys());
+        unread.filter_map(|&shard| Some((shard, owner_of(view, &reports, shard)?.clone()))).collect()
+    }
+
     /// Takes the owners of the shards from `view`.
     pub(super) fn follow_owners(&self, view: &ClusterView) {
         let remote: BTreeMap<ShardNo, Arc<Peer>> = {

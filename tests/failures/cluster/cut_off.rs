@@ -56,7 +56,24 @@ async fn node_without_a_second_database_finds_the_new_owner_of_its_namespace() -
     let _b = start_b(&fleet, &dir, &["--database", &format!("eu={}", second.url())])?;
     cut(&second)?;
     wait_for_owner(&admin, "shop", "b").await?;
+    Api::new(fleet.nodes["a"].http).until("/cluster", |view| view["shards"][1]["owner"] == "b");
     enqueue(&through(fleet.nodes["a"].native, "shop").await?, "forwarded").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replaced_owner_without_the_database_is_not_ready() -> Result<()> {
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    let (url, dir) = (fragile_url(&postgres)?, tempfile::tempdir()?);
+    let fleet = Fleet::over(postgres, &url, &["a"], false, &[])?;
+    let _b = start_b(&fleet, &dir, &[])?;
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    windlass(&fleet, "namespace pin default --node a")?;
+    put(&admin, "shop", json!({"pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    cut(&fleet.postgres)?;
+    fleet.wait_for_new_owner("a", TIMEOUT).await?;
+    let is_unready = async || fleet.get("a", "/readyz").is_ok_and(|it| it.0 == 503);
+    until("a is not ready", TIMEOUT, is_unready).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
