@@ -380,6 +380,8 @@ pub const EXCHANGE: &str = "windlass-exchange";
 pub const ROUTING_KEY: &str = "windlass-routing-key";
 /// The name of the header that holds the offset of the stream message from which a job was made.
 pub const STREAM_OFFSET: &str = "windlass-offset";
+/// The name of the header in which an outbox row names its namespace. Any other namespace refuses the row.
+pub const NAMESPACE: &str = "windlass-namespace";
 /// The name of a header that makes the server refuse a message if its id was already used with a different
 /// kind or payload. The header is not stored.
 pub const COMPARE: &str = "windlass-compare";

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use futures_util::future::{join, join_all};
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, clip};
+use windlass_core::job::{JobSpec, NAMESPACE, clip};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::queue::Origin;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, body};
@@ -19,9 +19,6 @@ use windlass_core::time::{Timestamp, millis};
 use super::table::{OutboxRow, REASON_BYTES_MAX, RowKey};
 use super::waiting::{Queues, Waiting};
 use crate::routing::{Outgoing, Router};
-
-/// The header in which a row can name the namespace that it is meant for.
-const NAMESPACE: &str = "windlass-namespace";
 
 /// The rows of a page that need not be read again. The other rows wait.
 #[derive(Default)]

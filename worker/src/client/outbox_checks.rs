@@ -3,15 +3,12 @@
 use std::sync::{Once, OnceLock};
 
 use windlass_core::access::AccessTokenText;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, NAMESPACE};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{Request, Response};
 
 use super::Client;
 use crate::namespaces::Target;
-
-/// The server refuses a row in which this header names another namespace than that of the outbox.
-const NAMESPACE: &str = "windlass-namespace";
 
 #[derive(Debug)]
 pub(super) struct OutboxChecks {
