@@ -58,8 +58,6 @@ const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// A fetch returns without jobs this long after its wait, if its leases are still not durable. The libraries
 /// give up after 10 s, and jobs must not be sent to a client that has gone.
 const FETCH_OVERRUN: Duration = Duration::from_secs(7);
-/// A worker that sends no request for this many heartbeat intervals may be cut off.
-const GAP_HEARTBEATS: u64 = 8;
 /// Maximum length of the reason for which a worker is reported as lost, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
 
@@ -230,10 +228,11 @@ impl HttpWorkers {
         let table = self.table();
         let may_have_missed =
             |known: &KnownWorker| known.is_resuming() || known.lists_leases && table.leases.is_holder(worker);
-        let Some(known) = table.workers.get(&worker).filter(|known| may_have_missed(known)) else {
-            return wait_ms;
-        };
-        wait_ms.min(known.gap_ms.map_or(lease_ms, |gap_ms| gap_ms.min(lease_ms)) / 2)
+        if table.workers.get(&worker).is_some_and(may_have_missed) {
+            wait_ms.min(lease_ms / 2)
+        } else {
+            wait_ms
+        }
     }
 
     /// Fetches jobs for a worker, after its earlier fetches have finished.
@@ -247,6 +246,7 @@ impl HttpWorkers {
         let over = tokio::time::sleep(wait);
         let _turn = worker.turn.lock().await;
         self.record_activity(worker.id, Some(lease_ms));
+        self.store_new_lease_time(worker.id, lease_ms);
         let link = &worker.link;
         request.queues.iter().for_each(|(queue, _)| link.touch(queue));
         if self.table().workers.get(&worker.id).is_some_and(KnownWorker::is_resuming) {
@@ -268,7 +268,7 @@ impl HttpWorkers {
         let now = self.parts().clock.now().mono;
         let mut table = self.table();
         let Some(known) = table.workers.get_mut(&worker) else { return self.parts().lease_ms };
-        known.record_request(now);
+        (known.last_active, known.last_request) = (now, now);
         known.worker.link.record_activity(now);
         known.lease_ms = lease_ms.unwrap_or(known.lease_ms);
         known.lease_ms
@@ -489,8 +489,6 @@ impl HttpWorkers {
             last_active,
             lease_ms,
             last_request: last_active,
-            steady_since: last_active,
-            gap_ms: lists_leases.then_some(GAP_HEARTBEATS * self.parts().heartbeat_ms),
             lists_leases,
             timeouts,
             resumes_since: may_resume.then_some(last_active),

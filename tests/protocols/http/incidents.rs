@@ -75,24 +75,26 @@ fn job_that_a_restarted_server_had_not_sent_uses_no_attempt() {
     assert_eq!(site.report(&running, "ack", json!({})).status, 200);
 }
 
+/// A blocked process may read the response late, and then starts the job without asking again.
 #[test]
-fn missed_job_does_not_wait_for_the_end_of_a_long_lease() {
-    let site = Site::with(&["--lease", "10m", "--heartbeat", "200ms"]);
-    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
-    let missed = site.take(json!({"wait_ms": 0, "client": "windlass-test"}));
-    assert_eq!(take_again(&site, &missed, None)["id"], id);
+fn unlisted_job_stays_with_its_worker_for_the_whole_lease() {
+    let site = Site::with(&["--lease", "10m", "--heartbeat", "100ms"]);
+    site.enqueue(json!({"kind": "k", "max_attempts": 1}));
+    let late = site.take(json!({"wait_ms": 0, "client": "windlass-test"}));
+    for _ in 0..12 {
+        let again = site.fetch(json!({"wait_ms": 200, "worker": late.worker, "client": "windlass-test"}));
+        assert_eq!(again["jobs"], json!([]));
+    }
+    assert_eq!(site.report(&late, "ack", json!({})).status, 200);
 }
 
 #[test]
 fn long_lease_outlasts_a_restart() {
     let mut site = Site::open();
-    let [long, expired, short] = [600_000, 1_000, 3_000].map(|lease_ms| {
+    let [long, short] = [600_000, 3_000].map(|lease_ms| {
         site.enqueue(json!({"kind": "k", "max_attempts": 1}));
         site.take(json!({"wait_ms": 0, "lease_ms": lease_ms}))
     });
-    // The check that ends this lease has also stored the long one, and the enqueue waits for that commit.
-    site.until(expired.id(), "dead", TIMEOUT);
-    site.enqueue(json!({"kind": "other"}));
     site.server.kill().unwrap();
     site.server.restart().unwrap();
     site.until(short.id(), "dead", TIMEOUT);

@@ -11,7 +11,7 @@ use windlass_core::time::Mono;
 use windlass_core::wire::{LeaseRef, Verdict};
 
 use super::HttpWorkers;
-use super::table::{HttpLease, HttpTable, HttpWorker, LeaseKey};
+use super::table::{HttpLease, HttpTable, HttpWorker, LeaseKey, OVERRUN_MS};
 use crate::queue::{Op, QueueHandle};
 use crate::workers::keeper::{LeaseOwner, report};
 use crate::workers::leases::Held;
@@ -87,10 +87,12 @@ impl HttpWorkers {
         let mut overdue = leases.take_overdue_if(now, max, |held| {
             held.with.timed_out(now).is_some() || !may_be_dead(held.holder)
         });
-        // With a long lease, a job that has not arrived would wait long, and could exceed its timeout.
-        if max > 0 && workers.values().any(|known| known.gap_ms.is_some_and(|ms| known.lease_ms > 2 * ms)) {
+        // A job that has not arrived must not fail for its timeout while it waits for the end of a long
+        // lease.
+        if max > 0 && workers.values().any(|known| known.lease_ms > OVERRUN_MS) {
             overdue.extend(leases.take_if(|held| {
-                workers.get(&held.holder).is_some_and(|known| known.has_surely_missed(&held.with))
+                held.with.is_near_overrun(now)
+                    && workers.get(&held.holder).is_some_and(|known| known.has_missed(&held.with))
             }));
         }
         overdue
@@ -101,10 +103,7 @@ impl HttpWorkers {
     fn release_missed_leases(&self) {
         let HttpTable { workers, leases, .. } = &mut *self.table();
         for known in workers.values_mut().filter(|known| known.lists_leases) {
-            let is_over =
-                |at: Mono| at.plus_ms(known.lease_ms) <= known.last_request || known.has_listed_all_since(at);
-            if known.resumes_since.is_some_and(is_over) {
-                known.resumes_since = None;
+            if known.resumes_since.take_if(|at| at.plus_ms(known.lease_ms) <= known.last_request).is_some() {
                 let worker = known.worker.id;
                 for queue in known.worker.link.touched() {
                     queue.tell(vec![Op::Tell(Command::ResumeRecovered {

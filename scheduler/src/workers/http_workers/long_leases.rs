@@ -71,6 +71,14 @@ impl HttpWorkers {
         self.table().long = long;
     }
 
+    /// Stores a worker's lease time ahead of its first leases, unless another write is in flight.
+    pub(super) fn store_new_lease_time(&self, worker: WorkerId, lease_ms: u64) {
+        let is_due = |long: &LongLeases| long.may_write && long.stored.get(&worker) != Some(&lease_ms);
+        if lease_ms > LEASE_MS_DEFAULT && is_due(&self.table().long) {
+            self.store_long_leases(self.parts().clock.now().mono);
+        }
+    }
+
     /// Stops waiting for the workers whose time has passed, and stores the lease times if they have changed.
     pub(super) fn store_long_leases(&self, now: Mono) {
         let mut table = self.table();

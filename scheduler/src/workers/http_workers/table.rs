@@ -52,11 +52,6 @@ pub(super) struct KnownWorker {
     pub(super) lease_ms: u64,
     /// When the worker's last request arrived. Unlike a waiting fetch, it proves that the worker was alive.
     pub(super) last_request: Mono,
-    /// The longest normal time between two requests, if the worker is known to send frequent heartbeats
-    /// however long its lease is.
-    pub(super) gap_ms: Option<u64>,
-    /// When the first request after a longer gap arrived.
-    pub(super) steady_since: Mono,
     /// Whether the worker is known to list its leases in heartbeats, so that it lacks a job that it omits.
     pub(super) lists_leases: bool,
     pub(super) timeouts: Timeouts,
@@ -73,24 +68,6 @@ pub(super) enum Timeouts {
 }
 
 impl KnownWorker {
-    pub(super) fn record_request(&mut self, now: Mono) {
-        if self.gap_ms.is_some_and(|ms| self.last_request.plus_ms(ms) < now) {
-            self.steady_since = now;
-        }
-        (self.last_active, self.last_request) = (now, now);
-    }
-
-    /// Whether so many requests have arrived since `at` that they would have listed every job of the worker.
-    /// One request proves nothing, because after an outage a fetch may come before the first heartbeat.
-    pub(super) fn has_listed_all_since(&self, at: Mono) -> bool {
-        self.gap_ms.is_some_and(|ms| at.max(self.steady_since).plus_ms(2 * ms) <= self.last_request)
-    }
-
-    /// Whether a lease can be released before it expires.
-    pub(super) fn has_surely_missed(&self, lease: &HttpLease) -> bool {
-        lease.unlisted_since.is_some_and(|at| self.has_listed_all_since(at))
-    }
-
     /// Whether the worker may hold leases from before a restart that it has yet to list.
     pub(super) fn is_resuming(&self) -> bool {
         self.lists_leases && self.resumes_since.is_some()
@@ -98,11 +75,12 @@ impl KnownWorker {
 
     /// Whether the worker was still alive well after a delivery, and has never listed it.
     pub(super) fn has_missed(&self, lease: &HttpLease) -> bool {
-        self.has_surely_missed(lease)
-            || self.lists_leases
-                && lease.unlisted_since.is_some_and(|at| at.plus_ms(self.lease_ms / 4) <= self.last_request)
+        self.lists_leases && lease.was_missed(self.lease_ms, self.last_request)
     }
 }
+
+/// How long after its timeout a job that has not arrived is released, if its lease has not ended by then.
+pub(super) const OVERRUN_MS: u64 = windlass_core::limits::TIMEOUT_OVERRUN_MS - 5_000;
 
 /// Identifies a lease by its queue and token. A queue never issues the same token twice.
 pub(super) type LeaseKey = (QueueName, Token);
@@ -116,6 +94,8 @@ pub(super) struct HttpLease {
     timeout: Option<(Mono, u64)>,
     /// The time of the delivery, until the worker first lists the lease.
     unlisted_since: Option<Mono>,
+    /// Shortly before the queue may fail the attempt for its timeout, however long the lease is.
+    overrun_at: Option<Mono>,
 }
 
 impl HttpLease {
@@ -130,6 +110,7 @@ impl HttpLease {
         let released = runs.take_while(|run| run.outcome == AttemptOutcome::Released).count();
         HttpLease {
             unlisted_since: (released < RELEASES_IN_A_ROW_MAX).then_some(now),
+            overrun_at: timeout_ms.map(|ms| now.plus_ms(ms).plus_ms(OVERRUN_MS)),
             ..HttpLease::new(now, timeout_ms.filter(|_| timeouts == Timeouts::Server))
         }
     }
@@ -137,7 +118,19 @@ impl HttpLease {
     /// Restores the lease of an attempt that began `elapsed_ms` ago, before the server restarted.
     pub(super) fn resumed(now: Mono, timeout_ms: Option<u64>, elapsed_ms: u64) -> HttpLease {
         let timeout = timeout_ms.map(|ms| (now.plus_ms(ms.saturating_sub(elapsed_ms)), ms));
-        HttpLease { cancel: false, timeout, unlisted_since: None }
+        HttpLease { cancel: false, timeout, unlisted_since: None, overrun_at: None }
+    }
+
+    fn was_missed(&self, lease_ms: u64, last_request: Mono) -> bool {
+        self.unlisted_since.is_some_and(|at| {
+            let left_ms = self.overrun_at.map_or(lease_ms, |end| lease_ms.min(end.0 - at.0));
+            at.plus_ms(left_ms / 4) <= last_request
+        })
+    }
+
+    /// Whether the queue is about to fail the attempt for its timeout.
+    pub(super) fn is_near_overrun(&self, now: Mono) -> bool {
+        self.overrun_at.is_some_and(|at| at <= now)
     }
 
     /// Returns the failure to record if the attempt has exceeded its timeout.
@@ -230,6 +223,15 @@ mod tests {
     fn lease(id: u8, delivery: u64) -> LeaseRef {
         let token = Token { epoch: 1, delivery };
         LeaseRef { queue: QueueName::default(), id: JobId([id; 16]), token }
+    }
+
+    #[test]
+    fn job_with_a_timeout_counts_as_missed_before_the_queue_fails_it() {
+        let plain = HttpLease { unlisted_since: Some(Mono(0)), ..HttpLease::new(Mono(0), None) };
+        let timed = HttpLease { overrun_at: Some(Mono(60_000)), ..plain };
+        let missed =
+            |lease: HttpLease| [1_000, 30_000, 150_000].map(|at| lease.was_missed(600_000, Mono(at)));
+        assert_eq!((missed(plain), missed(timed)), ([false, false, true], [false, true, true]));
     }
 
     fn holding(leases: &[(LeaseRef, Option<u64>)]) -> HttpTable {

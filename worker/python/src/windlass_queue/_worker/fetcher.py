@@ -34,6 +34,8 @@ _FETCH_JOBS_MAX = 100
 FETCH_WAIT = 2.0
 #: The time that a fetch may take beyond its wait, in seconds.
 _FETCH_TIMEOUT = 10.0
+#: After this many seconds, the jobs of a response are confirmed before they start, however long their lease is.
+_UNCONFIRMED_SECONDS_MAX = 30.0
 #: How long a fetch for gathered jobs waits while no slot is free, in seconds. A slot may become free meanwhile.
 _GATHER_WAIT = 0.05
 #: A handler for many jobs starts once its payloads reach this size. The last fetch may exceed it.
@@ -180,7 +182,7 @@ class Fetcher:
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
         # The response may have lain unread for so long that its jobs already run elsewhere.
-        is_old = time.monotonic() - started > self.leases.duration / 2
+        is_old = time.monotonic() - started > min(self.leases.duration / 2, _UNCONFIRMED_SECONDS_MAX)
         if is_old and not self.leases.renew(self.namespace, jobs, self.calls.interrupt):
             for job in jobs:
                 self.calls.release_if_waiting(job)
