@@ -17,9 +17,10 @@ const PANIC: &str = "panicked at ";
 /// other text. [Log lines](attempt_log) are ignored. Returns an empty string for an empty text.
 ///
 /// ```
-/// let trace = "Traceback (most recent call last):\n  File \"mail.py\", line 7, in send\n
-/// connect()\nOSError: refused"; assert_eq!(windlass_core::failure::headline(trace), "OSError: refused");
-/// assert_eq!(windlass_core::failure::headline("timed out\n  after 30 s"), "timed out"); ```
+/// let trace = "Traceback (most recent call last):\n  File \"mail.py\", line 7, in send\n    connect()\nOSError: refused";
+/// assert_eq!(windlass_core::failure::headline(trace), "OSError: refused");
+/// assert_eq!(windlass_core::failure::headline("timed out\n  after 30 s"), "timed out");
+/// ```
 #[must_use]
 pub fn headline(error: &str) -> &str {
     let error = attempt_log::without_log(error);

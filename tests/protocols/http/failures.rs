@@ -30,13 +30,13 @@ fn failures_count_their_jobs_also_after_a_crash_and_a_retry() {
         site.failed(queue, "hook", &format!("ConnectionError: no answer from 10.0.0.{n}:443"), outcome);
     }
     site.failed("a", "hook", "HTTPError: 404 for /orders/17", "dead");
-    let refused = json!(["hook", "ConnectionError: no answer from #", 4, 2]);
+    let refused = json!(["hook", "ConnectionError: no answer from #:443", 4, 2]);
     let missing = json!(["hook", "HTTPError: 404 for #", 1, 0]);
     assert_eq!(counts(&site, ""), [refused.clone(), missing.clone()]);
     site.server.kill().expect("the server is killed");
     site.server.restart().expect("the server starts");
     assert_eq!(counts(&site, ""), [refused, missing]);
-    assert_eq!(counts(&site, "&queue=b"), [json!(["hook", "ConnectionError: no answer from #", 2, 1])]);
+    assert_eq!(counts(&site, "&queue=b"), [json!(["hook", "ConnectionError: no answer from #:443", 2, 1])]);
 
     let id = site.get("/api/v1/failures")["failures"][0]["id"].as_str().expect("an id").to_owned();
     let one = site.get(&format!("/api/v1/failures/{id}"));
