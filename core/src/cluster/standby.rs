@@ -96,8 +96,8 @@ struct Watch {
     since: Mono,
     /// When the last read was sent.
     last_asked: Mono,
-    /// The time for which the row has been unchanged, in which each gap counts as two heartbeats.
-    seen_ms: u64,
+    /// The gaps since the row last changed, each counted as two heartbeats.
+    gaps_ms: u64,
 }
 
 impl Standby {
@@ -115,8 +115,8 @@ impl Standby {
     /// sent, because the row is certainly unchanged only in that interval. Otherwise a slow read, or a
     /// standby that was suspended after a response, would overestimate that time. The measurement restarts if
     /// two reads are more than two heartbeats apart or one read takes longer than that, because the database
-    /// may have been unreachable for the owner too. A slow database must not prevent a takeover, so four
-    /// times the timeout suffices in spite of such gaps, each of which counts as two heartbeats.
+    /// may have been unreachable for the owner too. A slow database must not prevent a takeover, so it also
+    /// suffices if the gaps add up to four times the timeout. Each counts as two heartbeats.
     pub fn observe(&mut self, asked: Mono, answered: Mono, row: &LeaderRow, signs: &PeerSigns) -> Decision {
         let others = signs.alive.iter().filter(|name| Some(*name) != row.owner.as_ref());
         self.observe_in_turn(asked, answered, row, signs, rank(self.shard, &self.me, others))
@@ -135,11 +135,11 @@ impl Standby {
             Some(watch) if watch.row == *row && !self.has_gap(watch, asked, answered) => watch.since,
             _ => answered,
         };
-        let seen_ms = self.watch.as_ref().filter(|watch| watch.row == *row).map_or(0, |watch| {
-            watch.seen_ms + asked.0.saturating_sub(watch.last_asked.0).min(2 * self.timing.beat_ms)
+        let gaps_ms = self.watch.as_ref().filter(|watch| watch.row == *row).map_or(0, |watch| {
+            watch.gaps_ms + if self.has_gap(watch, asked, answered) { 2 * self.timing.beat_ms } else { 0 }
         });
-        self.watch = Some(Watch { row: row.clone(), since, last_asked: asked, seen_ms });
-        let waited_ms = asked.0.saturating_sub(since.0).max(seen_ms / SLOW_READS_FACTOR);
+        self.watch = Some(Watch { row: row.clone(), since, last_asked: asked, gaps_ms });
+        let waited_ms = asked.0.saturating_sub(since.0).max(gaps_ms / SLOW_READS_FACTOR);
         if answered < self.held_until || waited_ms < self.wait_ms(row, signs, before_me) {
             return Decision::Wait;
         }
@@ -162,7 +162,7 @@ impl Standby {
     /// Returns for how many milliseconds this node has seen the leader row unchanged. Used for display.
     #[must_use]
     pub fn silence_ms(&self, now: Mono) -> u64 {
-        self.watch.as_ref().map_or(0, |watch| now.0.saturating_sub(watch.since.0).max(watch.seen_ms))
+        self.watch.as_ref().map_or(0, |watch| now.0.saturating_sub(watch.since.0).max(watch.gaps_ms))
     }
 
     /// Whether the owner has missed two heartbeats, so that it is worth probing the owner's port.
