@@ -2,10 +2,14 @@
 
 import asyncio
 import contextlib
+import contextvars
+import time
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
-from windlass_queue import StepFailed, Windlass, current_job
+from windlass_queue import Retry, StepFailed, Windlass, current_job
 
 
 @pytest.fixture
@@ -106,3 +110,47 @@ def test_retries_precede_a_concurrent_wait(runner, app):
     handle.signal("go", 7)
     runner.run_all(app)
     assert handle.result() == [7, None]
+
+
+def test_each_delay_counts_from_its_own_failure(runner, app, monkeypatch):
+    tries, hour = {1: [], 2: [], 4: []}, 0
+    clock = SimpleNamespace(time=lambda: hour * 3600, monotonic=time.monotonic)
+    monkeypatch.setattr("windlass_queue._step_retries.time", clock)
+
+    def call(hours):
+        tries[hours].append(hour)
+        if len(tries[hours]) == 1:
+            raise Retry("busy", after=f"{hours}h")
+
+    @app.job
+    async def order():
+        await asyncio.gather(*(current_job().atry_step(f"s{n}", lambda n=n: call(n), attempts=2) for n in tries))
+
+    handle = order.enqueue()
+    while hour <= 4:
+        runner.run_all(app)
+        runner.advance("1h")
+        hour += 1
+    assert handle.status().state == "succeeded"
+    assert all(second >= hours for hours, (_, second) in tries.items())
+
+
+@pytest.mark.parametrize(("copies_context", "expected"), [(True, ("succeeded", [0, 1])), (False, ("dead", []))])
+def test_thread_in_a_loop_needs_the_context(runner, app, copies_context, expected):
+    effects = []
+
+    @app.job
+    def pages():
+        job = current_job()
+
+        def turn(number):
+            context = contextvars.copy_context() if copies_context else contextvars.Context()
+            with ThreadPoolExecutor() as pool:
+                pool.submit(context.run, job.step, "page", effects.append, number).result()
+            return None if number else 1
+
+        job.loop("pages", turn, 0)
+
+    handle = pages.enqueue()
+    runner.run_all(app, raise_errors=False)
+    assert (handle.status().state, effects) == expected

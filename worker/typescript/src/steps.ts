@@ -191,7 +191,8 @@ export interface FlowMethods {
    *
    * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff, up to an
    * hour. A {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
-   * that snoozes the job. Concurrent calls take turns at their backoffs, and a wait beside them begins when they have ended.
+   * that snoozes the job. A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when
+   * they have ended.
    */
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
   /**

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { Windlass } from "windlass-queue";
+import { Retry, Windlass } from "windlass-queue";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
 
 const jobs = new Windlass({ logger: quiet });
@@ -23,6 +23,18 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     for (let hour = 0; hour < 4; hour++) await runAll([main.handle((_, job) => handler(job))]).then(() => advance("1h"));
     return handle.result(WAIT);
   }
+
+  it(`concurrent steps keep the delays that they have asked for in the ${helper}`, async (t) => {
+    const { runAll, advance } = await start(t);
+    const tries = { "1m": 0, "30m": 0 };
+    const call = (after) => (++tries[after] === 1 ? Promise.reject(new Retry("busy", { after })) : after);
+    const handler = main.handle((_, job) => Promise.all(Object.keys(tries).map((after) => job.tryStep(after, () => call(after), { attempts: 2 }))));
+    const handle = await main.enqueue();
+    for (let turn = 0; turn < 4; turn++) await runAll([handler]).then(() => advance("2m"));
+    assert.equal(tries["30m"], 1);
+    for (let turn = 0; turn < 2; turn++) await advance("1h").then(() => runAll([handler]));
+    assert.deepEqual(await handle.result(WAIT), ["1m", "30m"]);
+  });
 
   describe(`StepFailed in the ${helper}`, () => {
     it("waits for the step beside it", async (t) => {

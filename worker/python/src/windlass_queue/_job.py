@@ -288,7 +288,7 @@ class Job:
 
         After each turn it saves the state, which gets the function's return type, and deletes the steps, waits and
         signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
-        `contextvars.copy_context().run`.
+        `contextvars.copy_context().run`, or the job is dead.
 
         A step that was saved before the turn began runs again. The job is dead if a turn reaches a wait that began
         before it and has no signal, or if the loop goes on after taking a signal that a wait outside it also uses.

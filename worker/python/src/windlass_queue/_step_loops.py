@@ -12,6 +12,7 @@ from typing import Any
 from ._errors import Dead
 from ._http import in_thread
 from ._options import encode_json
+from ._running import running
 from ._step_calls import call_anywhere
 from ._step_scopes import Scope
 from ._step_table import Key
@@ -107,7 +108,9 @@ class Loop:
 
     @contextlib.contextmanager
     def _calling(self, scope: Scope) -> Iterator[None]:
-        with scope.entered(), watching_writes() as is_uncommitted:
+        # Loops may run side by side in plain threads, which have no context to pass on.
+        counted = contextlib.nullcontext() if running.get(None) is None else self._steps.loop_turns.one()
+        with counted, scope.entered(), watching_writes() as is_uncommitted:
             yield
         if is_uncommitted():
             cause = "a rollback would undo its work, but not the saved state"

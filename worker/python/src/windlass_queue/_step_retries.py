@@ -16,7 +16,7 @@ from ._handler_errors import is_snooze, unwrapped
 from ._options import encode_json
 from ._quantities import Duration, milliseconds
 from ._step_calls import StepCall
-from ._step_table import FAILED, Failure, Key
+from ._step_table import FAILED, Key
 from ._step_values import check_function, check_not_async
 from ._steps import TURN_POLL, Steps
 
@@ -38,8 +38,8 @@ class TriedStep:
             raise ValueError(f"attempts must be a whole number from 1 on, not {attempts!r}")
         self._steps, self._name, self._function = steps, name, function
         self._attempts, self._backoff_ms = attempts, milliseconds(backoff, "backoff")
-        #: The delay that the function's last `Retry` has asked for.
-        self._after_ms: int | None = None
+        #: The delay after the last failure, if that was in this run.
+        self._delay_ms: int | None = None
 
     def run(self) -> Any:
         steps, name = self._steps, self._name
@@ -90,8 +90,15 @@ class TriedStep:
         """Returns the name and the duration of the wait that precedes the next try."""
         if (failure := self._steps.failure(self._name)) is None or failure.wait is None:
             return None
-        doubled_ms = min(self._backoff_ms << min(failure.failures - 1, 32), _BACKOFF_MS_MAX)
-        return failure.wait, doubled_ms if self._after_ms is None else self._after_ms
+        if self._delay_ms is not None:
+            return failure.wait, self._delay_ms
+        if failure.due is None:
+            return failure.wait, self._backoff_after(failure.failures)
+        # Another step may have suspended the job first, and that time counts for this step too.
+        return failure.wait, max(failure.due - int(time.time() * 1000), 0)
+
+    def _backoff_after(self, failures: int) -> int:
+        return min(self._backoff_ms << min(failures - 1, 32), _BACKOFF_MS_MAX)
 
     def _failure_of(self, raised: Exception) -> tuple[Any, bytes]:
         """Returns the value to save for an error of the function, or raises the error if it is no failure."""
@@ -102,12 +109,16 @@ class TriedStep:
         error, earlier = unwrapped(raised), self._steps.failure(self._name)
         number = 1 if earlier is None else earlier.failures + 1
         is_last = number >= self._attempts or isinstance(error, Dead)
-        self._after_ms = error.after_ms if isinstance(error, Retry) else None
+        after_ms = error.after_ms if isinstance(error, Retry) else None
+        self._delay_ms = self._backoff_after(number) if after_ms is None else after_ms
         details = self._name, job.id, job.kind, number, self._attempts
         log.warning("the step %r of job %s (%s) failed in try %d of %d", *details, exc_info=error)
         text = f"{type(error).__name__}: {safe_text(error)}"[:_ERROR_CHARACTERS_MAX]
-        # A random name cannot meet the outcome of a wait from before a reset of the step.
-        plain = {FAILED: Failure(number, text, None if is_last else f"retry-{secrets.token_hex(4)}")._asdict()}
+        record: dict[str, object] = {"failures": number, "error": text, "wait": None}
+        if not is_last:
+            # A random name cannot meet the outcome of a wait from before a reset of the step.
+            record |= {"wait": f"retry-{secrets.token_hex(4)}", "due": int(time.time() * 1000) + self._delay_ms}
+        plain = {FAILED: record}
         return plain, encode_json(plain)
 
     def _outcome(self) -> Any:

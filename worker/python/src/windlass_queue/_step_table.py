@@ -28,6 +28,8 @@ class Failure(NamedTuple):
     error: str
     #: The name of the wait before the next try, or `None` after the last try.
     wait: str | None
+    #: When the next try is due, in milliseconds since 1970 by the worker's clock.
+    due: int | None = None
 
 
 class StepTable:
@@ -58,7 +60,8 @@ class StepTable:
         if step is None or not isinstance(value := step["value"], dict) or value.keys() != {FAILED}:
             return None
         failure = value[FAILED]
-        return Failure(**failure) if isinstance(failure, dict) and failure.keys() == set(Failure._fields) else None
+        is_record = isinstance(failure, dict) and failure.keys() | {"due"} == set(Failure._fields)
+        return Failure(**failure) if is_record else None
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
         """Returns the calls of `receive` and the last signal that they have returned, as loops and waits show them."""

@@ -19,6 +19,7 @@ from ._errors import Dead, Suspended, WindlassError
 from ._flows import Flows
 from ._http import in_thread
 from ._members import Addition, ContentKeys
+from ._running import running
 from ._step_calls import StepCall
 from ._step_scopes import Scope
 from ._step_table import Failure, Key, StepTable
@@ -94,6 +95,8 @@ class Steps:
         self._running = 0
         #: The steps that have no final outcome yet, and the calls of `try_step` that have not returned.
         self.undecided, self.tried = Calls(), Calls()
+        #: The turns in progress of the loops that were called in the handler's context.
+        self.loop_turns = Calls()
         self._is_waiting = self._has_ended = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
@@ -218,6 +221,10 @@ class Steps:
             advice = "open the transaction inside the function of each step, or make it read-only (psycopg, asyncpg)"
             raise RuntimeError(f"the step or wait {name!r} is inside a database transaction, and {cause}; {advice}")
         scope = self.scope()
+        if self.loop_turns and not by_save and running.get(None) is None:
+            # It would outlast its turn, and every later turn would get its value.
+            advice = "start the thread with contextvars.copy_context().run"
+            raise Dead(f"the thread of {name!r} cannot tell whether it belongs to the running loop; {advice}")
         if (may_wait or key.space == "waits") and scope.step is not None:
             advice = "wait in the handler, between its steps"
             raise RuntimeError(f"the step {scope.step!r} cannot wait for {name!r}; {advice}")

@@ -5,6 +5,8 @@ export interface Failure {
   error: string;
   /** The name of the wait before the next attempt, or null after the last one. */
   wait: string | null;
+  /** When the next attempt is due, in milliseconds since 1970 by the worker's clock. */
+  due?: number | undefined;
 }
 
 export const encodeFailure = (failure: Failure): string => JSON.stringify({ windlass_failed: failure });
@@ -13,7 +15,7 @@ export const encodeFailure = (failure: Failure): string => JSON.stringify({ wind
 export function failureIn(json: string | undefined): Failure | undefined {
   if (!json?.startsWith('{"windlass_failed":')) return undefined;
   const { windlass_failed: record, ...others } = JSON.parse(json);
-  const { failures, error, wait } = Object(record);
+  const { failures, error, wait, due } = Object(record);
   const isRecord = Number.isInteger(failures) && typeof error === "string" && (wait === null || typeof wait === "string");
-  return isRecord && Object.keys(others).length === 0 ? { failures, error, wait } : undefined;
+  return isRecord && Object.keys(others).length === 0 ? { failures, error, wait, due: Number.isInteger(due) ? due : undefined } : undefined;
 }

@@ -28,15 +28,17 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     if (attempts > 1 && operation.inside) {
       run.refuse(`${operation.label} is inside ${operation.inside.label}, but waits between its attempts, and a step cannot be suspended; move it out of the step`);
     }
-    /** The delay that the last error has asked for. */
-    let afterMs: number | undefined;
+    const backoffAfter = (failures: number): number => backoffMs * 2 ** Math.min(failures - 1, 32);
+    /** The delay after the last failure, if that was in this run. */
+    let delayMs: number | undefined;
     const record = (failures: number, error: unknown): string => {
       // These end the run, and say nothing about the step.
       if (run.job.stopReason || error instanceof Snooze || waitsForRoom(run.job, error) || hasCode(error, "stale_lease")) throw error;
       run.warn(`${operation.label} failed in attempt ${failures} of ${attempts}: ${describe(error)}`);
-      afterMs = error instanceof Retry ? error.afterMs : undefined;
+      delayMs = Math.min((error instanceof Retry ? error.afterMs : undefined) ?? backoffAfter(failures), BACKOFF_MS_MAX);
       const isLast = failures >= attempts || error instanceof Dead;
-      return encodeFailure({ failures, error: textOf(error), wait: isLast ? null : `retry-${crypto.randomUUID().slice(0, 8)}` });
+      const next = isLast ? { wait: null } : { wait: `retry-${crypto.randomUUID().slice(0, 8)}`, due: Date.now() + delayMs };
+      return encodeFailure({ failures, error: textOf(error), ...next });
     };
     for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn)); ; ) {
       const failure = failureIn(json);
@@ -47,7 +49,9 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       }
       // The failure has a wait although the step is inside another one only if the code has changed.
       if (failure && !operation.inside) {
-        await outcomeOf(run, operation, failure.wait, { timeoutMs: Math.min(afterMs ?? backoffMs * 2 ** Math.min(failure.failures - 1, 32), BACKOFF_MS_MAX) });
+        // Another step may have suspended the job first, and that time counts for this step too.
+        const leftMs = failure.due === undefined ? backoffAfter(failure.failures) : Math.max(failure.due - Date.now(), 0);
+        await outcomeOf(run, operation, failure.wait, { timeoutMs: delayMs ?? Math.min(leftMs, BACKOFF_MS_MAX) });
         run.names.free("steps", operation.inner ?? []);
       }
       json = await run.exclusiveOfWaits(operation, () => runStep(run, operation, name, work, (error) => record((failure?.failures ?? 0) + 1, error)));
