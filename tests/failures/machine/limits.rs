@@ -238,7 +238,11 @@ fn server_refuses_jobs_at_the_file_size_limit_and_then_recovers() -> Result<()> 
         ensure!(server.process().is_running()?, "the file size limit killed the server");
         refused?;
         ensure!(!account.refusals().contains_key(&ErrorCode::StoreFailed), "{:?}", account.texts());
-        ensure!(!ready(&server), "the server is ready although it refuses all jobs");
+        // The check of the free space, which runs every second, must not end the refusal.
+        for _ in 0..15 {
+            ensure!(!ready(&server), "the server is ready although it refuses all jobs");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         let confirmed = account.confirmed();
         set_limit(pid, "--fsize=unlimited:unlimited")?;
         let took =

@@ -169,6 +169,8 @@ impl<'a> Checkpointer<'a> {
     }
 
     fn note(&mut self, outcome: Result<(), CheckpointError>) {
+        let is_blocked = outcome.as_ref().is_err_and(CheckpointError::is_transient);
+        self.engine.is_checkpoint_blocked.store(is_blocked, Ordering::Relaxed);
         let Err(error) = outcome else {
             self.failures = 0;
             return;
@@ -186,7 +188,7 @@ impl<'a> Checkpointer<'a> {
             engine.fail(format!("failed to move data into sled: {damage}"));
             return;
         }
-        if error.is_transient() {
+        if is_blocked {
             engine.set_low(true, None);
         } else {
             self.failures += 1;

@@ -64,6 +64,9 @@ pub(super) struct SledEngine {
     pub(super) journal_segments: AtomicUsize,
     /// Whether a segment is prepared. A copy like `journal_segments`.
     has_reserve: AtomicBool,
+    /// Whether the last checkpoint has failed for lack of a resource. A file size limit or a disk quota does
+    /// not show in the free space.
+    pub(super) is_checkpoint_blocked: AtomicBool,
     pub(super) reserve: Reserve,
     pub(super) _lock: Lock,
 }
@@ -107,6 +110,7 @@ impl SledEngine {
             shortage: Mutex::new(None),
             journal_segments: AtomicUsize::new(0),
             has_reserve: AtomicBool::new(false),
+            is_checkpoint_blocked: AtomicBool::new(false),
             reserve: Reserve::default(),
             _lock: held,
         };
@@ -194,7 +198,8 @@ impl SledEngine {
     }
 
     pub(super) fn space(&self) -> Space {
-        if self.low.load(Ordering::Relaxed) { Space::Low } else { Space::Ample }
+        let is_low = self.low.load(Ordering::Relaxed) || self.is_checkpoint_blocked.load(Ordering::Relaxed);
+        if is_low { Space::Low } else { Space::Ample }
     }
 
     pub(super) fn room(&self) -> Room {

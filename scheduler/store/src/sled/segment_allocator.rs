@@ -121,7 +121,9 @@ fn probe(engine: &SledEngine, unprepared: Option<Unprepared>) {
     // Use hysteresis so that the state does not flap. Once new work is refused, free space must exceed the
     // threshold by one segment before work is accepted again.
     let needed = engine.low_water().saturating_add(if was_low { engine.shape.segment_bytes } else { 0 });
-    let low = unprepared.is_some() && reserve < PREPARED_SEGMENTS || free < needed;
+    let low = unprepared.is_some() && reserve < PREPARED_SEGMENTS
+        || free < needed
+        || engine.is_checkpoint_blocked.load(Ordering::Relaxed);
     let shortage = gone.or(match unprepared {
         Some(Unprepared::Failed(shortage)) if free >= needed => Some(shortage),
         _ => None,
