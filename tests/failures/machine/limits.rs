@@ -306,7 +306,8 @@ async fn fill_and_free(
         fill(&disk.at)?;
         let more = async || account.refusals().get(&ErrorCode::StoreFull).copied() > refused;
         until("producers receive StoreFull", Duration::from_secs(60), more).await?;
-        ensure!(!ready(&server), "the server is ready although it refuses all jobs");
+        // The server checks the free space once a second, so a refusal may precede that check.
+        until("the server is not ready", TIMEOUT, async || !ready(&server)).await?;
         // Confirmed jobs must still run while the disk is full.
         account.settled(TIMEOUT).await?;
         free(&disk.at)?;
