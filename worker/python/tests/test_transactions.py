@@ -24,7 +24,7 @@ from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
 from windlass_queue import Unique, Windlass, WindlassError, current_job
-from windlass_queue._statements import targets_of
+from windlass_queue._statements import Statement
 from windlass_queue.testing import windlass_server
 
 TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
@@ -648,6 +648,19 @@ def test_query_of_a_step_may_flush_earlier_changes(windlass_fake, account_sessio
     assert is_step_refused(windlass_fake, lambda: session.query(account).delete(), lambda: session.add(account()))
 
 
+@pytest.mark.parametrize("flushes", [False, True])
+def test_step_must_commit_its_change_of_an_object_that_had_changed_before(windlass_fake, account_session, flushes):
+    account, session = account_session
+
+    def renumber() -> None:
+        row.id = 3
+        if flushes:
+            session.flush()
+
+    row = account(id=2)
+    assert is_step_refused(windlass_fake, renumber, lambda: session.add(row))
+
+
 def test_writes_of_a_generator_belong_to_its_step(windlass_fake, account_session):
     account, session = account_session
     assert is_step_refused(windlass_fake, lambda: (session.query(account).delete() for _ in [1]))
@@ -669,11 +682,11 @@ def test_writes_of_a_block_that_is_rolled_back_do_not_count(windlass_fake, datab
 
 def test_writes_name_their_table():
     for statement in ('COPY "t" (a, b) FROM STDIN', "INSERT OR REPLACE INTO t VALUES (1)", "MERGE INTO t USING u"):
-        assert targets_of(statement) == {"t"}
+        assert Statement(statement).targets(set()) == {"t"}
 
 
 def is_write(statement, **options):
-    return bool(targets_of(statement, **options))
+    return bool(Statement(statement).targets(set(), **options))
 
 
 def test_definitions_are_writes_unless_they_are_temporary():

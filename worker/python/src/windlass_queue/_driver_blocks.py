@@ -1,6 +1,6 @@
-"""Finds the transactions that a handler has opened with psycopg or asyncpg, and its uncommitted writes with psycopg.
+"""Finds the transactions that a handler has opened with psycopg, psycopg2 or asyncpg, and reports its writes.
 
-The drivers have no events, so a few of their public methods are wrapped once a handler runs. Neither is imported.
+The drivers have no events, so a few of their public methods are wrapped once a handler runs. None is imported.
 """
 
 from __future__ import annotations
@@ -13,62 +13,88 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
+from . import _psycopg2_cursors, _writes
 from ._running import running
-from ._statements import has_lasting, targets_of
 
 #: The `transaction()` blocks that this thread or task has entered and not left.
 _blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", default=())
-#: The objects that the current step has changed in the present transaction of each connection.
-_written: ContextVar[dict[Any, set[str]] | None] = ContextVar("windlass_driver_writes", default=None)
-#: The connections whose present transaction a handler has begun. That of a test's fixture does not count.
-_begun: weakref.WeakSet[Any] = weakref.WeakSet()
-#: The objects that had been changed when each block of psycopg began. Its rollback undoes only the others.
-_written_before: weakref.WeakKeyDictionary[Any, set[str]] = weakref.WeakKeyDictionary()
+#: An object for the present transaction of each connection, if a handler has begun it and not a test's fixture.
+_begun: weakref.WeakKeyDictionary[Any, object] = weakref.WeakKeyDictionary()
 #: The status that libpq reports outside a transaction.
 _IDLE = 0
-#: These packages send their statements through psycopg, and are asked about their transactions directly.
+#: These packages send their statements through a driver, and are asked about their transactions directly.
 _FRAMEWORKS = ("django.", "sqlalchemy.")
 #: How many callers of a statement are searched for a framework. Tracing libraries add a few.
 _CALLERS_MAX = 10
 _lock = threading.Lock()
 
 
+class _Transaction(NamedTuple):
+    connection: Any
+    identity: object
+
+    def is_open(self) -> bool:
+        return _begun.get(self.connection) is self.identity and not _is_idle(self.connection)
+
+
+def _is_idle(connection: Any) -> bool:
+    if hasattr(connection, "is_in_transaction"):
+        return bool(connection.is_closed() or not connection.is_in_transaction())
+    return bool(connection.closed or connection.info.transaction_status == _IDLE)
+
+
 def _enter(block: Any, *_: Any, **__: Any) -> None:
     # asyncpg needs a transaction for a cursor, and SQLAlchemy starts one for every query.
     is_harmless = getattr(block, "_readonly", False) or getattr(getattr(block, "connection", None), "read_only", False)
-    if not is_harmless and not _is_called_by_framework():
+    if not is_harmless and _is_in_handler() and not _is_called_by_framework():
         _blocks.set((*_blocks.get(), block))
     if getattr(block, "_outer_transaction", False):
         _begin(block.connection)
-    if hasattr(block, "force_rollback"):
-        _written_before[block] = set((_written.get() or {}).get(block.connection, ()))
+    _savepoint("savepoint", block)
 
 
 def _leave(block: Any, error_type: object = None, *_: Any, **__: Any) -> None:
     _blocks.set(tuple(it for it in _blocks.get() if it is not block))
-    if block in _written_before and (error_type or block.force_rollback) and (written := _written.get()):
-        written[block.connection] = _written_before[block]
+    if error_type or getattr(block, "force_rollback", False):
+        _savepoint("rollback", block)
+    _savepoint("release", block)
 
 
-def _begin(connection: Any) -> None:
-    _begun.add(connection)
-    (_written.get() or {}).pop(connection, None)
+def _savepoint(verb: str, block: Any) -> None:
+    """Unlike those of asyncpg, the blocks of psycopg send their statements without a cursor."""
+    writes = _writes.current.get()
+    if writes is not None and hasattr(block, "force_rollback") and (identity := _begun.get(block.connection)):
+        writes.changes(_Transaction(block.connection, identity), _Transaction.is_open).savepoint(verb, block)
 
 
 def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
-    connection = cursor.connection
-    if connection.pgconn.transaction_status == _IDLE:
+    _send(cursor.connection, query)
+
+
+def _copy(connection: Any, table_name: str = "", *_: Any, **__: Any) -> None:
+    _send(connection, f'COPY "{table_name}" FROM STDIN')
+
+
+def _send_prepared(statement: Any, *_: Any, **__: Any) -> None:
+    _send(statement._connection, statement._query)
+
+
+def _send(connection: Any, query: object = "", *_: Any, **__: Any) -> None:
+    if _is_idle(connection):
         _begin(connection)
-    written = _written.get()
-    if (
-        written is not None
-        and connection in _begun
-        and not _is_called_by_framework()
-        and (targets := targets_of(query))
-    ):
-        written.setdefault(connection, set()).update(targets)
+    writes = _writes.current.get()
+    if writes is not None and (identity := _begun.get(connection)) and not _is_called_by_framework():
+        writes.record(_Transaction(connection, identity), _Transaction.is_open, query)
+
+
+def _begin(connection: Any) -> None:
+    _begun[connection] = object() if _is_in_handler() else None
+
+
+def _is_in_handler() -> bool:
+    return running.get(None) is not None or _writes.current.get() is not None
 
 
 def _is_called_by_framework() -> bool:
@@ -81,6 +107,7 @@ def _is_called_by_framework() -> bool:
     return False
 
 
+_ASYNCPG_QUERIES = ("executemany", "fetch", "fetchrow", "fetchval")
 #: The module, class and method to wrap, with the function that is told of its calls. Wrapped ones are removed.
 _unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
     ("psycopg", "Transaction", "__enter__", _enter),
@@ -94,11 +121,14 @@ _unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
         for name in ("Cursor", "AsyncCursor")
         for method in ("execute", "executemany", "copy", "stream")
     ),
+    *(("asyncpg", "Connection", method, _send) for method in ("execute", *_ASYNCPG_QUERIES)),
+    *(("asyncpg", "Connection", method, _copy) for method in ("copy_to_table", "copy_records_to_table")),
+    *(("asyncpg.prepared_stmt", "PreparedStatement", method, _send_prepared) for method in _ASYNCPG_QUERIES),
 ]
 
 
 def _wrap(method: Callable[..., Any], notify: Callable[..., None]) -> Callable[..., Any]:
-    """Notifies before each call in a handler. A block is reported afterwards, because entering it may fail."""
+    """Notifies before each call. A block is reported afterwards, because entering it may fail."""
 
     @contextlib.contextmanager
     def notifying(args: Any, kwargs: Any) -> Iterator[None]:
@@ -110,15 +140,11 @@ def _wrap(method: Callable[..., Any], notify: Callable[..., None]) -> Callable[.
 
     @functools.wraps(method)
     def call(*args: Any, **kwargs: Any) -> Any:
-        if running.get(None) is None:
-            return method(*args, **kwargs)
         with notifying(args, kwargs):
             return method(*args, **kwargs)
 
     @functools.wraps(method)
     async def acall(*args: Any, **kwargs: Any) -> Any:
-        if running.get(None) is None:
-            return await method(*args, **kwargs)
         with notifying(args, kwargs):
             return await method(*args, **kwargs)
 
@@ -135,28 +161,15 @@ def open_blocks() -> tuple[object, ...]:
                 if (target := getattr(sys.modules.get(module), name, None)) is not None:
                     setattr(target, method, _wrap(getattr(target, method), notify))
                     _unwrapped.remove(entry)
+                    _writes.follow_thread_pools()
+    if hasattr(sys.modules.get("psycopg2"), "connect"):
+        with _lock:
+            _observe_psycopg2()
     return _blocks.get()
 
 
-@contextlib.contextmanager
-def watching_writes() -> Iterator[Callable[[], bool]]:
-    """Yields a function that says whether the block has written something that is not committed."""
-    written: dict[Any, set[str]] = {}
-    token = _written.set(written)
-    try:
-        yield lambda: _is_uncommitted(written)
-    finally:
-        _written.reset(token)
-
-
-def has_uncommitted() -> bool:
-    """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
-    return _is_uncommitted(_written.get() or {})
-
-
-def _is_uncommitted(written: dict[Any, set[str]]) -> bool:
-    return any(has_lasting(targets) and _is_open(it) for it, targets in written.items())
-
-
-def _is_open(connection: Any) -> bool:
-    return not connection.closed and connection.pgconn.transaction_status != _IDLE
+@functools.cache
+def _observe_psycopg2() -> None:
+    if hasattr(module := sys.modules["psycopg2"], "_connect"):
+        _psycopg2_cursors.observe(module, _execute, _is_called_by_framework)
+        _writes.follow_thread_pools()

@@ -9,19 +9,19 @@ import contextlib
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
+from . import _writes
 from ._running import running
-from ._statements import has_lasting, targets_of
 
 #: The sessions and connections that have begun or continued a transaction in this thread or task.
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
-#: The objects that the function of the current step has changed in each transaction.
-_written: ContextVar[dict[Any, set[str]] | None] = ContextVar("windlass_sqlalchemy_writes", default=None)
-#: The sessions that had unflushed changes before the current step. A mere query of the step may flush those.
-_dirty_before: ContextVar[tuple[Any, ...]] = ContextVar("windlass_sqlalchemy_dirty", default=())
+#: The unflushed changes from before the current step. A mere query of the step may flush those.
+_changes_before: ContextVar[Container[object]] = ContextVar("windlass_sqlalchemy_changes", default=())
+#: The session whose last flush in the current step had only such changes.
+_flushing_earlier: ContextVar[Any] = ContextVar("windlass_sqlalchemy_flush", default=None)
 #: The sessions and connections whose present transaction any handler has begun. A `scoped_session` outlives a job.
 _of_handlers: weakref.WeakSet[Any] = weakref.WeakSet()
 _lock = threading.Lock()
@@ -45,35 +45,26 @@ def _is_autocommit(block: Any) -> bool:
 
 
 @contextlib.contextmanager
-def watching_writes() -> Iterator[Callable[[], bool]]:
-    """Yields a function that says whether the block has written something that is not committed.
+def watching_objects() -> Iterator[Callable[[], bool]]:
+    """Yields a function that says whether the block has changed objects of a session without flushing them.
 
     It must follow `open_blocks`. Transactions that began outside any handler, such as that of a test, do not count.
     """
-    written: dict[Any, set[str]] = {}
-    unflushed, token = _count_unflushed(), _written.set(written)
-    dirty_token = _dirty_before.set(tuple(filter(_unflushed_of, _sessions())))
+    token = _changes_before.set(before := dict(_changes_in(_sessions())))
+    flush_token = _flushing_earlier.set(None)
     try:
-        yield lambda: _is_uncommitted(written) or _count_unflushed() > unflushed
+        yield lambda: any(change not in before for change, _ in _changes_in(_sessions()))
     finally:
-        _written.reset(token)
-        _dirty_before.reset(dirty_token)
-
-
-def has_uncommitted() -> bool:
-    """Returns whether the innermost `watching_writes` has seen a write that is not committed."""
-    return _is_uncommitted(_written.get() or {}) or _count_unflushed() > 0
-
-
-def _is_uncommitted(written: dict[Any, set[str]]) -> bool:
-    return any(has_lasting(targets) and _is_open(it) for it, targets in written.items())
+        _changes_before.reset(token)
+        _flushing_earlier.reset(flush_token)
 
 
 def _is_open(transaction: Any) -> bool:
     """The application may have committed through the driver, which SQLAlchemy does not notice."""
-    if not transaction.is_active:
+    if transaction is None or not transaction.is_active or transaction.connection.invalidated:
         return False
-    driver = getattr(transaction.connection.connection, "driver_connection", None)
+    # Another thread may close the connection meanwhile, after which its public attribute raises.
+    driver = getattr(transaction.connection._dbapi_connection, "driver_connection", None)
     is_idle = getattr(getattr(driver, "info", None), "transaction_status", None) == 0
     return not is_idle and getattr(driver, "in_transaction", None) is not False
 
@@ -82,29 +73,38 @@ def _sessions() -> list[Any]:
     return [it for owner in _begun.get() if hasattr(it := owner(), "is_modified")]
 
 
-def _unflushed_of(session: Any) -> int:
-    return len(session.new) + len(session.deleted) + sum(1 for it in session.dirty if session.is_modified(it))
+def _changes_in(sessions: Iterable[Any]) -> Iterator[tuple[object, object]]:
+    """Yields the identity of each unflushed change, with the objects that must be kept for it to stay unique."""
+    for session in sessions:
+        yield from ((id(it), it) for it in (*session.new, *session.deleted))
+        for instance in (*session.new, *session.dirty):
+            state = sys.modules["sqlalchemy"].inspect(instance)
+            for name in list(state.committed_state):
+                added, _, deleted = state.attrs[name].history
+                for is_added, values in enumerate((deleted, added)):
+                    yield from (((id(instance), name, is_added, id(it)), (instance, it)) for it in values or ())
 
 
-def _count_unflushed() -> int:
-    return sum(map(_unflushed_of, _sessions()))
+def _record_flush(session: Any, *_: Any) -> None:
+    if before := _changes_before.get():
+        _flushing_earlier.set(session if all(change in before for change, _ in _changes_in([session])) else None)
 
 
 def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
-    if (written := _written.get()) is None or not hasattr(connection, "get_transaction"):
+    if (writes := _writes.current.get()) is None or not hasattr(connection, "get_transaction"):
         return
-    if any(getattr(session, "_flushing", False) for session in _dirty_before.get()):
-        return
-    # Other databases, such as MySQL, commit a definition by themselves.
-    if not (targets := targets_of(statement, with_definitions=connection.dialect.name in ("postgresql", "sqlite"))):
+    if getattr(_flushing_earlier.get(), "_flushing", False):
         return
     # SQLAlchemy keeps a transaction object in autocommit mode too.
     driver = getattr(connection.connection, "dbapi_connection", None)
     is_autocommit = getattr(driver, "autocommit", None) is True or getattr(driver, "in_transaction", None) is False
     is_autocommit = is_autocommit or getattr(connection, "_is_autocommit_isolation", bool)()
     transaction = connection.get_transaction()
-    if transaction is not None and not is_autocommit and connection in _of_handlers:
-        written.setdefault(transaction, set()).update(targets)
+    is_counted = transaction is not None and not is_autocommit and connection in _of_handlers
+    # Other databases, such as MySQL, commit a definition by themselves.
+    with_definitions = connection.dialect.name in ("postgresql", "sqlite")
+    # A statement that does not count may still create a temporary table.
+    writes.record(transaction if is_counted else None, _is_open, statement, with_definitions=with_definitions)
 
 
 def _listen() -> None:
@@ -113,7 +113,9 @@ def _listen() -> None:
             # Another thread may still be importing the modules.
             target = getattr(sys.modules.get(module), name, None)
             if target is not None and (listen := getattr(sys.modules.get("sqlalchemy.event"), "listen", None)):
-                listen(target, event, listener)
+                # The application's own listeners may change objects before a flush.
+                listen(target, event, listener, **({"insert": True} if listener is _record_flush else {}))
+                _writes.follow_thread_pools()
                 _unwatched.remove((module, name, event, listener))
 
 
@@ -121,7 +123,7 @@ def _record(owner: Any, transaction: Any = None) -> None:
     # A flush has an inner transaction, and the outer one may be that of a test.
     if getattr(transaction, "parent", None) is not None:
         return
-    if running.get(None) is None:
+    if running.get(None) is None and _writes.current.get() is None:
         _of_handlers.discard(owner)
     else:
         _of_handlers.add(owner)
@@ -139,6 +141,7 @@ _unwatched: list[tuple[str, str, str, Callable[..., None]]] = [
     ("sqlalchemy", "Engine", "begin", _record),
     ("sqlalchemy", "Engine", "after_cursor_execute", _record_write),
     ("sqlalchemy.orm", "Session", "after_transaction_create", _record),
+    ("sqlalchemy.orm", "Session", "before_flush", _record_flush),
     ("sqlalchemy.orm", "Session", "after_attach", _record_use),
     ("sqlalchemy.orm", "Session", "loaded_as_persistent", _record_use),
 ]

@@ -1,25 +1,22 @@
-"""Guesses whether an SQL statement writes. A function that writes inside a `SELECT` cannot be recognised."""
+"""Guesses from the text of an SQL statement what it writes."""
 
 from __future__ import annotations
 
 import re
-import weakref
 from collections.abc import Iterable
-
-from ._running import running
 
 #: Text that is not part of the statement's own words: strings, quoted names and comments. Each may lack its end.
 _SKIPPED = re.compile(r"""'[^']*'?|"[^"]*"?|--[^\n]*|/\*.*?(?:\*/|\Z)""", re.DOTALL)
 #: A verb at the start of a statement, or inside or after a `WITH` clause. `replace(...)` is also a function.
 _WRITE = re.compile(
-    r"(?:^|;) ?(?:insert|update|delete|merge|replace|truncate|call|do|copy [^ (]+ ?(?:\([^)]*\) ?)?from)\b"
+    r"(?:^|;) ?(?:insert|update|delete|merge|replace|truncate|call|do|notify|copy [^ (]+ ?(?:\([^)]*\) ?)?from)\b"
     r"|[()] ?(?:insert into|delete from|merge into|update [^;()]*?\bset)\b"
 )
 _TEMPORARY = r"(?:local |global )?temp(?:orary)? "
 _NAME = r'[\w$".]+'
 _NAMES = rf"{_NAME}(?: ?, ?{_NAME})*"
 #: The tables of a match of `_WRITE`.
-_WRITTEN = re.compile(rf"[;() ]*(?!call|do)\w+ (?:(?:or \w+|ignore|into|from|table|only) )*({_NAMES})")
+_WRITTEN = re.compile(rf"[;() ]*(?!call|do|notify)\w+ (?:(?:or \w+|ignore|into|from|table|only) )*({_NAMES})")
 #: A statement that defines or refreshes a lasting object.
 _DEFINITION = re.compile(
     rf"(?:^|;) ?(?:create (?!(?:or replace )?{_TEMPORARY}|(?:unique )?index\b)|select [^;]*?\binto (?!{_TEMPORARY})"
@@ -31,58 +28,86 @@ _CREATE_TEMPORARY = re.compile(
 )
 _CREATE_INDEX = re.compile(rf"(?:^|;) ?create (?:unique )?index (?:({_NAME}) )*?on (?:only )?({_NAME})")
 _DROP_OR_ALTER = re.compile(rf"(?:^|;) ?(?:drop \w+|alter table) (?:if exists )?(?:only )?({_NAMES})")
-#: How much of a statement is examined, in characters. The rest of a long one is nearly always data.
-_EXAMINED_MAX = 4096
+#: The functions of PostgreSQL whose effect a rollback undoes.
+_WRITING_FUNCTION = re.compile(r"\b(?:pg_notify|lo_(?:from_bytea|put|create?|import|unlink)) ?\(")
+#: A query that begins with the call of a function, which is how a function that writes is usually called.
+_FUNCTION = re.compile(rf"select (?:\* from )?({_NAME}) ?\(")
+_HARMLESS_FUNCTION = re.compile(
+    r"count|sum|min|max|avg|exists|distinct|coalesce|cast|now|nextval|version|unnest|generate_series|set_config"
+    r"|(?:pg|current|jsonb?|array|string|date|to|row)_.*"
+)
+_SAVEPOINT = re.compile(rf"(savepoint|release|rollback)(?: to)?(?: savepoint)? ({_NAME}) ?;?")
+#: If this many characters at the start show a write, the rest is not examined. It is nearly always data.
+_HEAD = 4096
 #: Stands for the target of a write that counts whatever its name is.
 _UNNAMED = "*"
 
-#: The names of the temporary objects that each running job has created.
-_temporary: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDictionary()
+
+class Statement:
+    """Accepts text, bytes and the composed statements of psycopg."""
+
+    def __init__(self, statement: object) -> None:
+        self._text = _text_of(statement)
+        self._head = _words_of(self._text[:_HEAD])
+
+    def targets(self, temporary: set[str], *, with_definitions: bool = True) -> set[str]:
+        """Returns the objects that it changes, for `has_lasting`. Those that it creates are added to `temporary`."""
+        is_whole = len(self._text) <= _HEAD
+        if is_whole or ((first := _WRITTEN.match(self._head)) and _is_lasting_write(first, temporary)):
+            return _targets_in(self._head, temporary, with_definitions)
+        return _targets_in(_words_of(self._text), temporary, with_definitions)
+
+    def function(self) -> str | None:
+        """Returns a function that it calls, and that may write."""
+        found = _FUNCTION.match(self._head)
+        return found[1] if found and not _HARMLESS_FUNCTION.fullmatch(found[1]) else None
+
+    def savepoint(self) -> tuple[str, str] | None:
+        """Returns its first word and the name, if it sets, releases or returns to a savepoint."""
+        found = _SAVEPOINT.fullmatch(self._head)
+        return (found[1], _unquoted(found[2])) if found else None
 
 
-def targets_of(statement: object, *, with_definitions: bool = True) -> set[str]:
-    """Returns the objects that a statement changes, for `has_lasting`, and records the temporary ones."""
-    words = _words_of(statement)
-    temporary = _temporary_names()
+def _is_lasting_write(found: re.Match[str], temporary: set[str]) -> bool:
+    return bool(_WRITE.match(found.string)) and has_lasting([_unquoted(found[1])], temporary)
+
+
+def _targets_in(words: str, temporary: set[str], with_definitions: bool) -> set[str]:
     temporary.update(map(_unquoted, _CREATE_TEMPORARY.findall(words)))
     writes = (_WRITTEN.match(words, it.start()) for it in _WRITE.finditer(words))
     targets = {_unquoted(name) for it in writes for name in (it[1] if it else _UNNAMED).split(",")}
     if not with_definitions:
         return targets
-    if _DEFINITION.search(words):
+    if _DEFINITION.search(words) or _WRITING_FUNCTION.search(words):
         targets.add(_UNNAMED)
     for index, table in _CREATE_INDEX.findall(words):
-        if has_lasting([_unquoted(table)]):
+        if has_lasting([_unquoted(table)], temporary):
             targets.add(_UNNAMED)
         else:
             temporary.add(_unquoted(index))
     return targets | {_unquoted(name) for names in _DROP_OR_ALTER.findall(words) for name in names.split(",")}
 
 
-def has_lasting(targets: Iterable[str]) -> bool:
+def has_lasting(targets: Iterable[str], temporary: set[str]) -> bool:
     """Ask as late as possible, because `DROP TABLE IF EXISTS t` often precedes `CREATE TEMP TABLE t`."""
-    return any(it.removeprefix("temp.") not in _temporary_names() and not it.startswith("pg_temp.") for it in targets)
-
-
-def _temporary_names() -> set[str]:
-    jobs, _ = running.get(((), False))
-    return _temporary.setdefault(jobs[0], set()) if jobs else set()
+    return any(it.removeprefix("temp.") not in temporary and not it.startswith("pg_temp.") for it in list(targets))
 
 
 def _unquoted(name: str) -> str:
     return name.strip().replace('"', "")
 
 
-def _words_of(statement: object) -> str:
-    """Accepts text, bytes and the composed statements of psycopg."""
+def _text_of(statement: object) -> str:
     if isinstance(statement, bytes):
-        statement = statement[:_EXAMINED_MAX].decode(errors="replace")
-    elif not isinstance(statement, str):
-        try:
-            statement = statement.as_string(None)  # type: ignore[attr-defined]
-        except (AttributeError, TypeError, ValueError):
-            return ""
-    return " ".join(_SKIPPED.sub(_masked, str(statement)[:_EXAMINED_MAX]).lower().split())
+        return statement.decode(errors="replace")
+    try:
+        return statement if isinstance(statement, str) else str(statement.as_string(None))  # type: ignore[attr-defined]
+    except (AttributeError, TypeError, ValueError):
+        return ""
+
+
+def _words_of(text: str) -> str:
+    return " ".join(_SKIPPED.sub(_masked, text).lower().split())
 
 
 def _masked(found: re.Match[str]) -> str:

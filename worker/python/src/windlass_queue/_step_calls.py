@@ -70,7 +70,7 @@ class StepCall:
     def _calling(self) -> Iterator[None]:
         self._steps.raised.discard(self._name)
         try:
-            with self._scope.entered(), ending_forks(), watching_writes() as is_uncommitted:
+            with self._scope.entered(), ending_forks(), watching_writes() as writes:
                 yield
         except Exception as error:
             # The next call of the function passes its inner steps again.
@@ -83,9 +83,7 @@ class StepCall:
         else:
             # Later runs skip the function, so a step must not be saved while a part of its work is undone.
             check_none_dropped(self._steps.job)
-            if is_uncommitted():
-                cause = "a rollback would undo its work, but not the record that it is done"
-                raise Dead(f"the step {self._name!r} has not committed its writes, and {cause}; commit in its function")
+            writes.check_committed(self._steps.job.kind, f"the step {self._name!r}")
 
     def _run_generators(self) -> None:
         """The errors and writes of a generator in the value count as those of the function."""

@@ -110,11 +110,9 @@ class Loop:
     def _calling(self, scope: Scope) -> Iterator[None]:
         # Loops may run side by side in plain threads, which have no context to pass on.
         counted = contextlib.nullcontext() if running.get(None) is None else self._steps.loop_turns.one()
-        with counted, scope.entered(), watching_writes() as is_uncommitted:
+        with counted, scope.entered(), watching_writes() as writes:
             yield
-        if is_uncommitted():
-            cause = "a rollback would undo its work, but not the saved state"
-            raise Dead(f"a turn of {self._name!r} has not committed its writes, and {cause}; commit in its function")
+        writes.check_committed(self._steps.job.kind, f"a turn of {self._name!r}")
 
     def _is_active(self, scope: Scope) -> bool:
         """A step that is saved after the end of its turn would pass for a step of the next turn."""

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, TypeVar
 
-from . import _transaction
+from . import _transaction, _writes
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError
 from ._flows import Flows
@@ -178,7 +178,7 @@ class Steps:
 
     def save(self, name: str, value: object) -> None:
         with self.claim(Key("steps", name), by_save=True), self.turn():
-            if _transaction.has_uncommitted():
+            if (writes := _writes.current.get()) and writes.are_uncommitted(self.job.kind, f"save({name!r})"):
                 cause = "a rollback would undo them, but not the saved value"
                 raise RuntimeError(f"save({name!r}) follows writes that are not committed, and {cause}; commit first")
             self.load()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
-from . import _driver_blocks, _sqlalchemy_blocks
+from . import _driver_blocks, _sqlalchemy_blocks, _writes
 from ._errors import WindlassError
 from ._headers import with_namespace
 from ._imports import ImportWatcher
@@ -71,6 +71,12 @@ class InsertedByCaller(CustomTransaction):
 find_current: Callable[[], object] | None = None
 
 
+def observe_drivers() -> None:
+    """Precedes the import of the application, which may open connections that could not be observed later."""
+    _late_drivers.start()
+    _list_open_in_drivers()
+
+
 def list_open() -> Sequence[object]:
     """Returns an object for each transaction that the application has explicitly opened in this thread or task."""
     _late_drivers.start()
@@ -93,19 +99,15 @@ def _list_open_in_drivers() -> Sequence[object]:
     return [*_sqlalchemy_blocks.open_blocks(), *_driver_blocks.open_blocks()]
 
 
-_late_drivers = ImportWatcher({"asyncpg", "psycopg", "sqlalchemy", "sqlalchemy.orm"}, _list_open_in_drivers)
+_late_drivers = ImportWatcher({"asyncpg", "psycopg", "psycopg2", "sqlalchemy", "sqlalchemy.orm"}, _list_open_in_drivers)
 
 
 @contextmanager
-def watching_writes() -> Iterator[Callable[[], bool]]:
-    """Yields a function that says whether the block has written something to a database without committing it."""
-    with _sqlalchemy_blocks.watching_writes() as in_sqlalchemy, _driver_blocks.watching_writes() as in_driver:
-        yield lambda: in_sqlalchemy() or in_driver()
-
-
-def has_uncommitted() -> bool:
-    """Returns whether the running step, turn or handler has written something that is not committed."""
-    return _sqlalchemy_blocks.has_uncommitted() or _driver_blocks.has_uncommitted()
+def watching_writes() -> Iterator[_writes.Writes]:
+    """Records what the block writes to databases."""
+    with _writes.watching(_writes.current.get()) as writes, _sqlalchemy_blocks.watching_objects() as has_unflushed:
+        writes.has_unflushed = has_unflushed
+        yield writes
 
 
 def resolve(tx: object) -> object:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from .._app import Windlass
+from .._transaction import observe_drivers
 from .options import WorkerOptions
 from .targets import TargetError, configure_logging, load
 
@@ -37,6 +38,7 @@ def load_application(plan: Plan) -> list[Windlass]:
     _reset_signals()
     # A spawned process has `spawn` as its default, but handlers expect that of the platform.
     multiprocessing.set_start_method(None, force=True)
+    observe_drivers()
     try:
         apps = load(plan.targets)
     except TargetError as error:
