@@ -20,7 +20,7 @@ const deploy = (version: number) => [
     await job.sleep("grace", "4d");
     await job.step("close", () => mail(user, "goodbye"));
     return "closed";
-  }),
+  }, { unwind: true }),
 ];
 
 await using server = await startServer();

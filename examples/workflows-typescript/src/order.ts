@@ -40,7 +40,7 @@ const handler = fulfil.handle(async ({ order, address }, job) => {
   }
   await undo();
   return "refunded";
-});
+}, { unwind: true });
 
 await using server = await startServer();
 

@@ -64,10 +64,22 @@ export interface JobContext extends Job, FlowMethods {
   readonly stopping: AbortSignal;
 }
 
-/** The options of {@link JobType.handle}. */
+/** The options that {@link JobType.handle} and {@link JobType.handleMany} share. */
 export interface HandlerOptions {
   /** Runs each call in a process that runs nothing else meanwhile. Defaults to the option `isolate` of `work`. */
   isolate?: boolean | undefined;
+}
+
+/** The options of {@link JobType.handle}. */
+export interface SingleOptions extends HandlerOptions {
+  /**
+   * Makes steps and waits reject with {@link RunEnded} when the run ends before the handler, as at a suspension. `finally` blocks
+   * and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run too.
+   *
+   * Otherwise those promises never settle. If the option is absent and the function's own text has `finally` or `using`, that is
+   * logged once, and a stopping worker lets the handler go on instead of releasing the job between two steps.
+   */
+  unwind?: boolean | undefined;
 }
 
 /** The options of {@link JobType.handleMany}. */
@@ -104,7 +116,15 @@ export interface ManyLimits {
 /** @internal */
 export interface Supervisor {
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
-  supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown>;
+  supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown>;
+}
+
+/** @internal What becomes of a handler's `finally` blocks if its run ends first. */
+export interface Cleanup {
+  unwinds: boolean;
+  /** Whether the function seems to have such a block, and the application has not chosen. */
+  mayBeSkipped: boolean;
+  hasWarned?: boolean;
 }
 
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
@@ -118,17 +138,21 @@ export class Handler {
   readonly isolate: boolean | undefined;
   readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
   readonly #hasDefaultPayload: boolean;
+  readonly #cleanup: Cleanup;
 
   /** @internal */
-  constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions) {
+  constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions & SingleOptions) {
     if (typeof run !== "function") throw new TypeError(`the handler of ${source.kinds[0]} must be a function`);
     this.source = source;
-    checkKeys(`${method}()`, options, method === "handle" ? ["isolate"] : ["maxJobs", "maxWait", "concurrency", "isolate"]);
+    checkKeys(`${method}()`, options, method === "handle" ? ["isolate", "unwind"] : ["maxJobs", "maxWait", "concurrency", "isolate"]);
     this.many = method === "handle" ? undefined : manyLimits(options);
     this.isolate = options.isolate === undefined ? undefined : flag("isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
+    const text = Function.prototype.toString.call(run);
+    const mayBeSkipped = options.unwind === undefined && /\bfinally\s*\{|\busing\s+[\w$]+\s*=/.test(text);
+    this.#cleanup = { unwinds: flag("unwind", options.unwind ?? false), mayBeSkipped };
     // A length of 0 means a default value, unless the function has no parameters or passes them on with `...`.
-    this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(Function.prototype.toString.call(run));
+    this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(text);
   }
 
   /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
@@ -154,7 +178,7 @@ export class Handler {
     if (this.many) return wrap(aroundMany, [...jobs], runMany);
     // An absent payload arrives as null, to which a default value would not apply.
     const payload = payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
-    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0])));
+    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#cleanup));
   }
 }
 

@@ -3,7 +3,7 @@
 import { brand } from "./brand.js";
 import { checkKeys, noMoreOptions, text, trimmedName } from "./check.js";
 import { type HandleType, JobHandle } from "./handle.js";
-import { Handler, type HandlerOptions, type JobContext, type ManyOptions, type Source } from "./handler.js";
+import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
 import { byteLength, type JsonOptions, toJson } from "./json.js";
 import { checkUniquePaths } from "./limits.js";
 import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
@@ -100,8 +100,8 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * timer or function, also inside an array, plain object, `Map`, `Set` or instance of a class without methods. A promise that is
    * the whole return value is awaited.
    */
-  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options?: HandlerOptions): Handler;
-  handle(run: (payload: never, job: never) => unknown, options: HandlerOptions = {}, extra?: unknown): Handler {
+  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options?: SingleOptions): Handler;
+  handle(run: (payload: never, job: never) => unknown, options: SingleOptions = {}, extra?: unknown): Handler {
     noMoreOptions("handle(run, options)", extra);
     return new Handler(this.source, run, "handle", options);
   }

@@ -100,3 +100,18 @@ export function errorIn(returned: unknown): Error | undefined {
   if (typeof returned !== "function" || !(returned === Error || returned.prototype instanceof Error)) return undefined;
   return new TypeError(`the handler returned the class ${returned.name}; write new ${returned.name}(…)`);
 }
+
+/**
+ * With the option `unwind` of `handle`, steps and waits reject with this error when the run has ended: the job was suspended or
+ * compensated, the worker is stopping, or a step was misused. Nothing has failed, so a `catch` block should throw it again.
+ * Whatever the handler does, no further step runs, and the job's outcome stays the same.
+ */
+export class RunEnded extends Error {
+  static { brand(this, "RunEnded"); }
+  /** The name of the error's class. */
+  override name = "RunEnded";
+
+  constructor() {
+    super("this run of the handler has ended");
+  }
+}

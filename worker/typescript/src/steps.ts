@@ -86,9 +86,8 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  * The methods with which a handler saves its progress, and waits without holding a slot. After a wait or a crash the handler
  * begins again from the top, and the steps that have finished return their saved values. A name has 1 to 128 bytes.
  *
- * - **A suspension ends the run.** The promise of the wait never settles, so `catch` and `finally` blocks around it do not run:
- *   hold no lock or connection across a wait. `job.signal` is aborted, the slot is free, and a stopping worker does not wait for
- *   the job.
+ * - **A suspension ends the run.** With the option `unwind` of `handle`, the wait rejects with {@link RunEnded}. Without it, the
+ *   promise never settles, so `catch` and `finally` blocks around it do not run. `job.signal` is aborted, and the slot is free.
  * - **Do not race a wait against a timer.** The job is suspended, while the code after the race still runs.
  * - **Steps may run concurrently,** as with `Promise.all`. A wait lets the running steps finish first, and so does a failure.
  *   `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler catches the error.
@@ -197,8 +196,8 @@ export interface FlowMethods {
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
   /**
    * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the run after a
-   * cancellation it calls `undo` and never settles: the job then ends as cancelled, or the attempt fails with the error of
-   * `undo`. Neither the code after this call nor a `catch` or `finally` block runs.
+   * cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails with the error of
+   * `undo`. The run ends as at a suspension.
    *
    * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A list of
    * compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step whose name the

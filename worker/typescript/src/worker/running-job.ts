@@ -1,7 +1,7 @@
 // A job from its delivery until its outcome is known.
 
 import { noOptions } from "../check.js";
-import type { Job, JobContext, Supervisor } from "../handler.js";
+import type { Cleanup, Job, JobContext, Supervisor } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
 import type { Producer } from "../producer.js";
@@ -15,6 +15,7 @@ import * as stepMethods from "./steps.js";
 import { StepRun } from "./steps/run.js";
 import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
+import { UNWIND_MS, Unwinding } from "./unwinding.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
@@ -61,6 +62,8 @@ export class RunningJob implements JobContext, Supervisor {
   hasAdvanced = false;
   /** Whether this run has enqueued or published something since it last advanced. */
   hasEnqueued = false;
+  /** Set if the running handler has the option `unwind`. */
+  unwinding: Unwinding | undefined;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
@@ -76,7 +79,7 @@ export class RunningJob implements JobContext, Supervisor {
   #hasReturned = false;
   #hasEnded = false;
   /** Set once a handler of single jobs runs. */
-  #run: { producer: Producer; end(ending: Ending): void } | undefined;
+  #run: { producer: Producer; cleanup: Cleanup; end(ending: Ending): void } | undefined;
   #steps: StepRun | undefined;
   #interruption: Ending | undefined;
 
@@ -128,8 +131,9 @@ export class RunningJob implements JobContext, Supervisor {
     return this.mayBeCutShort || this.#hasThrownStopReason;
   }
 
-  get isWorkerStopping(): boolean {
-    return this.#isWorkerStopping;
+  /** Whether the worker is stopping, and can end the run between two steps without skipping a `finally` block. */
+  get shouldBeReleased(): boolean {
+    return this.#isWorkerStopping && !this.#run?.cleanup.mayBeSkipped;
   }
 
   get hasStarted(): boolean {
@@ -261,20 +265,41 @@ export class RunningJob implements JobContext, Supervisor {
     return method as JobContext[Name];
   }
 
-  supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown> {
+  supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const end = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
+      const settle = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
       // A hook may call `next()` again.
-      if (this.#interruption) return end(this.#interruption);
-      this.#steps = undefined;
-      this.#run = { producer, end };
-      const onReturn = (result: unknown): void => {
-        if (this.isSuspended) producer.log("warn", `the handler of job ${this.id} (${this.kind}) went on after the job was suspended; do not use a wait in Promise.race`);
-        if (this.#steps) this.#steps.finish(true).then(() => resolve(result), reject);
-        else resolve(result);
+      if (this.#interruption) return settle(this.#interruption);
+      const unwinding = cleanup.unwinds ? new Unwinding() : undefined;
+      let isRunning = true;
+      let timer: NodeJS.Timeout | undefined;
+      const end = (ending: Ending): void => {
+        if (isRunning) this.#warnOfSkippedCleanup(producer, cleanup);
+        if (!unwinding || !isRunning) return settle(ending);
+        unwinding.begin();
+        timer = setTimeout(settle, UNWIND_MS, ending);
       };
-      run().then(onReturn, (error) => (this.#steps ? this.#steps.finish(false).then(() => reject(error)) : reject(error)));
+      [this.#steps, this.unwinding, this.#run] = [undefined, unwinding, { producer, cleanup, end }];
+      const onEnd = (hasReturned: boolean, conclude: () => void): void => {
+        isRunning = false;
+        clearTimeout(timer);
+        // Other branches of a `Promise.all` may still hold something.
+        unwinding?.begin();
+        const advice = unwinding ? "throw RunEnded again where it is caught" : "do not use a wait in Promise.race";
+        if (hasReturned && this.isSuspended) producer.log("warn", `the handler of job ${this.id} (${this.kind}) went on after the job was suspended; ${advice}`);
+        if (this.#interruption) settle(this.#interruption);
+        else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
+        else conclude();
+      };
+      run().then((result) => onEnd(true, () => resolve(result)), (error) => onEnd(false, () => reject(error)));
     });
+  }
+
+  #warnOfSkippedCleanup(producer: Producer, cleanup: Cleanup): void {
+    if (!cleanup.mayBeSkipped || cleanup.hasWarned) return;
+    cleanup.hasWarned = true;
+    const advice = "pass { unwind: true } to handle(), or { unwind: false } if it holds no lock or connection there";
+    producer.log("warn", `a run of ${this.kind} has ended at a step or wait, which skips the finally blocks around it; ${advice}`);
   }
 
   /** Ends the run with this error, without waiting for the handler. */
@@ -288,7 +313,8 @@ export class RunningJob implements JobContext, Supervisor {
   }
 
   #endRun(ending: Ending): void {
-    this.#interruption ??= ending;
+    if (this.#interruption) return;
+    this.#interruption = ending;
     this.#run?.end(ending);
   }
 

@@ -19,6 +19,8 @@ export interface Operation extends Place {
   label: string;
   /** Whether a step inside this one has thrown the job's reason to stop. */
   wasStopped?: boolean;
+  /** Whether the run has ended during a step inside this one, so that the function has not done all of its work. */
+  wasAbandoned?: boolean;
   /** Whether this is a `tryStep` whose last attempt has failed. */
   hasFailed?: boolean;
   /** The names of the steps inside this one, at any depth. */

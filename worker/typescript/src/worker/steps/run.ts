@@ -11,6 +11,7 @@ import type { RunningJob } from "../running-job.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
 import { LeaseLost } from "../stop-reasons.js";
 import { mayBeInTransaction } from "../transactions.js";
+import { never } from "../unwinding.js";
 import { watch } from "../watched-promise.js";
 import { Names, type Turn } from "./names.js";
 import { currentPlace, type Operation, type Place } from "./place.js";
@@ -18,9 +19,6 @@ import { UnreadSignals } from "./stored-series.js";
 import { StepValues, type Table } from "./values.js";
 
 export type { Operation };
-
-/** Each call returns a new promise, so that the handler that awaits it can be garbage-collected. */
-const never = (): Promise<never> => new Promise(() => {});
 
 /** Unwinds an operation after the run has ended. The handler never sees it. */
 export const RUN_HAS_ENDED = Symbol("the run has ended");
@@ -75,20 +73,20 @@ export class StepRun {
     this.onCancelState = job.headers[ON_CANCEL_HEADER];
   }
 
-  /** Runs a call of the handler. The promise never settles if the run ends first. */
+  /** Runs a call of the handler. The promise is abandoned if the run ends first. */
   begin<Value>(method: string, name: string | undefined, run: (operation: Operation) => Promise<Value>): Promise<Value> {
     const operation: Operation = { method, label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`, ...this.#place() };
     if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
       this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
     }
-    if (this.#isOver(operation)) return never();
+    if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
     this.#unawaited.add(operation);
     const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
     const settle = (): boolean => this.#pending.delete(operation);
     this.#pending.set(operation, work.then(settle, settle));
     const outcome = work.then(
-      (value) => (this.#isHidden(operation) ? never() : value),
-      (error) => (error === RUN_HAS_ENDED || this.#isHidden(operation) ? never() : Promise.reject(error)),
+      (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
+      (error) => (error === RUN_HAS_ENDED || this.#isHidden(operation) ? this.#abandon(operation) : Promise.reject(error)),
     );
     return watch(outcome, () => this.#unawaited.delete(operation));
   }
@@ -125,7 +123,7 @@ export class StepRun {
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
     this.job.throwIfStopped();
     // A step inside another one is part of work that has already begun.
-    if (this.job.isWorkerStopping && !operation.inside) {
+    if (this.job.shouldBeReleased && !operation.inside) {
       this.#isReleasing = true;
       throw WORKER_IS_STOPPING;
     }
@@ -173,7 +171,7 @@ export class StepRun {
     do await Promise.all(earlier()).then(() => nextTurn());
     while (earlier().length > 0);
     this.checkMayWait(operation);
-    if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which would never end; wait between transactions`);
+    if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
     return this.withGateClosed(this.track(operation, send()));
   }
 
@@ -257,6 +255,11 @@ export class StepRun {
     await this.finish(false);
     this.job.interrupt(error);
     throw RUN_HAS_ENDED;
+  }
+
+  #abandon({ inside }: Operation, isNew = false): Promise<never> {
+    for (let outer = inside; outer; outer = outer.inside) outer.wasAbandoned = true;
+    return this.job.unwinding?.abandon(isNew) ?? never();
   }
 
   #place(): Place {

@@ -9,7 +9,7 @@ import type { Forget } from "../step-backend.js";
 import { mayBeInTransaction, watchStep } from "../transactions.js";
 import { failureIn } from "./failure.js";
 import type { Turn } from "./names.js";
-import type { Operation, StepRun } from "./run.js";
+import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
 import type { Known } from "./values.js";
 
 export function step(run: StepRun, name: string, work: () => unknown): Promise<unknown> {
@@ -81,9 +81,10 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
     // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
     value = await run.within(operation, { inside: operation }, async () => work());
   } catch (error) {
-    if (!onError) throw error;
+    if (!onError || operation.wasAbandoned) throw error;
     json = onError(error);
   }
+  if (operation.wasAbandoned) throw RUN_HAS_ENDED;
   if (json === undefined) checkTransactions();
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();

@@ -1,0 +1,32 @@
+// Ends a handler whose run is over by throwing into it, so that it releases its locks and connections.
+
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { RunEnded } from "../outcomes.js";
+
+/** How long the end of a run waits for the handler to clean up. */
+export const UNWIND_MS = 5_000;
+
+/** Each call returns a new promise, so that the handler that awaits it can be garbage-collected. */
+export const never = (): Promise<never> => new Promise(() => {});
+
+/** One call of a handler that has the option `unwind`. */
+export class Unwinding {
+  #begin = (): void => {};
+  readonly #begun = new Promise<void>((resolve) => (this.#begin = resolve));
+  #deadline = Infinity;
+
+  /** Returns the promise for a step or wait that will have no outcome in this run. `isNew` means that it has not begun. */
+  async abandon(isNew: boolean): Promise<never> {
+    await this.#begun;
+    // A handler that catches every error and tries again must neither block the event loop nor go on for ever.
+    await nextTurn();
+    if (isNew && performance.now() > this.#deadline) return never();
+    throw new RunEnded();
+  }
+
+  /** Rejects those promises. */
+  begin(): void {
+    this.#deadline = Math.min(this.#deadline, performance.now() + UNWIND_MS);
+    this.#begin();
+  }
+}
