@@ -27,10 +27,12 @@ pub(crate) enum DropReason {
     NotStored,
     /// The message was requeued too often in a queue without a dead-letter exchange.
     DeliveryLimit,
+    /// A queue or stream already knows the message's id, or a queue has a job with its unique key.
+    Duplicate,
 }
 
 /// The label of each reason in metrics and logs, in the order of the enum's variants.
-const REASONS: [(DropReason, &str); 9] = [
+const REASONS: [(DropReason, &str); 10] = [
     (DropReason::TooLarge, "too_large"),
     (DropReason::Invalid, "invalid"),
     (DropReason::Unroutable, "unroutable"),
@@ -40,6 +42,7 @@ const REASONS: [(DropReason, &str); 9] = [
     (DropReason::DeadLetterCycle, "dead_letter_cycle"),
     (DropReason::NotStored, "not_stored"),
     (DropReason::DeliveryLimit, "delivery_limit"),
+    (DropReason::Duplicate, "duplicate"),
 ];
 
 /// Counts a node's refused and dropped messages. Logging is rate-limited per reason, so that a frequent
@@ -53,10 +56,12 @@ impl DroppedMessages {
         let (total, lines) = &self.0[reason as usize];
         total.fetch_add(count, Ordering::Relaxed);
         let Some(left_out) = lines.pass() else { return };
-        // Drops for these reasons result from the configured bindings and queue arguments, and are normal in
-        // many applications.
-        let is_routine =
-            matches!(reason, DropReason::Unroutable | DropReason::OverLength | DropReason::Expired);
+        // Drops for these reasons result from the bindings, queue arguments and keys that were chosen, and
+        // are normal in many applications.
+        let is_routine = matches!(
+            reason,
+            DropReason::Unroutable | DropReason::OverLength | DropReason::Expired | DropReason::Duplicate
+        );
         let (reason, detail) = (REASONS[reason as usize].1, detail.to_string());
         if is_routine {
             tracing::info!(reason, count, detail, left_out, "message refused or dropped");

@@ -179,7 +179,7 @@ impl Router {
         let state = State { table, handles, deleted: BTreeMap::new() };
         state.handles.keys().for_each(|name| state.send_declared_rules(name));
         let state = Mutex::new(state);
-        let transfers = Arc::new(Transfers::new(writer.clone()));
+        let transfers = Arc::new(Transfers::new(writer.clone(), Arc::clone(registry.notices())));
         let background = registry.background().clone();
         background.spawn("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());

@@ -144,6 +144,15 @@ fn chosen_id_is_recognised_in_another_batch() {
         site.ok("POST /publish", &json!(numbers.map(message)));
     }
     assert_eq!(read(&site, "from=first"), [1, 2, 3]);
+    let is_counted = |count: u32| {
+        let metrics = windlass_tests::http::get(site.server.http, "/metrics").unwrap().1;
+        metrics.contains(&format!("windlass_messages_dropped_total{{reason=\"duplicate\"}} {count}\n"))
+    };
+    assert!(is_counted(3));
+    site.ok("POST /jobs", &json!({"queue": "a", "kind": "creates the queue"}));
+    site.ok("POST /publish?exchange=", &json!([message(4)]));
+    site.ok("POST /publish?exchange=", &json!([message(4)]));
+    assert!(is_counted(4));
 }
 
 #[test]

@@ -53,9 +53,23 @@ pub struct Appended {
     requests: Vec<(RequestKey, Timestamp)>,
     /// For each queue, the [messages](super::Beside::message) that its bindings must not deliver.
     pub(crate) left_to_feeds: BTreeMap<QueueName, BTreeSet<usize>>,
+    repeated: Option<(u64, String)>,
 }
 
 impl Appended {
+    /// Returns the number of messages that a stream knew already, and the kind and id of the first.
+    #[must_use]
+    pub fn repeated(&self) -> Option<(u64, &str)> {
+        self.repeated.as_ref().map(|(count, first)| (*count, first.as_str()))
+    }
+
+    fn count_repeated(&mut self, run: &Run) {
+        let Some(first) = run.messages.first() else { return };
+        let id = || first.id.map(|id| id.to_string()).unwrap_or_default();
+        self.repeated.get_or_insert_with(|| (0, format!("'{}' {}", first.kind, id()))).0 +=
+            run.messages.len() as u64;
+    }
+
     /// Decides whether the binding or the subscription of a queue delivers each message. The subscription
     /// does if the stream already has the message, or if a copy could push other messages out of the queue.
     fn choose_deliveries(
@@ -209,6 +223,7 @@ impl Logs {
                 let is_repeated = run.request.is_some_and(|id| !self.recent.begin((stream, id), now));
                 appended.choose_deliveries(&self.feeds, (stream, &mut run), (is_repeated, now));
                 if is_repeated {
+                    appended.count_repeated(&run);
                     continue;
                 }
                 log.head.at = log.head.at.max(now);

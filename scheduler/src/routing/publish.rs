@@ -23,7 +23,7 @@ use windlass_core::workflow;
 
 use super::{Router, RoutingRecoverError};
 use crate::counted_bytes::CountedBytes;
-use crate::dropped::DroppedMessages;
+use crate::dropped::{DropReason, DroppedMessages};
 use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::queue::{QueueHandle, stopping, unwritten};
@@ -156,6 +156,13 @@ impl Router {
             }
         };
         appended.iter().for_each(|it| messages.leave_to_subscriptions(&it.appended));
+        if let Some((count, first)) = appended.as_ref().and_then(|it| it.appended.repeated()) {
+            self.dropped().record(
+                DropReason::Duplicate,
+                count,
+                format_args!("a stream knows the message {first}"),
+            );
+        }
         batches.last += 1;
         let number = (self.inner.writer.store().epoch(), batches.last);
         let Begun { mut writes, transfers: begun } = messages.begin(number, now, new_id);

@@ -38,7 +38,7 @@ fn comparison(job: &JobSpec) -> Option<&str> {
 }
 
 /// Whether the ids come from one idempotency key, which the first message shows with [`COMPARE`].
-fn has_key(jobs: &[JobSpec]) -> bool {
+pub(super) fn has_key(jobs: &[JobSpec]) -> bool {
     jobs.first().and_then(comparison).is_some_and(|value| value != BY_ID)
 }
 

@@ -2,7 +2,7 @@
 //! outboxes.
 
 use windlass_core::id::JobId;
-use windlass_core::job::{BY_ID, COMPARE, JobSpec};
+use windlass_core::job::{COMPARE, JobSpec};
 use windlass_core::limits;
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{
@@ -12,6 +12,7 @@ use windlass_core::store::{Space, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
+use super::publish_many::has_key;
 use super::reused_keys::KeyedMessages;
 use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets};
 use crate::dropped::DropReason;
@@ -64,10 +65,8 @@ impl Router {
         let Publish { exchange, routing_key, mut job, must_route } = message;
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
         job.publish_to(exchange, &routing_key);
-        let headers = &mut job.options_mut().headers;
-        let is_compared =
-            headers.extract_if(.., |(name, _)| name == COMPARE).filter(|(_, value)| value != BY_ID).count()
-                > 0;
+        let is_compared = has_key(std::slice::from_ref(&job));
+        job.options_mut().headers.retain(|(name, _)| name != COMPARE);
         // No client can repeat an id that the server generates, so streams need not remember it.
         let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));

@@ -9,16 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::Notify;
 use windlass_core::job::JobSpec;
-use windlass_core::queue::{NewJobs, Origin};
-use windlass_core::requests::ErrorCode;
+use windlass_core::queue::{NewJobs, Origin, Reply};
+use windlass_core::requests::{Enqueued, ErrorCode};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Room, Write};
 use windlass_core::transfer::{Pending, Transfer};
 
 use super::{Published, Receipt, Recipient};
 use crate::counted_bytes::CountedBytes;
+use crate::dropped::DropReason;
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle, no_queue, unwritten};
+use crate::queue::{Op, QueueHandle, QueueNotices, no_queue, unwritten};
 use crate::store::writer::write::Unwritten;
 use crate::store::writer::{StoreWriter, Submission, SubmitError};
 
@@ -31,6 +32,7 @@ const COPYING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Tracks the messages that have not yet been written to the store or posted to their queues.
 pub(in crate::routing) struct Transfers {
     writer: StoreWriter,
+    notices: Arc<QueueNotices>,
     pub(super) batches: Mutex<Batches>,
     /// The messages that each queue has not received yet.
     waiting: Mutex<BTreeMap<QueueNo, Waiting>>,
@@ -91,10 +93,20 @@ struct Waiting {
     parcels: VecDeque<(Parcel, u32, Option<Arc<Receipt>>)>,
 }
 
+fn count_duplicates(notices: &QueueNotices, reply: &Reply) {
+    let Reply::Enqueued(jobs) = reply else { return };
+    let mut known = jobs.iter().filter(|job| job.duplicate);
+    if let Some(Enqueued { id, .. }) = known.next() {
+        let detail = format_args!("a queue knows the message as job {id}");
+        notices.dropped.record(DropReason::Duplicate, 1 + known.count() as u64, detail);
+    }
+}
+
 impl Transfers {
-    pub(in crate::routing) fn new(writer: StoreWriter) -> Transfers {
+    pub(in crate::routing) fn new(writer: StoreWriter, notices: Arc<QueueNotices>) -> Transfers {
         Transfers {
             writer,
+            notices,
             batches: Mutex::default(),
             waiting: Mutex::default(),
             shared_records: Mutex::default(),
@@ -177,6 +189,8 @@ impl Transfers {
     /// `new.alongside` are committed without the jobs.
     fn ops(self: &Arc<Self>, origin: Origin, new: NewJobs, then: Published) -> Vec<Op> {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
+        let is_published = matches!(origin, Origin::Message | Origin::Transfer);
+        let notices = is_published.then(|| Arc::clone(&self.notices));
         vec![Op::Admit(
             origin,
             new,
@@ -185,7 +199,9 @@ impl Transfers {
                     Some((transfers, writes)) => transfers.commit(writes, then),
                     None => then(Ok(())),
                 },
-                result => then(result.map(drop)),
+                result => {
+                    then(result.map(|reply| notices.iter().for_each(|it| count_duplicates(it, &reply))))
+                }
             }),
         )]
     }
