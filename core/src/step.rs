@@ -25,6 +25,10 @@ use crate::store::versioned::{decode, encode, prefix_end};
 use crate::time::Timestamp;
 use crate::wire::Token;
 
+/// The count that answers a save instead of 1 if the job was cancelled and has asked to be woken. Its worker
+/// should let the running steps finish, and then release the job for its compensation.
+pub const SAVED_AFTER_CANCELLATION: u64 = 2;
+
 /// What is stored for a job under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct StepRecord {

@@ -244,7 +244,8 @@ pub const ROUTES: &[Route] = &[
     route!(Get Look "/api/v1/jobs/{id}/steps" => steps::list,
         doc("steps", "route.steps").query(query::STEPS).returns::<StepPage>().errors(&[404, 409, 422])),
     route!(Put Work "/api/v1/jobs/{id}/steps/{name}" => steps::save,
-        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<Count>().errors(&[404, 409])),
+        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<steps::StepSaved>()
+            .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,

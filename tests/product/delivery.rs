@@ -2,6 +2,7 @@
 //! server, so that every guarantee is checked from outside.
 
 mod attempt_log;
+mod concurrent_steps;
 mod credit;
 mod hooks;
 mod incidents;

@@ -10,7 +10,7 @@ mod series;
 mod waits;
 
 use std::any::Any;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
 use windlass_core::job::{Payload, steps_in};
 use windlass_core::requests::{ErrorCode, Forgotten, Request, StepKind, StepState};
+use windlass_core::step::SAVED_AFTER_CANCELLATION;
 
 pub use failures::StepRetries;
 pub(crate) use run_state::Steps;
@@ -107,7 +108,9 @@ impl JobCtx {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.check_not_cancelled(state, name)?;
-        self.yield_if_stopping(state).await?;
+        self.yield_if_cancelled(state).await?;
+        // A stopping worker might have to interrupt the step.
+        self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
             self.check_lease()?;
             state.check_room(name, 0)?;
@@ -118,9 +121,21 @@ impl JobCtx {
         });
         let outcome = outcome.await;
         if outcome.is_err() && !is_inside_step() {
-            state.activity.finish_steps().await;
+            state.activity.finish_steps(0).await;
         }
-        outcome
+        self.yield_if_cancelled(state).await.and(outcome)
+    }
+
+    /// Saves a value that has no function of its own.
+    async fn store_as_step(
+        &self,
+        state: &RunState,
+        name: &str,
+        value: Payload,
+        forgotten: Option<Forgotten>,
+    ) -> Result<(), Error> {
+        state.activity.run_step(name, is_inside_step(), self.store(state, name, value, forgotten)).await?;
+        self.yield_if_cancelled(state).await
     }
 
     /// Saves a value durably, and replaces any earlier value with this name. Use it for the cursor of a long
@@ -132,7 +147,7 @@ impl JobCtx {
         let state = self.run_state().await?;
         let value = encode(state, name, value)?;
         let _claim = state.claim(name, StepKind::Step)?;
-        state.activity.run_step(name, is_inside_step(), self.store(state, name, value, None)).await
+        self.store_as_step(state, name, value, None).await
     }
 
     /// Returns the value that this run or an earlier one has saved under `name`, or `None` if there is none.
@@ -143,11 +158,14 @@ impl JobCtx {
         self.run_state().await?.saved(name).map(|value| decode(name, Some(&value))).transpose()
     }
 
-    /// Returns the job to its queue if the worker is stopping, because the stop might interrupt another step.
-    /// Steps that are running finish first.
-    async fn yield_if_stopping(&self, state: &RunState) -> Result<(), Error> {
+    async fn yield_if_cancelled(&self, state: &RunState) -> Result<(), Error> {
+        self.yield_if(state, &state.is_cancelled).await
+    }
+
+    /// Returns the job to its queue once the running steps have finished.
+    async fn yield_if(&self, state: &RunState, condition: &AtomicBool) -> Result<(), Error> {
         let stop = &self.running().stop;
-        if !stop.is_draining.load(Ordering::Acquire) || is_inside_step() {
+        if !condition.load(Ordering::Acquire) || is_inside_step() {
             return Ok(());
         }
         let _alone = state.activity.begin_wait().await;
@@ -172,7 +190,9 @@ impl JobCtx {
             Some(forgotten) => Request::SaveAndForget { lease, name: own_name, value: own_value, forgotten },
             None => Request::SaveStep { lease, name: own_name, value: own_value },
         };
-        self.ask_under_lease(request, "save").await?;
+        if self.ask_under_lease(request, "save").await? == SAVED_AFTER_CANCELLATION {
+            state.is_cancelled.store(true, Ordering::Release);
+        }
         if forgotten.is_some() || state.saved(name).is_none() {
             crate::room::set_has_enqueued(false);
         }
@@ -184,8 +204,8 @@ impl JobCtx {
         Ok(())
     }
 
-    async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<(), Error> {
-        let answer = self.ask::<u64>(request, what).await.map(drop);
+    async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<u64, Error> {
+        let answer = Box::pin(self.ask::<u64>(request, what)).await;
         if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::StaleLease)) {
             self.running().stop.raise(StopLevel::LeaseLost);
         }
@@ -223,7 +243,7 @@ impl JobCtx {
             }
             let client = self.own_client();
             let job = client.job(self.id()).in_queue(self.queue().as_str());
-            self.outlast_outage(|| job.steps()).await
+            Box::pin(self.outlast_outage(|| job.steps())).await
         };
         state.load_once(load).await?;
         Ok(state)
@@ -265,7 +285,8 @@ where
     E: Into<BoxError> + 'static,
     F: Future<Output = Result<T, E>>,
 {
-    match CURRENT_STEP.scope(name.to_owned(), async { work().await }).await {
+    // Each enclosing future would hold a copy of the function's, so nested steps would overflow the stack.
+    match CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await }).await {
         Ok(value) => encode_outcome(state, name, &value),
         Err(error) => Err(Error::Step { name: name.to_owned(), source: boxed(error) }),
     }

@@ -14,7 +14,7 @@ use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, steps_in};
 use crate::limits;
 use crate::requests::{Forgotten, StepKind, StepState};
-use crate::step::{StepAction, StepCommand, StepRecord, StoredSteps, first_signal};
+use crate::step::{SAVED_AFTER_CANCELLATION, StepAction, StepCommand, StepRecord, StoredSteps, first_signal};
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
@@ -144,8 +144,11 @@ impl Queue {
             self.delete_step(records, name, kind, fx);
         }
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), now.wall), fx);
-        let stop = self.yield_to_cancellation(now, id, fx);
-        stop.or_else(|| self.release_without_room(now, id, fx)).unwrap_or(Reply::Done(1))
+        // The worker ends the run, because only it knows whether other steps are still running.
+        let is_cancelled =
+            self.lease_of(&id).is_some_and(|it| it.job.on_cancel() == Some(OnCancel::Requested));
+        let saved = Reply::Done(if is_cancelled { SAVED_AFTER_CANCELLATION } else { 1 });
+        self.release_without_room(now, id, fx).unwrap_or(saved)
     }
 
     /// Makes the running attempt of a job its first one, and removes its expiry.
@@ -182,8 +185,7 @@ impl Queue {
         self.yield_to_cancellation(now, id, fx).unwrap_or(Reply::Done(1))
     }
 
-    /// Ends the run of a job that was cancelled during its last step. Returns the reply that stops its
-    /// handler.
+    /// Ends the run of a job that was cancelled meanwhile. Returns the reply that stops its handler.
     fn yield_to_cancellation(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
         let lease = self.lease_of(&id).filter(|lease| lease.job.on_cancel() == Some(OnCancel::Requested))?;
         Some(self.interrupt(now, id, (lease.worker, lease.token), Verdict::Released, fx))

@@ -467,7 +467,7 @@ pub enum Request {
         limit: Option<u32>,
     },
     /// Save a value of a running job, replacing any earlier value with this name. Answer: [`Response::Done`]
-    /// when durable, or [`ErrorCode::StaleLease`].
+    /// with 1 or [`crate::step::SAVED_AFTER_CANCELLATION`] when durable, or [`ErrorCode::StaleLease`].
     SaveStep {
         /// The job's lease.
         lease: LeaseRef,

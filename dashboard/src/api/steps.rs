@@ -1,8 +1,9 @@
 //! Handles the routes for the steps and signals of a job.
 
+use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
@@ -10,11 +11,12 @@ use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::json::millis;
 use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
+use windlass_core::step::SAVED_AFTER_CANCELLATION;
 
 use super::http_workers::LeaseBody;
 use super::jobs::{IdempotencyKey, queue_of};
 use super::workflows::node_of;
-use super::{JsonRequest, forward, page_limit, path, query, read_body};
+use super::{JsonRequest, forward, json, page_limit, path, query, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -37,6 +39,17 @@ pub(crate) struct SaveBody<'a> {
     value: Option<&'a RawValue>,
     /// The steps and waits to delete in the same commit, unless the value is unchanged.
     forget: Option<Forgotten>,
+}
+
+/// Confirms that a value is saved.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct StepSaved {
+    /// Always 1.
+    count: u64,
+    /// Present if the job was cancelled and has asked to be woken. Let its running steps finish, and
+    /// then release it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    cancelled: bool,
 }
 
 /// Asks for a signal, and suspends the running job if the signal has not arrived.
@@ -81,7 +94,8 @@ pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::P
         Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
         None => Request::SaveStep { lease, name, value },
     };
-    forward(&dashboard, request).await
+    let cancelled = dashboard.ask::<u64>(request).await? == SAVED_AFTER_CANCELLATION;
+    Ok(json(StatusCode::OK, &StepSaved { count: 1, cancelled }))
 }
 
 pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {

@@ -14,7 +14,8 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 9] = [
+const OMITTED: [(&str, &[&str]); 10] = [
+    ("StepSaved", &["cancelled"]),
     ("Job", &["message_headers"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
     ("ReportStatus", &["detail"]),

@@ -11,10 +11,10 @@ use super::library::{TIMEOUT, client, start};
 use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
 
 const NEVER: Duration = Duration::MAX;
-const SHORT: Duration = Duration::from_millis(20);
+pub(super) const SHORT: Duration = Duration::from_millis(20);
 
 /// Starts a server with the system clock, so that short waits end.
-fn server() -> TestServer {
+pub(super) fn server() -> TestServer {
     TestServer::with(TestServer::config()).expect("the server starts")
 }
 

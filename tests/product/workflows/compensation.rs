@@ -53,11 +53,12 @@ fn running_job_is_woken_after_its_step_is_saved_or_succeeds() {
     let run = charged(&site, json!({}));
     cancel(&site, &run);
     assert_eq!(run.report("heartbeat", json!({}))["state"], "held");
-    site.refused(
-        &format!("PUT {}/steps/ship", run.path()),
-        &run.with_lease(json!({"value": 2})),
-        "stale_lease",
-    );
+    for step in ["pack", "ship"] {
+        let saved =
+            site.ok(&format!("PUT {}/steps/{step}", run.path()), &run.with_lease(json!({"value": 2})));
+        assert_eq!(saved, json!({"count": 1, "cancelled": true}));
+    }
+    run.report("release", json!({}));
     assert_eq!(woken(&site).steps()["ship"], json!(["saved", 2]));
 
     let run = charged(&site, json!({}));

@@ -3,11 +3,13 @@
 import asyncio
 import contextlib
 import contextvars
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
+from support import DEADLINE, until
 
 from windlass_queue import Retry, StepFailed, Windlass, current_job
 
@@ -154,3 +156,91 @@ def test_thread_in_a_loop_needs_the_context(runner, app, copies_context, expecte
     handle = pages.enqueue()
     runner.run_all(app, raise_errors=False)
     assert (handle.status().state, effects) == expected
+
+
+@pytest.mark.parametrize("in_threads", [False, True])
+def test_cancellation_lets_the_running_steps_finish_before_the_compensation(runner, app, in_threads):
+    effects, has_begun = [], threading.Event()
+
+    @app.job
+    async def trip():
+        job = current_job()
+
+        def flight() -> str:
+            has_begun.wait(DEADLINE)
+            handle.cancel()
+            return "booked"
+
+        def hotel() -> str:
+            has_begun.set()
+            until(lambda: job.saved("flight"))
+            return job.step("room", lambda: "booked")
+
+        async def branch(name, function):
+            await (asyncio.to_thread(job.step, name, function) if in_threads else job.astep(name, function))
+            await job.astep(f"after {name}", effects.append, name)
+
+        await job.aon_cancel(lambda: effects.append(job.saved("hotel")))
+        await asyncio.gather(branch("flight", flight), branch("hotel", hotel))
+
+    handle = trip.enqueue()
+    runner.run_all(app)
+    assert (handle.status().state, effects) == ("cancelled", ["booked"])
+
+
+@pytest.mark.parametrize("slow", ["flight", "hotel"])
+def test_every_run_catches_the_failure_of_the_first_call(runner, app, slow):
+    caught = []
+
+    async def fail_late():
+        await round_trips()
+        await fail()
+
+    @app.job
+    async def trip():
+        job = current_job()
+        try:
+            await asyncio.gather(*(job.atry_step(it, fail_late if it == slow else fail) for it in ("flight", "hotel")))
+        except StepFailed as error:
+            caught.append(error.name)
+        await job.asleep("pause", "1m")
+
+    trip.enqueue()
+    run_for_hours(runner, app, 1)
+    assert caught == ["flight", "flight"]
+
+
+@pytest.mark.parametrize("in_loop", [False, True])
+def test_wait_beside_a_failed_step_does_not_delay_the_undo(runner, app, in_loop):
+    effects = []
+
+    async def book(_):
+        job = current_job()
+        try:
+            await asyncio.gather(job.await_for("approved"), job.atry_step("flight", fail))
+        except StepFailed:
+            await asyncio.sleep(0.05)
+            await job.asleep("pause", "1m")
+            await job.astep("undo", effects.append, "undo")
+
+    @app.job
+    async def trip():
+        await (current_job().aloop("trips", book, 0) if in_loop else book(0))
+
+    handle = trip.enqueue()
+    run_for_hours(runner, app, 1)
+    assert (handle.status().state, effects) == ("succeeded", ["undo"])
+
+
+def test_wait_beside_a_failed_step_suspends_the_job_if_it_is_still_awaited(runner, app):
+    @app.job
+    async def trip():
+        job = current_job()
+        by, _ = await asyncio.gather(job.await_for("approved"), job.atry_step("flight", fail), return_exceptions=True)
+        return by
+
+    handle = trip.enqueue()
+    runner.run_all(app)
+    handle.signal("approved", "ada")
+    runner.run_all(app)
+    assert handle.result() == "ada"

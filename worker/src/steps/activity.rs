@@ -26,8 +26,8 @@ pub(super) struct Activity(watch::Sender<InProgress>);
 struct InProgress {
     steps: Vec<Arc<RunningStep>>,
     is_waiting: bool,
-    /// The number of errors that wait for the running steps.
-    errors: usize,
+    /// The rank of each error that waits for the running steps, in ascending order.
+    errors: Vec<u64>,
 }
 
 /// The waker of a running step, which notices whether the step is polled after it was woken.
@@ -61,7 +61,7 @@ impl Activity {
     pub(super) async fn run_step<T>(&self, name: &str, is_nested: bool, work: impl Future<Output = T>) -> T {
         let (task, is_woken, checks) = Default::default();
         let step = Arc::new(RunningStep { name: name.to_owned(), task, is_woken, checks });
-        let may_begin = |now: &InProgress| !now.is_waiting && (is_nested || now.errors == 0);
+        let may_begin = |now: &InProgress| !now.is_waiting && (is_nested || now.errors.is_empty());
         self.begin(may_begin, |now| now.steps.push(Arc::clone(&step))).await;
         let _running =
             Active(self, |now: &mut InProgress| now.steps.retain(|other| !Arc::ptr_eq(other, &step)));
@@ -78,7 +78,7 @@ impl Activity {
     /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
     /// dropped. Returns the name of a step that will never end, because the handler does not poll it.
     pub(super) async fn begin_wait(&self) -> Result<impl Sized, String> {
-        let is_idle = |now: &InProgress| now.steps.is_empty() && !now.is_waiting && now.errors == 0;
+        let is_idle = |now: &InProgress| now.steps.is_empty() && !now.is_waiting && now.errors.is_empty();
         tokio::select! {
             biased;
             () = self.begin(is_idle, |now| now.is_waiting = true) => {}
@@ -88,12 +88,17 @@ impl Activity {
     }
 
     /// Lets the running steps end before an error is returned, because `try_join!` would drop them.
-    pub(super) async fn finish_steps(&self) {
-        self.0.send_modify(|now| now.errors += 1);
-        let _held = Active(self, |now: &mut InProgress| now.errors -= 1);
+    /// Errors with a lower rank are returned first, so that every run gets the same one.
+    pub(super) async fn finish_steps(&self, rank: u64) {
+        let place = |now: &InProgress| now.errors.partition_point(|other| *other < rank);
+        self.0.send_modify(|now| now.errors.insert(place(now), rank));
+        let _held = Active(self, |now: &mut InProgress| _ = now.errors.remove(place(now)));
+        // Another branch may learn a turn later that the steps are loaded.
+        tokio::task::yield_now().await;
+        tokio::task::yield_now().await;
         tokio::select! {
             biased;
-            () = self.begin(|now| now.steps.is_empty(), |_| {}) => {}
+            () = self.begin(|now| now.steps.is_empty() && place(now) == 0, |_| {}) => {}
             _ = self.neglected_step() => {}
             () = tokio::time::sleep(SIBLINGS_WAIT) => {}
         }

@@ -15,7 +15,7 @@ use super::{call, decode, encode, is_inside_step};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
 use crate::handler::BoxError;
-use crate::job::random_id;
+use crate::job::{now, random_id};
 use crate::verdict::{Verdict, verdict_in};
 
 /// The longest delay before a step is tried again.
@@ -62,6 +62,9 @@ pub(super) struct Failure {
     error: String,
     /// The name of the wait before the next try, or `None` after the last one.
     wait: Option<String>,
+    /// When the next try is due, in milliseconds since 1970 by the worker's clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    due: Option<u64>,
 }
 
 pub(super) fn failure_in(value: &Payload) -> Option<Failure> {
@@ -72,13 +75,15 @@ pub(super) fn failure_in(value: &Payload) -> Option<Failure> {
 /// Returns what to save after a step's function has returned this error, unless the error ends the attempt.
 fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Failure, Error> {
     let Error::Step { source, .. } = &error else { return Err(error) };
-    let is_last = match verdict_in(Some(&**source)) {
-        Some(Verdict::Dead { .. }) => true,
-        Some(Verdict::Retry { .. }) | None => failures >= retries.attempts,
+    let delay = match verdict_in(Some(&**source)) {
+        Some(Verdict::Dead { .. }) => None,
+        Some(Verdict::Retry { retry_in: Some(delay), .. }) => Some(BACKOFF_MAX.min(delay.to_owned())),
+        Some(Verdict::Retry { .. }) | None => Some(retries.delay_after(failures)),
         Some(_) => return Err(error),
     };
-    let wait = (!is_last).then(|| format!("retry-{}", random_id()));
-    Ok(Failure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait })
+    let due = delay.filter(|_| failures < retries.attempts).map(|delay| now().0 + delay.as_millis() as u64);
+    let wait = due.map(|_| format!("retry-{}", random_id()));
+    Ok(Failure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait, due })
 }
 
 impl JobCtx {
@@ -87,7 +92,8 @@ impl JobCtx {
     ///
     /// # Errors
     /// Returns [`Error::StepFailed`] after the last failure. If the handler passes it on, the job is dead.
-    /// `Err(Verdict::dead(…).into_error())` ends the retries early.
+    /// `Err(Verdict::dead(…).into_error())` ends the retries early, and the delay of a [`Verdict::Retry`]
+    /// replaces the backoff, up to an hour.
     pub async fn try_step<T, E, F>(
         &self,
         name: &str,
@@ -100,6 +106,7 @@ impl JobCtx {
         F: Future<Output = Result<T, E>>,
     {
         let retries = retries.into();
+        let rank = self.running().steps.state().tried_steps.fetch_add(1, Ordering::Relaxed);
         if retries.attempts > 1 {
             check_outside_step(name)?;
         }
@@ -117,14 +124,17 @@ impl JobCtx {
                 Some(Ok(Failure { error, wait: None, .. })) => {
                     claim.keep();
                     if !is_inside_step() {
-                        state.activity.finish_steps().await;
+                        state.activity.finish_steps(rank).await;
                     }
                     let failed = Error::StepFailed { name: name.to_owned(), error };
                     state.misuse(failed.to_string());
                     return Err(failed);
                 }
-                Some(Ok(Failure { failures: before, wait: Some(wait), .. })) => {
-                    self.wait(state, &wait, Wait::within(retries.delay_after(before))).await?;
+                Some(Ok(Failure { failures: before, wait: Some(wait), due, .. })) => {
+                    // Another step may have suspended the job first, and that time counts for this step too.
+                    let left = due.map(|due| Duration::from_millis(due.saturating_sub(now().0)));
+                    self.wait(state, &wait, Wait::within(left.unwrap_or(retries.delay_after(before))))
+                        .await?;
                     (failures, forgotten) =
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
                 }
@@ -188,7 +198,7 @@ impl JobCtx {
         let lease = lease_of(&self.running().delivery);
         let ask = self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel");
         match OnCancel::of(self.headers()) {
-            None => ask.await,
+            None => ask.await.map(drop),
             Some(OnCancel::Wake | OnCancel::Requested) => Ok(()),
             Some(OnCancel::Woken) => {
                 // The server suspends the job until its earlier children have ended.

@@ -146,7 +146,7 @@ impl JobCtx {
                 // The record shows a compensation which steps belong to the first turn of which loop.
                 if state.has_on_cancel.load(Ordering::Acquire) && TURN.try_with(|_| ()).is_err() {
                     let value = encode(state, name, &first)?;
-                    state.activity.run_step(name, false, self.store(state, name, value, None)).await?;
+                    self.store_as_step(state, name, value, None).await?;
                     began = Timestamp::MAX;
                 }
                 first
@@ -193,7 +193,7 @@ impl JobCtx {
                 );
             }
             let value = encode(state, name, &cursor)?;
-            state.activity.run_step(name, false, self.store(state, name, value, Some(used))).await?;
+            self.store_as_step(state, name, value, Some(used)).await?;
         }
     }
 }

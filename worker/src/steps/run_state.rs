@@ -1,7 +1,7 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
@@ -95,6 +95,10 @@ pub(super) struct RunState {
     /// The waits that have not returned yet.
     pub(super) pending: Mutex<BTreeMap<String, Wait>>,
     pub(super) has_on_cancel: AtomicBool,
+    /// Whether a save has shown that the job must be released for its compensation.
+    pub(super) is_cancelled: AtomicBool,
+    /// The number of calls of `try_step`.
+    pub(super) tried_steps: AtomicU64,
     /// Whether the compensation has succeeded, once it has returned.
     pub(super) compensation: OnceLock<bool>,
     /// The message of the last error that another attempt would only repeat.

@@ -71,14 +71,14 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const handler = typed.handle(async (_, job) => {
         await job.onCancel(async () => effects.push(`refund ${await job.saved("charge")}`));
         const charge = job.step("charge", () => typed.byId(job.id).cancel().then(() => (charged.open(), "r-1")));
-        const slow = () => charged.then(() => until(async () => (await typed.byId(job.id).status()).state !== "running"));
-        await Promise.all([charge, job.step("stock", () => slow().then(() => effects.push(`stock ${job.signal.reason?.name === "Suspended"}`)))]).catch(() => effects.push("catch"));
+        const slow = () => charged.then(() => until(() => job.saved("charge")));
+        await Promise.all([charge, job.step("stock", () => slow().then(() => effects.push(`stock ${job.signal.aborted}`)))]).catch(() => effects.push("catch"));
         await job.step("ship", () => effects.push("ship"));
       });
       const handle = await typed.enqueue();
       await runAll([handler]);
       await assert.rejects(handle.result(WAIT), CANCELLED);
-      assert.deepEqual([effects.sort(), ends.sort(), logged], [["refund r-1", "stock false"], ["Suspended", "returned"], []]);
+      assert.deepEqual([effects, ends, logged], [["stock false", "refund r-1"], ["Released", "returned"], []]);
     });
 
     it("is skipped by terminate, and also wakes a dead job", async (t) => {

@@ -5,6 +5,7 @@ import { describe, it } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { Retry, Windlass } from "windlass-queue";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
+import { until } from "./support/server.js";
 
 const jobs = new Windlass({ logger: quiet });
 const main = jobs.define("main", { maxAttempts: 1 });
@@ -36,7 +37,48 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     assert.deepEqual(await handle.result(WAIT), ["1m", "30m"]);
   });
 
+  it(`a cancellation lets the running steps finish before the compensation in the ${helper}`, async (t) => {
+    const { runAll } = await start(t);
+    const [handle, effects] = [await main.enqueue(), []];
+    const handler = main.handle(async (_, job) => {
+      await job.onCancel(async () => effects.push(await job.saved("hotel")));
+      const hotel = () => until(() => job.saved("flight")).then(() => job.step("room", () => "booked"));
+      const branch = (name, work) => job.step(name, work).then(() => effects.push(name));
+      await Promise.all([branch("hotel", hotel), branch("flight", () => handle.cancel().then(() => "booked"))]);
+    });
+    await runAll([handler]);
+    assert.deepEqual([(await handle.status()).state, effects], ["cancelled", ["booked"]]);
+  });
+
   describe(`StepFailed in the ${helper}`, () => {
+    for (const slow of ["flight", "hotel"]) {
+      it(`is that of the first call in every run if the ${slow} fails last`, async (t) => {
+        const caught = [];
+        await resultOf(t, async (job) => {
+          const book = (name) => job.tryStep(name, () => (name === slow ? roundTrips(job).then(fail) : fail()));
+          await Promise.all(["flight", "hotel"].map(book)).catch((error) => caught.push(error.step));
+          await job.sleep("pause", "1m");
+        });
+        assert.deepEqual(caught, ["flight", "flight"]);
+      });
+    }
+
+    it("is handled before the wait beside it suspends the job", async (t) => {
+      const undone = [];
+      const book = (job, name) =>
+        Promise.all([job.waitFor(name), job.tryStep(name, fail)]).catch(async () => {
+          await job.sleep(`pause ${name}`, "1m");
+          await job.step(`undo ${name}`, () => undone.push(name));
+        });
+      await resultOf(t, (job) => job.loop("trips", (turn) => book(job, "flight").then(() => (turn ? undefined : 1)), 0).then(() => book(job, "hotel")));
+      assert.deepEqual(undone, ["flight", "flight", "hotel"]);
+    });
+
+    it("does not end a wait that is still awaited", async (t) => {
+      const states = await resultOf(t, async (job) => (await Promise.allSettled([job.sleep("pause", "1m"), job.tryStep("flight", fail)])).map(({ status }) => status));
+      assert.deepEqual(states, ["fulfilled", "rejected"]);
+    });
+
     it("waits for the step beside it", async (t) => {
       const undone = await resultOf(t, (job) => {
         const booked = [];

@@ -61,7 +61,7 @@ def execute(
                         result = call.invoke()
                     call.result = run_coroutine(result) if inspect.iscoroutine(result) else result
                     call.check_awaited()
-                except Exception:
+                except (Exception, Suspended):
                     call.finish_steps()
                     raise
                 call.finish_steps()
@@ -83,10 +83,10 @@ async def aexecute(handler: Handler, jobs: Sequence[Job], app: Windlass) -> list
                     stack.push(call.keep_error)
                 with call.until_suspended(), _transaction.watching_writes():
                     try:
-                        with ending_forks():
+                        with ending_forks(), call.in_task():
                             call.result = await call.invoke()
                         call.check_awaited()
-                    except Exception:
+                    except (Exception, Suspended):
                         await call.afinish_steps()
                         raise
                     await call.afinish_steps()
@@ -121,6 +121,14 @@ class _Call:
             return self._handler.function([args[0] for args, _ in self._arguments])
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
+
+    @contextlib.contextmanager
+    def in_task(self) -> Iterator[None]:
+        self.jobs[0]._task = asyncio.current_task()
+        try:
+            yield
+        finally:
+            self.jobs[0]._task = None
 
     def check_awaited(self) -> None:
         if (steps := self.jobs[0]._steps) is not None and steps.ending is None:

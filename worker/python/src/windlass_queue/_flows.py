@@ -59,8 +59,11 @@ class Flows(Protocol):
 
     def steps(self, job: Job) -> list[dict[str, Any]]: ...
 
-    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
-        """Saves an encoded JSON value, and deletes the `steps` and `waits` in `forget`."""
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
+        """Saves an encoded JSON value, and deletes the `steps` and `waits` in `forget`.
+
+        Returns whether the job was cancelled, and should be released for its compensation.
+        """
 
     def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]: ...
 
@@ -133,12 +136,13 @@ class ServerFlows:
             entries += filter(is_in_gap, read())
         return entries
 
-    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
         more = b"" if forget is None else b',"forget":%b' % encode_json(forget)
         body = b'{"lease":%b,"value":%b%b}' % (encode_json(job._lease), value, more)
         path = f"/jobs/{job.id}/steps/{segment(name)}"
         with needs_0_1_2("loop", "forget"):
-            persist(job, lambda: _with_keys(self._server.request("PUT", path, body), "count"))
+            saved = persist(job, lambda: _with_keys(self._server.request("PUT", path, body), "count"))
+        return bool(saved.get("cancelled"))
 
     def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
         path = f"/jobs/{job.id}/steps/{segment(name)}/wait"

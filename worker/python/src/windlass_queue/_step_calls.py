@@ -78,6 +78,7 @@ class StepCall:
             if self._on_error is None:
                 if self._is_outermost and not is_snooze(self._steps.job, error):
                     self._steps.raised.add(self._name)
+                    self._steps.waits.set_aside()
                 raise
             self._value, self._failure = None, self._on_error(error)
         else:

@@ -112,6 +112,7 @@ class Loop:
         counted = contextlib.nullcontext() if running.get(None) is None else self._steps.loop_turns.one()
         with counted, scope.entered(), watching_writes() as writes:
             yield
+        scope.has_returned = True
         writes.check_committed(self._steps.job.kind, f"a turn of {self._name!r}")
 
     def _is_active(self, scope: Scope) -> bool:

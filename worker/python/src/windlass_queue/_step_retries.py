@@ -44,7 +44,7 @@ class TriedStep:
     def run(self) -> Any:
         steps, name = self._steps, self._name
         check_not_async(self._function, f"the step {name!r}", "atry_step")
-        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one():
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one() as number:
             with steps.undecided.one():
                 steps.load()
                 while self._needs_try():
@@ -52,13 +52,13 @@ class TriedStep:
                         steps.wait(*wait, is_backoff=True)
                     with steps.turn(name):
                         StepCall(steps, name, self._function, self._failure_of).run(self._function)
-            for pause in self._pauses_for_siblings():
+            for pause in self._pauses_for_siblings(number):
                 time.sleep(pause)
         return self._outcome()
 
     async def arun(self) -> Any:
         steps, name = self._steps, self._name
-        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one():
+        with steps.claim(Key("steps", name), may_wait=self._attempts > 1), steps.tried.one() as number:
             with steps.undecided.one():
                 await steps.aload()
                 while self._needs_try():
@@ -66,20 +66,22 @@ class TriedStep:
                         await steps.await_(*wait, is_backoff=True)
                     async with steps.aturn(name):
                         await StepCall(steps, name, self._function, self._failure_of).arun(self._function)
-            for pause in self._pauses_for_siblings():
+            for pause in self._pauses_for_siblings(number):
                 await asyncio.sleep(pause)
         return self._outcome()
 
-    def _pauses_for_siblings(self) -> Iterator[float]:
+    def _pauses_for_siblings(self, number: int) -> Iterator[float]:
         """Holds back a failure until the steps beside it have ended, so that the handler knows what to undo."""
         steps = self._steps
         if steps.failure(self._name) is None or steps.scope().step is not None:
             return
         yield 0  # In a replay, the steps that were gathered with this one have not begun yet.
-        siblings, deadline = steps.undecided.copy(), time.monotonic() + _SIBLINGS_WAIT
-        while not siblings.isdisjoint(steps.undecided) and time.monotonic() < deadline:
+        begun, deadline = steps.undecided.next_number(), time.monotonic() + _SIBLINGS_WAIT
+        # Failures arrive in the order of the calls, so that every run catches the same one.
+        while (steps.undecided.has_before(begun) or steps.tried.has_before(number)) and time.monotonic() < deadline:
             yield TURN_POLL
         steps.check_alive()
+        steps.waits.set_aside()
 
     def _needs_try(self) -> bool:
         if (failure := self._steps.failure(self._name)) is not None:

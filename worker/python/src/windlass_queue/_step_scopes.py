@@ -37,6 +37,8 @@ class Scope:
     kept_signal: str | None = None
     #: The number of steps and waits in progress, here and in inner scopes.
     active: int = 0
+    #: Whether the function of a turn has returned.
+    has_returned: bool = False
     #: The idempotency keys of `add_to_batch`.
     additions: ContentKeys | None = None
 

@@ -21,6 +21,7 @@ from ._http import in_thread
 from ._members import Addition, ContentKeys
 from ._running import running
 from ._step_calls import StepCall
+from ._step_order import Calls, Waits
 from ._step_scopes import Scope
 from ._step_table import Failure, Key, StepTable
 from ._step_values import (
@@ -61,24 +62,12 @@ _warned_kinds: set[str] = set()
 class Ending(NamedTuple):
     """Why a run ends before its handler returns."""
 
-    #: The server has ended the lease, the worker is stopping, or the function of `on_cancel` has returned.
+    #: The server has ended the lease, the worker returns the job, or the function of `on_cancel` has returned.
     cause: Literal["suspended", "released", "compensated"]
     #: The step or wait at which it ends.
     name: str
     #: The monotonic time.
     at: float
-
-
-class Calls(set[object]):
-    """The calls of one kind that are in progress."""
-
-    @contextlib.contextmanager
-    def one(self) -> Iterator[None]:
-        self.add(call := object())
-        try:
-            yield
-        finally:
-            self.discard(call)
 
 
 class Steps:
@@ -97,6 +86,7 @@ class Steps:
         self.undecided, self.tried = Calls(), Calls()
         #: The turns in progress of the loops that were called in the handler's context.
         self.loop_turns = Calls()
+        self.waits = Waits()
         self._is_waiting = self._has_ended = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
@@ -117,11 +107,26 @@ class Steps:
 
         async def run() -> T:
             self._unstarted.pop(key, None)
-            return await start()
+            try:
+                return await start()
+            finally:
+                # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
+                while self.ending is not None and self._running > 0 and self.scope().step is None:
+                    await asyncio.sleep(TURN_POLL)
+                self._cancel_handler_after_ending()
 
         key, coroutine = object(), run()
         self._unstarted[key] = call, coroutine
         return coroutine
+
+    def _cancel_handler_after_ending(self) -> None:
+        """`gather(..., return_exceptions=True)` would return `Suspended` as a value, and the handler would go on."""
+        if self.ending is None or self.scope().step is not None:
+            return
+        # Only the first call cancels it, because the handler may be cleaning up by the time of the next.
+        task, self.job._task = self.job._task, None
+        if task is not None and task is not asyncio.current_task() and task.get_loop() is asyncio.get_running_loop():
+            task.cancel()
 
     def check_awaited(self) -> None:
         """Called when the handler has returned."""
@@ -205,9 +210,13 @@ class Steps:
     def scope(self) -> Scope:
         return self._root.current()
 
-    def check_alive(self) -> None:
-        if self.ending is not None:
+    def _check_not_ended(self) -> None:
+        """A job that is to be released still has its lease, so the running steps may go on with their inner ones."""
+        if self.ending is not None and (self.ending.cause != "released" or self.scope().step is None):
             raise Suspended(self.ending.name)
+
+    def check_alive(self) -> None:
+        self._check_not_ended()
         if self.job._stop.is_set() or self.job._has_returned or (self._has_ended and self.scope().step is None):
             raise asyncio.CancelledError
 
@@ -239,7 +248,8 @@ class Steps:
             for outer in scope.chain():
                 outer.active += 1
         try:
-            yield
+            with self.waits.one(name) if key.space == "waits" else contextlib.nullcontext():
+                yield
         except BaseException:
             self._used.pop(key, None)
             raise
@@ -320,6 +330,7 @@ class Steps:
         return True
 
     def _end_step(self) -> None:
+        self.waits.note_activity()
         with self._lock:
             self._running -= 1
 
@@ -332,6 +343,7 @@ class Steps:
             yield
         finally:
             self._end_step()
+        self._check_not_ended()
 
     @contextlib.asynccontextmanager
     async def aturn(self, step: str | None = None) -> AsyncIterator[None]:
@@ -341,9 +353,7 @@ class Steps:
             yield
         finally:
             self._end_step()
-            # The end of the run would cancel the steps that run beside this one, perhaps halfway through an effect.
-            while self.ending is not None and self._running > 0 and self.scope().step is None:
-                await asyncio.sleep(TURN_POLL)
+        self._check_not_ended()
 
     @property
     def table(self) -> StepTable:
@@ -386,7 +396,8 @@ class Steps:
             raise Dead(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
         names = {space: sorted(it.name for it in removed if it.space == space) for space in ("steps", "waits")}
         try:
-            self.flows.save(self.job, name, data, None if forget is None else names)
+            if self.flows.save(self.job, name, data, None if forget is None else names):
+                self.ending = self.ending or Ending("released", name, time.monotonic())
         except WindlassError as error:
             if error.status == 413 and not self.job._stop.is_set():
                 # Every further attempt would repeat the step's effect and then fail in the same way.
@@ -421,10 +432,12 @@ class Steps:
         self.check_not_cancelled(name)
         return None
 
-    def _try_begin_wait(self, is_backoff: bool) -> bool:
+    def _try_begin_wait(self, name: str, is_backoff: bool) -> bool:
         """The retries of `try_step` go first, because the handler's wait may last for days."""
         self.check_alive()
-        return (is_backoff or not self.tried) and self._try_begin(wait=True)
+        if name in self.waits.aside and any(scope.has_returned for scope in self.scope().chain()):
+            raise asyncio.CancelledError
+        return (is_backoff or not self.tried) and self.waits.may_begin(name) and self._try_begin(wait=True)
 
     def wait(
         self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
@@ -432,7 +445,7 @@ class Steps:
         """Returns the outcome of a wait, or ends the run. The caller has the name."""
         self.load()
         while (answer := self._answer(name)) is None:
-            while not self._try_begin_wait(is_backoff):
+            while not self._try_begin_wait(name, is_backoff):
                 time.sleep(TURN_POLL)
             self._send_wait(name, timeout_ms, signals)
             self.check_alive()
@@ -444,7 +457,7 @@ class Steps:
         await self.aload()
         while (answer := self._answer(name)) is None:
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
-            while not self._try_begin_wait(is_backoff):
+            while not self._try_begin_wait(name, is_backoff):
                 await asyncio.sleep(TURN_POLL)
             # The request ends the turn, so it must be sent even if this task is cancelled.
             await asyncio.shield(in_thread(self._send_wait, name, timeout_ms, signals))

@@ -62,7 +62,7 @@ export class MemorySteps {
     return [...this.#saved, ...this.#waits].map(([name, step]) => view(name, step));
   }
 
-  save(name: string, json: string, forget: Forget | undefined): void {
+  save(name: string, json: string, forget: Forget | undefined): { cancelled: boolean } {
     if (this.#job.state !== "running") throw staleLease();
     if (forget || !this.#saved.has(name)) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
@@ -72,7 +72,7 @@ export class MemorySteps {
       this.#waits.delete(wait);
     }
     this.#saved.set(name, { state: "saved", json, write: ++this.#writes });
-    if (this.wakeIfCancelled()) throw staleLease();
+    return { cancelled: this.#isCancelRequested && this.onCancel === "wake" };
   }
 
   wait(name: string, timeoutMs: number | undefined, signals: string[] | undefined, now: number): StepJson {

@@ -27,7 +27,8 @@ export interface StepBackend {
   /** The workflows of the job's namespace. */
   readonly workflows: WorkflowBackend;
   load(): Promise<StepJson[]>;
-  save(name: string, json: string, forget?: Forget): Promise<void>;
+  /** `cancelled` means that the job should be released for its compensation. */
+  save(name: string, json: string, forget?: Forget): Promise<{ cancelled?: boolean }>;
   /** The state `suspended` means that the lease has ended. With `signals`, the value is `{ signal, value }` of the first. */
   wait(name: string, timeoutMs: number | undefined, signals?: string[]): Promise<StepJson>;
   wakeOnCancel(): Promise<void>;

@@ -54,10 +54,10 @@ export class Suspended extends Snooze {
   }
 }
 
-/** A stopping worker returns the job to its queue instead of beginning a step. As with `Suspended`, it has not failed. */
+/** The job returns to its queue, because the worker is stopping or to compensate. As with `Suspended`, it has not failed. */
 export class Released extends Snooze {
   override name = "Released";
-  override message = "the worker is stopping and has released the job between two steps";
+  override message = "the worker has released the job between two steps";
 
   constructor() {
     super(0);

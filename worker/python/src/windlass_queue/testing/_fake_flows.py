@@ -437,13 +437,16 @@ class FakeFlows:
             entries = self._store.stored(job.id, job.queue).steps.entries
             return [entry | {"name": key.name} for key, entry in entries.items()]
 
-    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> None:
+    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
         with self._store.lock:
             stored, names = self._store.stored(job.id, job.queue), forget or {"steps": [], "waits": []}
             keys = [*(Key("steps", it) for it in names["steps"]), *(Key("waits", it) for it in names["waits"])]
             if stored.steps.save(name, json.loads(value), None if forget is None else keys):
                 stored.view["attempt"] = 1
+            if stored.is_cancelling and stored.on_cancel == "wake":
+                return True
             self._end_if_cancelled(stored)
+            return False
 
     def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
         with self._store.lock:

@@ -23,6 +23,11 @@ export interface Operation extends Place {
   wasAbandoned?: boolean;
   /** Whether this is a `tryStep` whose last attempt has failed. */
   hasFailed?: boolean;
+  /** Resolves when this step has settled, or when `onFailure` is called. Both are set by the first step that waits for it. */
+  outcome?: Promise<unknown>;
+  onFailure?: () => void;
+  /** Whether this is a wait beside a step that has failed. The handler may no longer be awaiting it. */
+  isSetAside?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
 }

@@ -1,6 +1,6 @@
 // Coordinates the steps and waits of one run of a handler, and detects their misuse.
 
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { hasCode, messageOf } from "../../errors.js";
 import { parseValue } from "../../json.js";
 import { Dead } from "../../outcomes.js";
@@ -30,6 +30,8 @@ const LONG_METHODS = ["tryStep", "loop", "onCancel"];
 
 /** How long one run holds back `StepFailed` for other steps. One of them may wait for that error. */
 const SIBLINGS_WAIT_MS = 60_000;
+/** How long a handler must have called nothing before a wait that was set aside suspends the job. */
+const QUIET_MS = 2_000;
 
 export class StepRun {
   readonly job: RunningJob;
@@ -59,8 +61,11 @@ export class StepRun {
   #wait: Operation | undefined;
   #hasHandlerEnded = false;
   #isCompensating = false;
-  /** Whether the server has ended the lease of a job that asked to be woken, as it does after a cancellation. */
+  /** Whether the server has ended the lease of a job that asked to be woken. */
   #hasLeaseEnded = false;
+  /** Whether a save has shown that the job was cancelled. The run ends once no step is running. */
+  #isCancelled = false;
+  #settledCalls = 0;
   /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
   #isReleasing = false;
 
@@ -82,7 +87,7 @@ export class StepRun {
     if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
     this.#unawaited.add(operation);
     const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
-    const settle = (): boolean => this.#pending.delete(operation);
+    const settle = (): unknown => this.#pending.delete(operation) && this.#settledCalls++;
     this.#pending.set(operation, work.then(settle, settle));
     const outcome = work.then(
       (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
@@ -150,7 +155,7 @@ export class StepRun {
 
   /** The names of a turn are about to be deleted, so all of its calls must have ended. */
   checkTurnIsComplete(loop: Operation, turn: Turn): void {
-    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find((operation) => operation.turn === turn);
+    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find((operation) => operation.turn === turn && !operation.isSetAside);
     if (forgotten) this.refuse(withoutWaiting(`a turn of ${loop.label}`, forgotten));
   }
 
@@ -168,8 +173,10 @@ export class StepRun {
       ...[...this.#pending].flatMap(([{ method }, settled]) => (method === "tryStep" && operation.method !== "tryStep" ? [settled] : [])),
     ];
     // A step that has finished may start the next one of its branch.
-    do await Promise.all(earlier()).then(() => nextTurn());
-    while (earlier().length > 0);
+    do {
+      await Promise.all(earlier()).then(() => nextTurn());
+      if (operation.isSetAside) await this.#quiet(operation);
+    } while (earlier().length > 0);
     this.checkMayWait(operation);
     if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
     return this.withGateClosed(this.track(operation, send()));
@@ -179,15 +186,17 @@ export class StepRun {
   async awaitSiblings(operation: Operation): Promise<void> {
     if (operation.inside) return;
     await nextTurn();
-    // Of two failures, only the first waits for the other.
     operation.hasFailed = true;
-    const siblings = [...this.#pending].filter(([{ method, hasFailed }]) => !hasFailed && (method === "step" || method === "tryStep"));
-    if (siblings.length === 0) return;
+    operation.onFailure?.();
+    const steps = [...this.#pending].filter(([{ method }]) => method === "step" || method === "tryStep");
+    const own = steps.findIndex(([other]) => other === operation);
+    // Failures arrive in the order of the calls, so that every run catches the same one.
+    const outcomes = steps.map(([other, settled], index) => (index < own ? settled : other.hasFailed || (other.outcome ??= outcomeOf(other, settled))));
     let timer: NodeJS.Timeout | undefined;
-    const timeout = new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref()));
-    await Promise.race([Promise.all(siblings.map(([, settled]) => settled)), timeout]);
+    await Promise.race([Promise.all(outcomes), new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref()))]);
     clearTimeout(timer);
     await nextTurn();
+    this.setWaitAside();
   }
 
   track<Value>(operation: Operation, work: Promise<Value>): Promise<Value> {
@@ -201,6 +210,18 @@ export class StepRun {
     const gate: Promise<unknown> = gated.catch(() => {});
     this.#gates.add(gate);
     return gated;
+  }
+
+  yieldToCancellation(): void {
+    if (this.#isCancelled) return;
+    this.#isCancelled = true;
+    this.#releaseJob().catch(() => {});
+  }
+
+  /** Call this before the error of a step reaches the handler. `Promise.all` then rejects, and a suspension would delay the undo. */
+  setWaitAside(): void {
+    if (this.#wait) this.#wait.isSetAside = true;
+    this.#wait = undefined;
   }
 
   /** From now on, only the calls in the function of `onCancel` run. */
@@ -217,7 +238,7 @@ export class StepRun {
     this.#hasHandlerEnded = true;
     const long = [...this.#pending.keys()].filter(({ method, hasFailed }) => !hasFailed && LONG_METHODS.includes(method));
     const open = hasReturned ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long] : [];
-    const forgotten = open.find((operation) => operation.isCompensation || !isCompensation);
+    const forgotten = open.find((operation) => !operation.isSetAside && (operation.isCompensation || !isCompensation));
     while (this.#running.size > 0) await Promise.all(this.#running.values());
     if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
@@ -255,6 +276,15 @@ export class StepRun {
     await this.finish(false);
     this.job.interrupt(error);
     throw RUN_HAS_ENDED;
+  }
+
+  async #quiet(wait: Operation): Promise<void> {
+    let before: number;
+    do {
+      before = this.#settledCalls;
+      await sleep(QUIET_MS);
+      if (this.#isOver(wait) || wait.turn?.hasEnded) throw RUN_HAS_ENDED;
+    } while (this.#settledCalls !== before || this.#wait);
   }
 
   #abandon({ inside }: Operation, isNew = false): Promise<never> {
@@ -296,13 +326,17 @@ export class StepRun {
 
   /** Returns whether the handler must not get the outcome of the operation. */
   #isHidden({ inside, isCompensation }: Operation): boolean {
-    return this.job.isInterrupted || (this.#hasLeaseEnded && !inside) || (this.#isCompensating && !isCompensation);
+    return this.job.isInterrupted || ((this.#hasLeaseEnded || this.#isCancelled) && !inside) || (this.#isCompensating && !isCompensation);
   }
 
   /** After the end of the handler, only the steps that are still running may begin further ones. */
   #isOver(operation: Operation): boolean {
     return this.#isHidden(operation) || (this.#hasHandlerEnded && !operation.inside);
   }
+}
+
+function outcomeOf(step: Operation, settled: Promise<unknown>): Promise<unknown> {
+  return Promise.race([settled, new Promise<void>((resolve) => (step.onFailure = resolve))]);
 }
 
 function withoutWaiting(subject: string, { label }: Operation): string {

@@ -22,7 +22,9 @@ export function step(run: StepRun, name: string, work: () => unknown): Promise<u
     } catch (error) {
       // The handler may catch the error and try the step again.
       run.names.free("steps", [name]);
-      if (!operation.inside) run.failedSteps.add(name);
+      if (operation.inside) throw error;
+      run.failedSteps.add(name);
+      run.setWaitAside();
       throw error;
     }
   });
@@ -109,7 +111,7 @@ export async function store(run: StepRun, operation: Operation, name: string, js
   // The server counts a save with `forget` as progress, so a turn of a loop also sends empty lists.
   const forget = obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0) ? { steps, waits: obsolete.waits } : undefined;
   try {
-    await run.backend.save(name, json, forget);
+    if ((await run.backend.save(name, json, forget)).cancelled) run.yieldToCancellation();
   } catch (error) {
     if (forget && lacksKey(error)) {
       // Outside of loops no name is used again, so an old server may keep them all.
