@@ -244,3 +244,52 @@ def test_wait_beside_a_failed_step_suspends_the_job_if_it_is_still_awaited(runne
     handle.signal("approved", "ada")
     runner.run_all(app)
     assert handle.result() == "ada"
+
+
+@pytest.mark.parametrize("return_exceptions", [False, True])
+def test_suspension_lets_a_branch_clean_up_and_ends_the_handler(runner, app, return_exceptions):
+    effects = []
+
+    async def branch():
+        try:
+            await current_job().asleep("pause", "1d")
+        finally:
+            await asyncio.sleep(0.01)
+            effects.append("released")
+
+    @app.job
+    async def trip():
+        await asyncio.gather(branch(), return_exceptions=return_exceptions)
+        effects.append("went on")
+
+    trip.enqueue()
+    runner.run_all(app)
+    assert effects == ["released"]
+
+
+@pytest.mark.parametrize("state", ["succeeded", "cancelled"])
+def test_step_that_needs_the_value_of_another_gets_it_despite_a_retry_or_cancellation(runner, app, state):
+    effects = []
+
+    async def charge():
+        effects.append("charge")
+        if len(effects) == 1:
+            await fail()
+        if state == "cancelled":
+            await handle.acancel()
+
+    @app.job
+    async def order():
+        job = current_job()
+        await job.aon_cancel(int)
+        charged = asyncio.create_task(job.atry_step("charge", charge, attempts=2, backoff=0.02))
+
+        async def ship():
+            await asyncio.wait_for(charged, DEADLINE)
+            effects.append("ship")
+
+        await job.astep("ship", ship)
+
+    handle = order.enqueue()
+    runner.run_all(app)
+    assert (handle.status().state, effects) == (state, ["charge", "charge", "ship"])

@@ -60,9 +60,10 @@ HANDLERS = {
     """,
     "write": """
         def main():
+            cursors = []
             def write():
                 import psycopg
-                psycopg.connect(url).execute("CREATE TABLE t (a int)")
+                cursors.append(psycopg.connect(url).execute("CREATE TABLE t (a int)"))
             current_job().step("a", write)
     """,
 }

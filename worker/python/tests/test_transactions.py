@@ -557,7 +557,7 @@ def test_step_must_commit_what_it_has_written_with_psycopg(windlass_fake, databa
     jobs = Windlass()
 
     def charge() -> None:
-        connection.execute("DELETE FROM windlass_outbox")
+        connection.execute("DELETE FROM windlass_outbox RETURNING id")
         if ending == "commit":
             connection.commit()
         connection.execute("SELECT 1")
@@ -666,13 +666,13 @@ def test_writes_of_a_generator_belong_to_its_step(windlass_fake, account_session
     assert is_step_refused(windlass_fake, lambda: (session.query(account).delete() for _ in [1]))
 
 
-@pytest.mark.parametrize("first", ["SELECT 1", "DELETE FROM windlass_outbox"])
+@pytest.mark.parametrize("first", ["SELECT 1", "DELETE FROM windlass_outbox RETURNING id"])
 @pytest.mark.parametrize("is_forced", [True, False])
 def test_writes_of_a_block_that_is_rolled_back_do_not_count(windlass_fake, database, first, is_forced):
     def dry_run() -> None:
         connection.execute(first)
         with connection.transaction(force_rollback=is_forced):
-            connection.execute("DELETE FROM windlass_outbox")
+            connection.execute("DELETE FROM windlass_outbox RETURNING id")
             if not is_forced:
                 raise psycopg.Rollback
 

@@ -32,6 +32,8 @@ LASTING = [
     ["SAVEPOINT s", "DELETE FROM kept", "RELEASE SAVEPOINT s"],
 ]
 TEMPORARY = [
+    ["UPDATE kept SET a = 2 WHERE false"],
+    ["UPDATE kept SET a = 1", "COMMIT AND CHAIN"],
     ["SAVEPOINT s", "DELETE FROM kept", "ROLLBACK TO SAVEPOINT s"],
     [f"SELECT * FROM kept WHERE a = ANY(ARRAY{list(range(2000))})"],
     ["CREATE TEMP TABLE t (a int)", "INSERT INTO t(a) VALUES (1)", 'UPDATE ONLY "t" SET a = 2', "TRUNCATE TABLE t"],
@@ -45,7 +47,7 @@ TEMPORARY = [
 @pytest.fixture
 def url(create_database):
     with psycopg.connect(url := create_database()) as connection:
-        connection.execute("CREATE TABLE kept (a int); CREATE INDEX kept_a ON kept (a)")
+        connection.execute("CREATE TABLE kept (a int); CREATE INDEX kept_a ON kept (a); INSERT INTO kept VALUES (1)")
     return url
 
 
@@ -102,15 +104,25 @@ def test_step_must_commit_its_writes_after_a_plain_begin_of_asyncpg(windlass_fak
 
         return migrate
 
-    cases = [*LASTING, *TEMPORARY, ["DELETE FROM kept", "COMMIT", "BEGIN"], ["COMMIT", "DELETE FROM kept"]]
+    cases = [*LASTING, *TEMPORARY, ["UPDATE kept SET a = 1", "COMMIT", "BEGIN"], ["COMMIT", "DELETE FROM kept"]]
     assert [it for it in cases if dies(windlass_fake, handler(it))] == LASTING
 
 
 def test_writes_in_a_thread_pool_belong_to_the_step(windlass_fake, url):
     way = (lambda: psycopg.connect(url)), in_thread
     assert is_refused(windlass_fake, *way, ["DELETE FROM kept"])
-    assert not is_refused(windlass_fake, *way, ["DELETE FROM kept", "COMMIT", "SELECT 1"])
+    assert not is_refused(windlass_fake, *way, ["UPDATE kept SET a = 1", "COMMIT", "SELECT 1"])
     assert not is_refused(windlass_fake, *way, ["CREATE TEMP TABLE t (a int)", "DELETE FROM t"])
+
+
+@pytest.mark.parametrize("driver", [psycopg, psycopg2])
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_observed_connection_is_closed_when_it_is_dropped(windlass_fake, url, driver):
+    def report() -> None:
+        in_cursor(driver.connect(url), "SELECT * FROM kept")
+        in_cursor(driver.connect(url), "SET lock_timeout = '20s'; TRUNCATE kept")
+
+    assert not dies(windlass_fake, report)
 
 
 def test_observed_cursor_of_psycopg2_keeps_its_behaviour(windlass_fake, url):
@@ -118,7 +130,7 @@ def test_observed_cursor_of_psycopg2_keeps_its_behaviour(windlass_fake, url):
         cursor = connection.cursor(cursor_factory=psycopg2.extras.RealDictCursor)
         cursor.copy_from(io.StringIO("7\n"), "kept")
         cursor.execute(statement)
-        assert cursor.fetchall() == [{"a": 7}]
+        assert cursor.fetchall() == [{"a": 1}, {"a": 7}]
 
     assert is_refused(windlass_fake, lambda: psycopg2.connect(url), copy, ["SELECT a FROM kept"])
 

@@ -5,17 +5,17 @@ The drivers have no events, so a few of their public methods are wrapped once a 
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import inspect
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from . import _psycopg2_cursors, _writes
+from ._observed import AfterCall, observed
 from ._running import running
 
 #: The `transaction()` blocks that this thread or task has entered and not left.
@@ -32,11 +32,13 @@ _lock = threading.Lock()
 
 
 class _Transaction(NamedTuple):
-    connection: Any
+    #: It is weak, because applications rely on the garbage collector to close a connection.
+    connection: weakref.ref[Any]
     identity: object
 
     def is_open(self) -> bool:
-        return _begun.get(self.connection) is self.identity and not _is_idle(self.connection)
+        connection = self.connection()
+        return connection is not None and _begun.get(connection) is self.identity and not _is_idle(connection)
 
 
 def _is_idle(connection: Any) -> bool:
@@ -45,14 +47,18 @@ def _is_idle(connection: Any) -> bool:
     return bool(connection.closed or connection.info.transaction_status == _IDLE)
 
 
-def _enter(block: Any, *_: Any, **__: Any) -> None:
+def _enter(block: Any, *_: Any, **__: Any) -> AfterCall:
     # asyncpg needs a transaction for a cursor, and SQLAlchemy starts one for every query.
     is_harmless = getattr(block, "_readonly", False) or getattr(getattr(block, "connection", None), "read_only", False)
-    if not is_harmless and _is_in_handler() and not _is_called_by_framework():
-        _blocks.set((*_blocks.get(), block))
-    if getattr(block, "_outer_transaction", False):
-        _begin(block.connection)
-    _savepoint("savepoint", block)
+
+    def entered(_result: object) -> None:
+        if not is_harmless and _is_in_handler() and not _is_called_by_framework():
+            _blocks.set((*_blocks.get(), block))
+        if getattr(block, "_outer_transaction", False):
+            _begin(block.connection)
+        _savepoint("savepoint", block)
+
+    return entered
 
 
 def _leave(block: Any, error_type: object = None, *_: Any, **__: Any) -> None:
@@ -66,27 +72,34 @@ def _savepoint(verb: str, block: Any) -> None:
     """Unlike those of asyncpg, the blocks of psycopg send their statements without a cursor."""
     writes = _writes.current.get()
     if writes is not None and hasattr(block, "force_rollback") and (identity := _begun.get(block.connection)):
-        writes.changes(_Transaction(block.connection, identity), _Transaction.is_open).savepoint(verb, block)
+        writes.changes(_Transaction(weakref.ref(block.connection), identity), _Transaction.is_open).savepoint(
+            verb, block
+        )
 
 
-def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> None:
-    _send(cursor.connection, query)
+def _execute(cursor: Any, query: object = "", *_: Any, **__: Any) -> AfterCall:
+    return _before_statement(cursor.connection, query, lambda _: cursor.rowcount == 0)
 
 
-def _copy(connection: Any, table_name: str = "", *_: Any, **__: Any) -> None:
-    _send(connection, f'COPY "{table_name}" FROM STDIN')
+def _copy(connection: Any, table_name: str = "", *_: Any, **__: Any) -> AfterCall:
+    return _send(connection, f'COPY "{table_name}" FROM STDIN')
 
 
-def _send_prepared(statement: Any, *_: Any, **__: Any) -> None:
-    _send(statement._connection, statement._query)
+def _send_prepared(statement: Any, *_: Any, **__: Any) -> AfterCall:
+    return _send(statement._connection, statement._query)
 
 
-def _send(connection: Any, query: object = "", *_: Any, **__: Any) -> None:
+def _send(connection: Any, query: object = "", *_: Any, **__: Any) -> AfterCall:
+    return _before_statement(connection, query, lambda status: isinstance(status, str) and status.endswith(" 0"))
+
+
+def _before_statement(connection: Any, query: object, has_no_rows: Callable[[Any], bool]) -> AfterCall:
     if _is_idle(connection):
         _begin(connection)
-    writes = _writes.current.get()
-    if writes is not None and (identity := _begun.get(connection)) and not _is_called_by_framework():
-        writes.record(_Transaction(connection, identity), _Transaction.is_open, query)
+    if (writes := _writes.current.get()) is None or not _begun.get(connection) or _is_called_by_framework():
+        return None
+    transaction = _Transaction(weakref.ref(connection), _begun[connection])
+    return lambda result: writes.record(transaction, _Transaction.is_open, query, has_no_rows=has_no_rows(result))
 
 
 def _begin(connection: Any) -> None:
@@ -109,7 +122,7 @@ def _is_called_by_framework() -> bool:
 
 _ASYNCPG_QUERIES = ("executemany", "fetch", "fetchrow", "fetchval")
 #: The module, class and method to wrap, with the function that is told of its calls. Wrapped ones are removed.
-_unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
+_unwrapped: list[tuple[str, str, str, Callable[..., AfterCall]]] = [
     ("psycopg", "Transaction", "__enter__", _enter),
     ("psycopg", "Transaction", "__exit__", _leave),
     ("psycopg", "AsyncTransaction", "__aenter__", _enter),
@@ -127,30 +140,6 @@ _unwrapped: list[tuple[str, str, str, Callable[..., None]]] = [
 ]
 
 
-def _wrap(method: Callable[..., Any], notify: Callable[..., None]) -> Callable[..., Any]:
-    """Notifies before each call. A block is reported afterwards, because entering it may fail."""
-
-    @contextlib.contextmanager
-    def notifying(args: Any, kwargs: Any) -> Iterator[None]:
-        if notify is not _enter:
-            notify(*args, **kwargs)
-        yield
-        if notify is _enter:
-            notify(*args, **kwargs)
-
-    @functools.wraps(method)
-    def call(*args: Any, **kwargs: Any) -> Any:
-        with notifying(args, kwargs):
-            return method(*args, **kwargs)
-
-    @functools.wraps(method)
-    async def acall(*args: Any, **kwargs: Any) -> Any:
-        with notifying(args, kwargs):
-            return await method(*args, **kwargs)
-
-    return acall if inspect.iscoroutinefunction(method) else call
-
-
 def open_blocks() -> tuple[object, ...]:
     """Returns the blocks that a handler has entered since the first call, and has not left."""
     if "psycopg" in sys.modules or "asyncpg" in sys.modules:
@@ -159,7 +148,7 @@ def open_blocks() -> tuple[object, ...]:
                 module, name, method, notify = entry
                 # Another thread may still be importing the module.
                 if (target := getattr(sys.modules.get(module), name, None)) is not None:
-                    setattr(target, method, _wrap(getattr(target, method), notify))
+                    setattr(target, method, observed(getattr(target, method), notify))
                     _unwrapped.remove(entry)
                     _writes.follow_thread_pools()
     if hasattr(sys.modules.get("psycopg2"), "connect"):

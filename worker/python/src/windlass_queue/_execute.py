@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Any
 
 from . import _sentry, _transaction
 from ._codec import Arguments
-from ._errors import Suspended
+from ._errors import Snooze, Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
-from ._outcome import RELEASED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
+from ._outcome import RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
 from ._running import running
 from ._steps import TURN_POLL, Ending
 from ._tracing import current_spans
@@ -183,6 +183,7 @@ class _Call:
                 if self._error is not None:
                     raise self._error
                 self._record_results()
+                self._outcomes.update({job: STOPPED for job in self.jobs if self._has_stopped_early(job)})
             except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
                 self._outcomes.update(outcomes_of(self.jobs, error))
             finally:
@@ -203,10 +204,16 @@ class _Call:
             outcomes = (self._outcomes[job] for job in self.jobs)
             spans.end(span, next((outcome.error for outcome in outcomes if outcome.action == "fail"), None))
 
+    def _has_stopped_early(self, job: Job) -> bool:
+        """A handler that watches `stop` returns normally from a cancelled job, with its work undone."""
+        return job._watches_stop and job._stop.is_set() and self._outcomes[job].action == "ack"
+
     def _record_results(self) -> None:
         handler, result = self._handler, self.result
         if (error := _as_error(handler, result)) is not None:
             raise error
+        if handler.many and result is None and _has_left_loop(self.jobs):
+            result = [None if job._stop.is_set() else _may_be_skipped(job) for job in self.jobs]
         if not handler.many or result is None:
             if isinstance(result, (list, tuple)) and (
                 errors := [e for it in result if (e := _unfinished(handler, it))]
@@ -230,6 +237,17 @@ class _Call:
             for job, span in self._span_of.items():
                 self._spans.end(span, self._outcomes[job].error)
         return [self._outcomes[job] for job in self._all_jobs]
+
+
+def _has_left_loop(jobs: Sequence[Job]) -> bool:
+    """Whether the handler may have skipped jobs because one was stopped. To skip only that one, it checks them all."""
+    return any(job._watches_stop and job._stop.is_set() for job in jobs) and not all(job._watches_stop for job in jobs)
+
+
+def _may_be_skipped(job: Job) -> Exception:
+    if job.max_attempts > 1:
+        return Snooze(0)
+    return RuntimeError("the handler stopped early because of another job; return one outcome for each job")
 
 
 def _is_suspension(error: BaseException) -> bool:

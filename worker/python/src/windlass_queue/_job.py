@@ -120,7 +120,7 @@ class Job:
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         self._has_returned = False
-        #: The task of an async handler, until the handler ends or its steps cancel it.
+        #: The task of an async handler while that runs.
         self._task: asyncio.Task[Any] | None = None
         #: The name of each call such as `aenqueue` that has not been awaited yet, and a weak reference to its coroutine.
         self._unstarted_calls: dict[object, tuple[str, Callable[[], object]]] = {}

@@ -6,20 +6,17 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
+from ._observed import AfterCall, observed
+
 #: The number of an application's own classes for connections, and for cursors, whose subclasses are kept.
 _CLASSES_MAX = 64
 
 
-def observe(module: Any, notify: Callable[[Any, object], None], is_exempt: Callable[[], bool]) -> None:
+def observe(module: Any, notify: Callable[[Any, object], AfterCall], is_exempt: Callable[[], bool]) -> None:
     """Calls `notify` with the cursor before each statement, unless `is_exempt` held when its connection was opened."""
 
     def notifying(method: Callable[..., Any], statement_of: Callable[..., object]) -> Callable[..., Any]:
-        @functools.wraps(method)
-        def call(cursor: Any, *args: Any, **kwargs: Any) -> Any:
-            notify(cursor, statement_of(cursor, *args, **kwargs))
-            return method(cursor, *args, **kwargs)
-
-        return call
+        return observed(method, lambda cursor, *args, **kwargs: notify(cursor, statement_of(cursor, *args, **kwargs)))
 
     @functools.lru_cache(_CLASSES_MAX)
     def cursor_class(base: type) -> type:
@@ -28,7 +25,7 @@ def observe(module: Any, notify: Callable[[Any, object], None], is_exempt: Calla
     @functools.lru_cache(_CLASSES_MAX)
     def connection_class(base: type) -> type:
         # The base's own `cursor` comes first, because it may choose the class of the cursor.
-        return observed if base is plain else _subclass(base, {}, observed)
+        return own if base is plain else _subclass(base, {}, own)
 
     def cursor(connection: Any, name: Any = None, cursor_factory: Any = None, *args: Any, **kwargs: Any) -> Any:
         factory = cursor_factory or connection.cursor_factory or module.extensions.cursor
@@ -37,12 +34,12 @@ def observe(module: Any, notify: Callable[[Any, object], None], is_exempt: Calla
 
     def connect(dsn: str, connection_factory: Any = None, **kwargs: Any) -> Any:
         base = connection_factory or plain
-        if _derives(base, plain) and not _derives(base, observed) and not is_exempt():
+        if _derives(base, plain) and not _derives(base, own) and not is_exempt():
             connection_factory = connection_class(base)
         return original(dsn, connection_factory=connection_factory, **kwargs)
 
     plain, original = module.extensions.connection, module._connect
-    observed = _subclass(plain, {"cursor": cursor})
+    own = _subclass(plain, {"cursor": cursor})
     # The public `connect` calls this one, so it also works after `from psycopg2 import connect`.
     module._connect = connect
 

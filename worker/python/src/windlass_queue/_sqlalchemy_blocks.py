@@ -59,8 +59,9 @@ def watching_objects() -> Iterator[Callable[[], bool]]:
         _flushing_earlier.reset(flush_token)
 
 
-def _is_open(transaction: Any) -> bool:
+def _is_open(reference: weakref.ref[Any] | None) -> bool:
     """The application may have committed through the driver, which SQLAlchemy does not notice."""
+    transaction = None if reference is None else reference()
     if transaction is None or not transaction.is_active or transaction.connection.invalidated:
         return False
     # Another thread may close the connection meanwhile, after which its public attribute raises.
@@ -90,7 +91,7 @@ def _record_flush(session: Any, *_: Any) -> None:
         _flushing_earlier.set(session if all(change in before for change, _ in _changes_in([session])) else None)
 
 
-def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> None:
+def _record_write(connection: Any, cursor: Any, statement: str, *_: Any) -> None:
     if (writes := _writes.current.get()) is None or not hasattr(connection, "get_transaction"):
         return
     if getattr(_flushing_earlier.get(), "_flushing", False):
@@ -104,7 +105,8 @@ def _record_write(connection: Any, _cursor: Any, statement: str, *_: Any) -> Non
     # Other databases, such as MySQL, commit a definition by themselves.
     with_definitions = connection.dialect.name in ("postgresql", "sqlite")
     # A statement that does not count may still create a temporary table.
-    writes.record(transaction if is_counted else None, _is_open, statement, with_definitions=with_definitions)
+    reference = weakref.ref(transaction) if is_counted else None
+    writes.record(reference, _is_open, statement, has_no_rows=cursor.rowcount == 0, with_definitions=with_definitions)
 
 
 def _listen() -> None:

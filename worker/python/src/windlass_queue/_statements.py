@@ -37,6 +37,7 @@ _HARMLESS_FUNCTION = re.compile(
     r"|(?:pg|current|jsonb?|array|string|date|to|row)_.*"
 )
 _SAVEPOINT = re.compile(rf"(savepoint|release|rollback)(?: to)?(?: savepoint)? ({_NAME}) ?;?")
+_CHAIN = re.compile(r"(?:commit|end|rollback)(?: and chain| ?; ?begin) ?;?")
 #: If this many characters at the start show a write, the rest is not examined. It is nearly always data.
 _HEAD = 4096
 #: Stands for the target of a write that counts whatever its name is.
@@ -61,6 +62,15 @@ class Statement:
         """Returns a function that it calls, and that may write."""
         found = _FUNCTION.match(self._head)
         return found[1] if found and not _HARMLESS_FUNCTION.fullmatch(found[1]) else None
+
+    def counts_its_rows(self) -> bool:
+        """Whether a count of 0 shows that it has written nothing. SQLite counts returned rows only as they are read."""
+        is_one_write = len(self._text) <= _HEAD and self._head.startswith(("insert ", "update ", "delete "))
+        return is_one_write and ";" not in self._head[:-1] and " returning " not in self._head
+
+    def ends_transaction(self) -> bool:
+        """Whether it ends a transaction and begins the next, so that the connection is never idle."""
+        return bool(_CHAIN.fullmatch(self._head))
 
     def savepoint(self) -> tuple[str, str] | None:
         """Returns its first word and the name, if it sets, releases or returns to a savepoint."""

@@ -40,6 +40,8 @@ class TriedStep:
         self._attempts, self._backoff_ms = attempts, milliseconds(backoff, "backoff")
         #: The delay after the last failure, if that was in this run.
         self._delay_ms: int | None = None
+        #: The name of the last wait whose time has passed without a suspension.
+        self._passed_wait: str | None = None
 
     def run(self) -> Any:
         steps, name = self._steps, self._name
@@ -48,6 +50,8 @@ class TriedStep:
             with steps.undecided.one():
                 steps.load()
                 while self._needs_try():
+                    for pause in self._pauses_beside_steps():
+                        time.sleep(pause)
                     if (wait := self._next_wait()) is not None:
                         steps.wait(*wait, is_backoff=True)
                     with steps.turn(name):
@@ -62,6 +66,8 @@ class TriedStep:
             with steps.undecided.one():
                 await steps.aload()
                 while self._needs_try():
+                    for pause in self._pauses_beside_steps():
+                        await asyncio.sleep(pause)
                     if (wait := self._next_wait()) is not None:
                         await steps.await_(*wait, is_backoff=True)
                     async with steps.aturn(name):
@@ -69,6 +75,19 @@ class TriedStep:
             for pause in self._pauses_for_siblings(number):
                 await asyncio.sleep(pause)
         return self._outcome()
+
+    def _pauses_beside_steps(self) -> Iterator[float]:
+        """The job cannot be suspended while steps run, and they may be waiting for this one."""
+        if (wait := self._next_wait()) is None or self._steps.table.get(Key("waits", wait[0])) is not None:
+            return
+        deadline = time.monotonic() + wait[1] / 1000
+        while self._steps.has_running():
+            self._steps.check_alive()
+            self._delay_ms = max(int((deadline - time.monotonic()) * 1000), 0)
+            if self._delay_ms == 0:
+                self._passed_wait = wait[0]
+                return
+            yield TURN_POLL
 
     def _pauses_for_siblings(self, number: int) -> Iterator[float]:
         """Holds back a failure until the steps beside it have ended, so that the handler knows what to undo."""
@@ -90,7 +109,11 @@ class TriedStep:
 
     def _next_wait(self) -> tuple[str, int] | None:
         """Returns the name and the duration of the wait that precedes the next try."""
-        if (failure := self._steps.failure(self._name)) is None or failure.wait is None:
+        if (
+            (failure := self._steps.failure(self._name)) is None
+            or failure.wait is None
+            or failure.wait == self._passed_wait
+        ):
             return None
         if self._delay_ms is not None:
             return failure.wait, self._delay_ms

@@ -70,6 +70,11 @@ class Ending(NamedTuple):
     at: float
 
 
+def _retrieve_suspension(task: asyncio.Task[Any]) -> None:
+    if not task.cancelled() and isinstance(error := task.exception(), Exception):
+        log.error("a task of a handler failed after the end of its run", exc_info=error)
+
+
 class Steps:
     """The steps of one run. Several threads and tasks of the handler may use it."""
 
@@ -109,24 +114,27 @@ class Steps:
             self._unstarted.pop(key, None)
             try:
                 return await start()
-            finally:
+            except Suspended:
+                self._end_branch()
                 # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
-                while self.ending is not None and self._running > 0 and self.scope().step is None:
+                while self._running > 0 and self.scope().step is None:
                     await asyncio.sleep(TURN_POLL)
-                self._cancel_handler_after_ending()
+                raise
 
         key, coroutine = object(), run()
         self._unstarted[key] = call, coroutine
         return coroutine
 
-    def _cancel_handler_after_ending(self) -> None:
-        """`gather(..., return_exceptions=True)` would return `Suspended` as a value, and the handler would go on."""
-        if self.ending is None or self.scope().step is not None:
+    def _end_branch(self) -> None:
+        """Precedes `Suspended` in a task. It cancels nothing, because other branches may be cleaning up."""
+        if (branch := asyncio.current_task()) is None or branch is self.job._task:
             return
-        # Only the first call cancels it, because the handler may be cleaning up by the time of the next.
-        task, self.job._task = self.job._task, None
-        if task is not None and task is not asyncio.current_task() and task.get_loop() is asyncio.get_running_loop():
-            task.cancel()
+        # asyncio would log the exception of a task that the handler no longer awaits.
+        branch.add_done_callback(_retrieve_suspension)
+        # `gather(..., return_exceptions=True)` would return it as a value. This makes it raise after all branches.
+        gathering: Any = getattr(self.job._task, "_fut_waiter", None)
+        if branch in getattr(gathering, "_children", ()):
+            gathering._cancel_requested = True
 
     def check_awaited(self) -> None:
         """Called when the handler has returned."""
@@ -174,6 +182,9 @@ class Steps:
 
     def result(self, name: str, function: Callable[..., Any]) -> Any:
         return self._decode(name, result_codec(function, self.app.strict_values))
+
+    def has_running(self) -> bool:
+        return self._running > 0
 
     def is_finishing(self) -> bool:
         """Starts no further step, and returns whether one is still running. The handler must have ended."""
@@ -329,10 +340,12 @@ class Steps:
         self.ending, self._is_waiting = Ending("compensated", "on_cancel", time.monotonic()), False
         return True
 
-    def _end_step(self) -> None:
+    def _end_step(self) -> bool:
+        """Returns whether no step is left. One that still runs may need this one's value, or a lock of its caller."""
         self.waits.note_activity()
         with self._lock:
             self._running -= 1
+            return self._running == 0
 
     @contextlib.contextmanager
     def turn(self, step: str | None = None) -> Iterator[None]:
@@ -342,8 +355,9 @@ class Steps:
         try:
             yield
         finally:
-            self._end_step()
-        self._check_not_ended()
+            is_last = self._end_step()
+        if is_last:
+            self._check_not_ended()
 
     @contextlib.asynccontextmanager
     async def aturn(self, step: str | None = None) -> AsyncIterator[None]:
@@ -352,8 +366,9 @@ class Steps:
         try:
             yield
         finally:
-            self._end_step()
-        self._check_not_ended()
+            is_last = self._end_step()
+        if is_last:
+            self._check_not_ended()
 
     @property
     def table(self) -> StepTable:

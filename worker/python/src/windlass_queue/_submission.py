@@ -104,8 +104,10 @@ class Submission:
             if (job.exchange, job.must_route) != (first.exchange, first.must_route):
                 raise ValueError("all messages of publish_many must have the same exchange and must_route")
             earlier = by_id.setdefault(batch[-1].id, job)
-            if job.idempotency_key is None and (earlier.topic, earlier.payload) != (job.topic, job.payload):
-                raise ValueError(f"two different messages have the id {job.id}; give each message its own id")
+            if (earlier.topic, earlier.payload) != (job.topic, job.payload):
+                if job.idempotency_key is None:
+                    raise ValueError(f"two different messages have the id {job.id}; give each message its own id")
+                log.warning("only the first message with the idempotency key %r is published", job.idempotency_key)
             size += len(batch[-1].data) + len('"topic":,,') + len(encode_json(job.topic))
             if len(batch) > _MESSAGES_MAX or size > _MESSAGES_BYTES_MAX:
                 limits = f"{_MESSAGES_MAX:,} messages and {_MESSAGES_BYTES_MAX >> 20} MiB"

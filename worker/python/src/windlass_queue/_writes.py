@@ -33,10 +33,12 @@ class Changes:
         self.targets: set[str] = set()
         #: A function that it has called, and that may have written.
         self.function: str | None = None
+        self.last_query: object = None
         self._savepoints: dict[object, set[str]] = {}
 
     def savepoint(self, verb: str, name: object) -> None:
         """`verb` is the first word of the statement. A savepoint from before the step undoes all of its writes."""
+        self.last_query = None
         if verb == "savepoint":
             self._savepoints[name] = set(self.targets)
         elif verb == "rollback":
@@ -63,12 +65,22 @@ class Writes:
                     self._changes.pop(other, None)
         return self._changes.setdefault(transaction, Changes(is_open))
 
-    def record(self, transaction: object, is_open: IsOpen, query: object, *, with_definitions: bool = True) -> None:
-        statement, changes = Statement(query), self.changes(transaction, is_open)
+    def record(
+        self, transaction: object, is_open: IsOpen, query: object, *, has_no_rows: bool, with_definitions: bool = True
+    ) -> None:
+        # A loop usually repeats one statement.
+        if query is (changes := self.changes(transaction, is_open)).last_query:
+            return
+        statement = Statement(query)
+        if has_no_rows and statement.counts_its_rows():
+            return
+        changes.last_query = query
         changes.targets |= statement.targets(self._temporary, with_definitions=with_definitions)
         changes.function = changes.function or statement.function()
         if savepoint := statement.savepoint():
             changes.savepoint(*savepoint)
+        elif statement.ends_transaction():
+            self._changes.pop(transaction, None)
 
     def add(self, other: Writes) -> None:
         for transaction, theirs in list(other._changes.items()):
