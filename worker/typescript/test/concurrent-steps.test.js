@@ -43,12 +43,27 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     const handler = main.handle(async (_, job) => {
       await job.onCancel(async () => effects.push(await job.saved("hotel")));
       const hotel = () => until(() => job.saved("flight")).then(() => job.step("room", () => "booked"));
-      const branch = (name, work) => job.step(name, work).then(() => effects.push(name));
+      const branch = (name, work) => job.step(name, work).then(() => job.step(`after ${name}`, () => effects.push(name)));
       await Promise.all([branch("hotel", hotel), branch("flight", () => handle.cancel().then(() => "booked"))]);
     });
     await runAll([handler]);
     assert.deepEqual([(await handle.status()).state, effects], ["cancelled", ["booked"]]);
   });
+
+  for (const state of ["succeeded", "cancelled"]) {
+    it(`a step gets the value of a retried one in a job that is ${state} in the ${helper}`, async (t) => {
+      const { runAll } = await start(t);
+      const [handle, effects] = [await main.enqueue(), []];
+      const charge = async () => void (await (effects.push("charge") === 1 ? fail() : state === "cancelled" && handle.cancel()));
+      const handler = main.handle(async (_, job) => {
+        await job.onCancel(() => {});
+        const charged = job.tryStep("charge", charge, { attempts: 2, backoff: 20 });
+        await job.step("ship", () => charged.then(() => effects.push("ship")));
+      });
+      await runAll([handler]);
+      assert.deepEqual([(await handle.status()).state, effects], [state, ["charge", "charge", "ship"]]);
+    });
+  }
 
   describe(`StepFailed in the ${helper}`, () => {
     for (const slow of ["flight", "hotel"]) {

@@ -117,6 +117,23 @@ describe("handleMany", { concurrency: 4 }, () => {
     assert.deepEqual([await states(), await handles[1].result()], [["cancelled", "succeeded"], false]);
   });
 
+  for (const breaks of [true, false]) {
+    it(`runs each other job once if the handler ${breaks ? "leaves its loop at" : "skips"} a cancelled one`, async (t) => {
+      const { site, jobs, index, handles } = await setUp(t, range(2));
+      const done = [];
+      const handler = async (items, running) => {
+        if (items[0] === 0) await Promise.all([once(running[0].signal, "abort"), handles[0].cancel()]);
+        for (const [at, { signal }] of running.entries()) {
+          if (!signal.aborted) done.push(items[at]);
+          else if (breaks) break;
+        }
+      };
+      startWorker(t, jobs, [index.handleMany(handler)]);
+      await site.state(handles[1], "succeeded");
+      assert.deepEqual(done, [1]);
+    });
+  }
+
   it("runs as many calls at once as its own concurrency allows", async (t) => {
     const { site, jobs, index } = await setUp(t, range(10));
     let calls = 0;

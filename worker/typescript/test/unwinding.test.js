@@ -64,6 +64,26 @@ describe("the option unwind", { concurrency: 3 }, () => {
     assert.equal(await handle.result(WAIT), "whole");
   });
 
+  it("saves the steps beside a misused one first", async (t) => {
+    let pdf = Buffer.from("pdf");
+    const { events, handle, reaches } = await start(t, { unwind: true }, (job, note) =>
+      Promise.all([job.step("charge", () => sleep(100).then(() => note("charge"))), job.step("pdf", () => pdf)]),
+    );
+    await reaches("dead");
+    pdf = "pdf";
+    await handle.retry();
+    await reaches("succeeded");
+    assert.deepEqual(events, ["charge", "released", "end", "released", "end"]);
+  });
+
+  it("rejects a step that is called after the worker has stopped waiting", async (t) => {
+    const { events, site } = await start(t, { unwind: true }, (job) =>
+      job.sleep("day", "1d").catch(() => until(() => events.includes("end")).then(() => job.step("late", () => {}))),
+    );
+    await until(() => events.includes("released"));
+    assert.match(site.logged.join(), /has not ended 5000 ms after its run/);
+  });
+
   it("frees the slot of a handler that tries again for ever", async (t) => {
     const { events, reaches } = await start(t, { unwind: true }, async (job) => {
       for (;;) await job.sleep("day", "1d").catch(() => sleep(20));

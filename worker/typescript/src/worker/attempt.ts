@@ -90,7 +90,7 @@ function isFailure(outcome: Outcome): outcome is Outcome & { ok: false } {
 }
 
 function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
-  if (returned === undefined) return jobs.map(() => ({ ok: true, result: undefined }));
+  if (returned === undefined) return jobs.map(hasLeftLoop(jobs) ? mayBeSkipped : () => ({ ok: true, result: undefined }));
   if (!Array.isArray(returned) || returned.length !== jobs.length) {
     const what = Array.isArray(returned) ? `${returned.length} outcomes` : "a value that is not an array";
     throw new TypeError(`the handler returned ${what} for ${jobs.length} jobs; return one outcome for each job, or nothing`);
@@ -101,6 +101,16 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
     throw new TypeError("the handler returned an array of promises; await them with Promise.all");
   }
   return Array.from(returned, outcomeOfEntry);
+}
+
+/** Returns whether the handler may have skipped jobs because one was stopped. To skip only that one, it checks them all. */
+function hasLeftLoop(jobs: RunningJob[]): boolean {
+  return jobs.some((job) => job.canNoticeStop && job.stopReason) && !jobs.every((job) => job.canNoticeStop);
+}
+
+function mayBeSkipped({ firstStopReason, maxAttempts }: RunningJob): Outcome {
+  const again = maxAttempts > 1 ? new Snooze(0) : new Error("the handler stopped early because of another job; return one outcome for each job");
+  return { ok: false, error: firstStopReason ?? again };
 }
 
 function outcomeOfEntry(entry: unknown): Outcome {

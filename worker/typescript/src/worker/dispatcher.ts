@@ -18,6 +18,7 @@ import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
 import { Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
+import { UNWIND_MS } from "./unwinding.js";
 
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
@@ -135,8 +136,12 @@ export class Dispatcher {
   /** Calls `onStuck` this long after all jobs of a call were told to stop. Returns a function that prevents it. */
   #whenStuck(jobs: RunningJob[], ms: number, onStuck: () => void, host?: JobProcess): () => void {
     let timer: NodeJS.Timeout | undefined;
+    const onTime = (): void => {
+      if (ms < UNWIND_MS && jobs.some(({ isSuspended }) => isSuspended)) timer = setTimeout(onStuck, UNWIND_MS).unref();
+      else onStuck();
+    };
     const check = (): void => {
-      if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) timer ??= setTimeout(onStuck, Math.min(ms, TIMER_MS_MAX)).unref();
+      if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) timer ??= setTimeout(onTime, Math.min(ms, TIMER_MS_MAX)).unref();
     };
     for (const job of jobs) {
       job.onStop = (reason) => {

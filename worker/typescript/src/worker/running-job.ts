@@ -4,9 +4,11 @@ import { noOptions } from "../check.js";
 import type { Cleanup, Job, JobContext, Supervisor } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
+import { RunEnded } from "../outcomes.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
+import { describe } from "./describe.js";
 import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import type { Delivery, LeaseState } from "./protocol.js";
@@ -271,13 +273,17 @@ export class RunningJob implements JobContext, Supervisor {
       // A hook may call `next()` again.
       if (this.#interruption) return settle(this.#interruption);
       const unwinding = cleanup.unwinds ? new Unwinding() : undefined;
+      const warn = (text: string): void => producer.log("warn", `the handler of job ${this.id} (${this.kind}) ${text}`);
       let isRunning = true;
       let timer: NodeJS.Timeout | undefined;
       const end = (ending: Ending): void => {
         if (isRunning) this.#warnOfSkippedCleanup(producer, cleanup);
         if (!unwinding || !isRunning) return settle(ending);
         unwinding.begin();
-        timer = setTimeout(settle, UNWIND_MS, ending);
+        timer = setTimeout(() => {
+          warn(`has not ended ${UNWIND_MS} ms after its run; do not retry RunEnded, and pass job.signal to a library that retries`);
+          settle(ending);
+        }, UNWIND_MS);
       };
       [this.#steps, this.unwinding, this.#run] = [undefined, unwinding, { producer, cleanup, end }];
       const onEnd = (hasReturned: boolean, conclude: () => void): void => {
@@ -285,13 +291,17 @@ export class RunningJob implements JobContext, Supervisor {
         clearTimeout(timer);
         // Other branches of a `Promise.all` may still hold something.
         unwinding?.begin();
-        const advice = unwinding ? "throw RunEnded again where it is caught" : "do not use a wait in Promise.race";
-        if (hasReturned && this.isSuspended) producer.log("warn", `the handler of job ${this.id} (${this.kind}) went on after the job was suspended; ${advice}`);
+        const advice = unwinding ? "throw RunEnded again where it is caught, also after Promise.allSettled" : "do not use a wait in Promise.race";
+        if (hasReturned && this.isSuspended) warn(`went on after the job was suspended; ${advice}`);
         if (this.#interruption) settle(this.#interruption);
         else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
         else conclude();
       };
-      run().then((result) => onEnd(true, () => resolve(result)), (error) => onEnd(false, () => reject(error)));
+      const onError = (error: unknown): void => {
+        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.#stopReason) warn(`has failed after the end of its run: ${describe(error)}`);
+        onEnd(false, () => reject(error));
+      };
+      run().then((result) => onEnd(true, () => resolve(result)), onError);
     });
   }
 

@@ -4,6 +4,7 @@
 // therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
 
 import { isError } from "../errors.js";
+import { RunEnded } from "../outcomes.js";
 import { type CallContext, currentCall, socketBorrowers } from "./call-context.js";
 import { describe } from "./describe.js";
 import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
@@ -81,6 +82,7 @@ function followApplication(): void {
 function blame(thrown: unknown, isRejection: boolean): boolean {
   const call = failedMicrotask && failedMicrotask.thrown === thrown ? failedMicrotask.call : currentCall.getStore();
   failedMicrotask = undefined;
+  if (isRejection && thrown instanceof RunEnded) return true;
   if (!call) return false;
   const { log } = call.producer;
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";

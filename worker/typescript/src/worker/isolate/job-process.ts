@@ -123,6 +123,8 @@ export class JobProcess {
       this.#remembered = [...this.#remembered.filter(isAlive), ...message.found];
     } else if (message?.type === "uncaught") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+    } else if (message?.type === "suspended") {
+      this.#jobs.find(({ lease }) => lease === message.lease)?.suspend();
     } else if (message?.type === "recorded") {
       this.recorded.add(message.lease);
     } else if (message?.type === "request") {

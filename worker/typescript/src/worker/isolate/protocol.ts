@@ -42,6 +42,7 @@ export type FromProcess =
   | { type: "request"; lease: string; hasBegun: boolean }
   /** The worker kills these when the process ends. It could not find them itself once they have left the session and lost their parent. */
   | { type: "subprocesses"; found: ProcessInfo[] }
+  | { type: "suspended"; lease: string }
   | { type: "uncaught"; lease: string; error: string }
   /** The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process. */
   | { type: "recorded"; lease: string }

@@ -94,6 +94,7 @@ class Runner {
     for (const job of jobs) {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
       job.onStop = (reason) => {
+        if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });
         const isKnown = [TimedOut, Cancelled, LeaseLost, Snooze].some((known) => reason instanceof known);
         if (isKnown) return;
         send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });

@@ -32,6 +32,7 @@ const LONG_METHODS = ["tryStep", "loop", "onCancel"];
 const SIBLINGS_WAIT_MS = 60_000;
 /** How long a handler must have called nothing before a wait that was set aside suspends the job. */
 const QUIET_MS = 2_000;
+const POLL_MS = 10;
 
 export class StepRun {
   readonly job: RunningJob;
@@ -65,7 +66,9 @@ export class StepRun {
   #hasLeaseEnded = false;
   /** Whether a save has shown that the job was cancelled. The run ends once no step is running. */
   #isCancelled = false;
-  #settledCalls = 0;
+  #settledAt = 0;
+  #misuse: Dead | undefined;
+  #hasWarnedOfDelay = false;
   /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
   #isReleasing = false;
 
@@ -87,7 +90,7 @@ export class StepRun {
     if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
     this.#unawaited.add(operation);
     const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
-    const settle = (): unknown => this.#pending.delete(operation) && this.#settledCalls++;
+    const settle = (): unknown => this.#pending.delete(operation) && (this.#settledAt = performance.now());
     this.#pending.set(operation, work.then(settle, settle));
     const outcome = work.then(
       (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
@@ -122,7 +125,7 @@ export class StepRun {
 
   /** Call this before the function of a step or the turn of a loop. It throws if new work must not begin. */
   checkMayWork(operation: Operation): void {
-    if (this.#isHidden(operation)) throw RUN_HAS_ENDED;
+    if (this.#isHidden(operation) || (this.#isCancelled && !operation.inside)) throw RUN_HAS_ENDED;
     if (this.#hasLeaseEnded) throw new LeaseLost("the job's lease has ended");
     this.#checkNotCancelled(operation);
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
@@ -174,12 +177,22 @@ export class StepRun {
     ];
     // A step that has finished may start the next one of its branch.
     do {
-      await Promise.all(earlier()).then(() => nextTurn());
+      await this.#explainingDelay(Promise.all(earlier())).then(() => nextTurn());
       if (operation.isSetAside) await this.#quiet(operation);
     } while (earlier().length > 0);
     this.checkMayWait(operation);
     if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
     return this.withGateClosed(this.track(operation, send()));
+  }
+
+  /** Waits while steps run, for at most this time, and returns the rest of it. Returns undefined if they have outlasted it. */
+  async restAfterSteps(timeMs: number): Promise<number | undefined> {
+    if (this.#running.size === 0) return timeMs;
+    const deadline = performance.now() + timeMs;
+    let timer: NodeJS.Timeout | undefined;
+    const isOver = await Promise.race([this.#runningEnded(), new Promise((resolve) => (timer = setTimeout(resolve, timeMs, true)))]);
+    clearTimeout(timer);
+    return isOver ? undefined : Math.max(Math.ceil(deadline - performance.now()), 0);
   }
 
   /** Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo. */
@@ -240,6 +253,7 @@ export class StepRun {
     const open = hasReturned ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long] : [];
     const forgotten = open.find((operation) => !operation.isSetAside && (operation.isCompensation || !isCompensation));
     while (this.#running.size > 0) await Promise.all(this.#running.values());
+    if (this.#misuse) throw this.#misuse;
     if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
 
@@ -267,7 +281,7 @@ export class StepRun {
 
   /** Makes the job dead. The handler cannot catch a misuse, because its `catch` block may undo work that has not failed. */
   refuse(message: string): never {
-    this.job.interrupt(new Dead(message));
+    if (!this.#misuse) void this.#endAfterSteps((this.#misuse = new Dead(message)));
     throw RUN_HAS_ENDED;
   }
 
@@ -279,12 +293,29 @@ export class StepRun {
   }
 
   async #quiet(wait: Operation): Promise<void> {
-    let before: number;
     do {
-      before = this.#settledCalls;
-      await sleep(QUIET_MS);
+      await sleep(POLL_MS);
       if (this.#isOver(wait) || wait.turn?.hasEnded) throw RUN_HAS_ENDED;
-    } while (this.#settledCalls !== before || this.#wait);
+    } while (performance.now() < this.#settledAt + QUIET_MS || this.#wait);
+  }
+
+  /** A step that is interrupted would be repeated after the repair. One with an abandoned step inside may never end. */
+  async #endAfterSteps(misuse: Dead): Promise<void> {
+    const deadline = performance.now() + SIBLINGS_WAIT_MS;
+    while ([...this.#running.keys()].some(({ wasAbandoned }) => !wasAbandoned) && performance.now() < deadline) await sleep(POLL_MS);
+    this.job.interrupt(misuse);
+  }
+
+  /** Names the step that keeps the run from ending, because it may be waiting for a branch that waits for that end. */
+  #explainingDelay<Value>(waiting: Promise<Value>): Promise<Value> {
+    const explain = (): void => {
+      const [step] = this.#running.keys();
+      if (!step || this.#hasWarnedOfDelay) return;
+      this.#hasWarnedOfDelay = true;
+      this.warn(`the run ends once ${step.label} has; that never happens if it needs a lock or connection that a waiting branch holds`);
+    };
+    const timer = setTimeout(explain, SIBLINGS_WAIT_MS).unref();
+    return waiting.finally(() => clearTimeout(timer));
   }
 
   #abandon({ inside }: Operation, isNew = false): Promise<never> {
@@ -315,7 +346,7 @@ export class StepRun {
 
   /** Lets the running steps finish, and ends the run. An error of one of them reaches the handler first. */
   async #releaseJob(): Promise<never> {
-    await this.#runningEnded();
+    await this.#explainingDelay(this.#runningEnded());
     if (!this.#hasHandlerEnded && !this.job.isInterrupted) this.job.release();
     throw RUN_HAS_ENDED;
   }
@@ -326,12 +357,14 @@ export class StepRun {
 
   /** Returns whether the handler must not get the outcome of the operation. */
   #isHidden({ inside, isCompensation }: Operation): boolean {
-    return this.job.isInterrupted || ((this.#hasLeaseEnded || this.#isCancelled) && !inside) || (this.#isCompensating && !isCompensation);
+    // A step that still runs may need this one's value, or a lock of its caller.
+    const isLast = this.#isCancelled && this.#running.size === 0;
+    return this.job.isInterrupted || !!this.#misuse || ((this.#hasLeaseEnded || isLast) && !inside) || (this.#isCompensating && !isCompensation);
   }
 
   /** After the end of the handler, only the steps that are still running may begin further ones. */
   #isOver(operation: Operation): boolean {
-    return this.#isHidden(operation) || (this.#hasHandlerEnded && !operation.inside);
+    return this.#isHidden(operation) || ((this.#hasHandlerEnded || this.#isCancelled) && !operation.inside);
   }
 }
 

@@ -51,7 +51,9 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       if (failure && !operation.inside) {
         // Another step may have suspended the job first, and that time counts for this step too.
         const leftMs = failure.due === undefined ? backoffAfter(failure.failures) : Math.max(failure.due - Date.now(), 0);
-        await outcomeOf(run, operation, failure.wait, { timeoutMs: delayMs ?? Math.min(leftMs, BACKOFF_MS_MAX) });
+        // The job cannot be suspended while steps run, and they may be waiting for this one.
+        const timeoutMs = await run.restAfterSteps(delayMs ?? Math.min(leftMs, BACKOFF_MS_MAX));
+        if (timeoutMs !== undefined) await outcomeOf(run, operation, failure.wait, { timeoutMs });
         run.names.free("steps", operation.inner ?? []);
       }
       json = await run.exclusiveOfWaits(operation, () => runStep(run, operation, name, work, (error) => record((failure?.failures ?? 0) + 1, error)));
