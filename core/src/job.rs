@@ -388,6 +388,10 @@ pub const COMPARE: &str = "windlass-compare";
 /// The value of [`COMPARE`] for a message whose id was chosen, although it may look like a generated one.
 /// Streams then recognise it in any batch. The content is not compared.
 pub const BY_ID: &str = "id";
+/// The header with the kind of a job that had an idempotency key, once its other details are no longer kept.
+pub const ENDED_KIND: &str = "windlass-ended-kind";
+/// The header of a job that was pushed through the Faktory port.
+pub const FAKTORY: &str = "faktory";
 
 /// The name of a header that marks a job for dead-lettering. Instead of expiring or being dropped, such a job
 /// moves to the `dead` state.

@@ -34,6 +34,7 @@ mod commits;
 pub mod driver;
 mod effect;
 mod ended;
+mod ended_kinds;
 mod enqueue;
 mod events;
 mod fetch;

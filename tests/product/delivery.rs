@@ -4,6 +4,7 @@
 mod attempt_log;
 mod concurrent_steps;
 mod credit;
+mod enqueues;
 mod hooks;
 mod incidents;
 mod invalid_input;

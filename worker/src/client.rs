@@ -25,8 +25,8 @@ mod spread;
 mod workflow_handle;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -48,6 +48,7 @@ pub use job_handle::JobHandle;
 pub use workflow_handle::WorkflowHandle;
 
 use crate::connection::connection_loop::CallInbox;
+use crate::context::RunningJob;
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 use crate::spans::Span;
@@ -193,6 +194,8 @@ pub struct Client {
     shared: Arc<Shared>,
     spread: Option<Arc<Spread>>,
     hooks: Hooks,
+    /// The job whose [`JobCtx::client`](crate::JobCtx::client) this is.
+    job: Weak<RunningJob>,
 }
 
 #[derive(Debug)]
@@ -226,7 +229,10 @@ impl Client {
             lookups: Semaphore::new(LOOKUPS_MAX),
             outbox: outbox_checks::OutboxChecks::new(),
         };
-        (Client { shared: Arc::new(shared), spread: None, hooks: Hooks::default() }, submitted)
+        (
+            Client { shared: Arc::new(shared), spread: None, hooks: Hooks::default(), job: Weak::new() },
+            submitted,
+        )
     }
 
     /// Creates the client that a worker's handlers use, and the inbox that receives its calls.
@@ -284,31 +290,13 @@ impl Client {
     /// - [`Error::QueueFull`] if the queue has reached a length limit.
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
-        self.enqueue_while(job, || false).await
-    }
-
-    /// Enqueues a job, and repeats the request during an outage for as long as `is_patient` returns `true`.
-    pub(crate) async fn enqueue_while(
-        &self,
-        job: impl IntoJob,
-        is_patient: impl Fn() -> bool,
-    ) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
         let expected = ExpectedJob::of(&queue, &spec);
         let keyed = duplicate::keyed(&spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
         let span = Span::enqueue(queue.as_str(), &mut spec);
-        let mut jobs = vec![spec];
-        let answers = loop {
-            match member.submit_jobs(queue.clone(), jobs).await {
-                Err(returned) if retries::ends_with_outage(&returned.error) && is_patient() => {
-                    jobs = returned.jobs;
-                }
-                answers => break answers.map_err(|returned| returned.error),
-            }
-            Box::pin(tokio::time::sleep(Duration::from_millis(calls::BUSY_WAIT_MS))).await;
-        };
+        let answers = self.submit_to(member, &queue, vec![spec]).await.map_err(|returned| returned.error);
         span.end(answers.as_ref().err());
         let mut answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
         match expected {
@@ -380,11 +368,7 @@ impl Client {
             return Err(ReturnedJobs { error: self.closed_error(), jobs });
         }
         let closed = |_| Err(ReturnedJobs { error: self.closed_error(), jobs: Vec::new() });
-        let answers = answer.await.unwrap_or_else(closed)?;
-        if answers.iter().any(|answer| !answer.duplicate) {
-            crate::room::set_has_enqueued(true);
-        }
-        Ok(answers)
+        answer.await.unwrap_or_else(closed)
     }
 
     /// Returns the error that explains why the connection loop is no longer running.

@@ -4,8 +4,8 @@ use std::any::{Any, TypeId, type_name};
 use std::collections::HashMap;
 use std::error::Error;
 use std::fmt::Display;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -20,6 +20,7 @@ use windlass_core::wire::{Delivery, LeaseRef, Token};
 use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
+use crate::room::JobClient;
 use crate::slots::Slots;
 use crate::steps::Steps;
 use crate::stop::{Stop, StopLevel, ThreadGuard};
@@ -41,6 +42,8 @@ pub(crate) struct RunningJob {
     pub(crate) states: Arc<StateMap>,
     pub(crate) progress: mpsc::Sender<ProgressNote>,
     pub(crate) client: Client,
+    /// Created when the handler first uses the client.
+    pub(crate) job_client: OnceLock<Box<JobClient>>,
     /// The worker's slots, if jobs may have to wait for them.
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) steps: Steps,
@@ -156,9 +159,10 @@ impl JobCtx {
         self.0.deadline().map(Instant::into_std)
     }
 
-    /// Runs blocking work on a thread, like [`tokio::task::spawn_blocking`]. If the attempt fails or times
-    /// out, the job keeps its lease while the work runs, for up to 30 s, so that its retry does not run at
-    /// the same time. Long work should still call [`JobCtx::check`].
+    /// Runs blocking work on a thread. If the attempt fails, times out or is cancelled, the job keeps its
+    /// lease while the work runs, for up to 30 s, so that its retry does not run at the same time. Unlike
+    /// [`tokio::task::spawn_blocking`], the work does not keep the process from exiting after the worker has
+    /// released the job. Long work should still call [`JobCtx::check`].
     ///
     /// ```
     /// async fn checksum(data: Vec<u8>, job: windlass_worker::JobCtx) -> Result<u64, std::io::Error> {
@@ -168,15 +172,15 @@ impl JobCtx {
     /// ```
     ///
     /// # Panics
-    /// Panics if `work` panics, or if the runtime shuts down before it has started.
+    /// Panics if `work` panics, or if no thread can be started.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (guard, span) = (ThreadGuard::new(self.clone()), tracing::Span::current());
         let work = attempt_log::inherit(work);
-        let done = tokio::task::spawn_blocking(move || {
+        crate::blocking::run_detached(move || {
             let _guard = guard;
             span.in_scope(work)
-        });
-        done.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        })
+        .await
     }
 
     /// Enqueues a job over the worker's connection. See [`Client::enqueue`].
@@ -208,8 +212,7 @@ impl JobCtx {
     /// Returns the errors of [`Client::enqueue`]. The code is [`ErrorCode::Denied`](crate::ErrorCode::Denied)
     /// if the worker's access token is not allowed to enqueue.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, crate::Error> {
-        let _waiting = self.0.stop.outages.begin_request();
-        self.client().enqueue_while(job, || self.0.stop.reason().is_none()).await
+        self.client().enqueue(job).await
     }
 
     /// Publishes a message like [`Client::publish_message`], but waits through an outage like
@@ -218,15 +221,19 @@ impl JobCtx {
     /// # Errors
     /// Returns the errors of [`Client::publish_message`].
     pub async fn publish(&self, message: crate::Message) -> Result<crate::Published, crate::Error> {
-        let _waiting = self.0.stop.outages.begin_request();
-        self.client().publish_while(message, || self.0.stop.reason().is_none()).await
+        self.client().publish_message(message).await
     }
 
     /// Returns a client that uses the worker's connection and has the permissions of its access token. The
-    /// client is closed when the worker stops.
+    /// client is closed when the worker stops. Its enqueues and publishes wait through an outage like
+    /// [`enqueue`](JobCtx::enqueue).
     #[must_use]
     pub fn client(&self) -> &Client {
-        &self.0.client
+        &self.job_client().client
+    }
+
+    pub(crate) fn job_client(&self) -> &JobClient {
+        self.0.job_client.get_or_init(|| Box::new(JobClient::new(self.0.client.of_job(&self.0))))
     }
 
     /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. Progress is

@@ -170,7 +170,9 @@ impl Drop for WorkerSlot {
         if std::thread::panicking() {
             let error = "the handler panicked while it was dropped".to_owned();
             self.report(Some(wire::Verdict::Retry { error, retry_in_ms: None }));
-        } else {
+        } else if self.outcomes.is_some() {
+            // The runtime may drop the task before the worker notices its own end.
+            self.job.running().stop.raise(StopLevel::Now);
             self.report(Some(wire::Verdict::Released));
         }
     }
@@ -265,6 +267,15 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
                 () = stop.threads_ended() => {}
                 _ = stop.raised(None) => {}
                 () = tokio::time::sleep(registry.blocking_grace) => {}
+            }
+        }
+        if stop.reason() == Some(StopLevel::Cancelled) {
+            // The end of the job lets the next one of its group or schedule start.
+            tokio::select! {
+                biased;
+                () = stop.threads_ended() => {}
+                _ = stop.raised(Some(StopLevel::Cancelled)) => {}
+                () = tokio::time::sleep(registry.blocking_grace.saturating_sub(registry.cancel_grace)) => {}
             }
         }
         return ending;

@@ -247,6 +247,7 @@ fn running_job() -> JobCtx {
         states: Arc::new(StateMap::default()),
         progress,
         client: Client::of_worker().0,
+        job_client: std::sync::OnceLock::new(),
         slots: None,
         steps: crate::steps::Steps::default(),
     }))
@@ -385,6 +386,40 @@ async fn job_is_returned_to_the_queue_if_its_task_is_dropped() {
     let (outcomes, mut ends) = mpsc::channel(1);
     drop(WorkerSlot::new(running_job(), outcomes));
     assert_eq!(ends.recv().await.expect("an outcome").verdict, Some(wire::Verdict::Released));
+}
+
+#[tokio::test]
+async fn job_whose_task_is_dropped_counts_as_interrupted_if_it_has_started() {
+    for has_started in [true, false] {
+        let job = running_job();
+        has_started.then(|| job.running().stop.start());
+        drop(WorkerSlot::new(job.clone(), mpsc::channel(1).0));
+        assert_eq!(job.running().stop.was_interrupted(), has_started);
+    }
+}
+
+#[tokio::test]
+async fn job_that_times_out_waiting_for_a_layer_does_not_use_an_attempt() {
+    #[derive(Clone)]
+    struct Saturated;
+    impl tower::Service<JobCtx> for Saturated {
+        type Response = Verdict;
+        type Error = BoxError;
+        type Future = std::future::Ready<Result<Verdict, BoxError>>;
+
+        fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), BoxError>> {
+            std::task::Poll::Pending
+        }
+
+        fn call(&mut self, _: JobCtx) -> Self::Future {
+            std::future::ready(Ok(Verdict::done()))
+        }
+    }
+    let worker = builder().handle("k", async || ()).layer(layer_fn(|_: JobService| Saturated));
+    assert_eq!(
+        verdict(worker, job(()).timeout(Duration::from_millis(10))).await,
+        Verdict::Snooze(NOT_STARTED_WAIT)
+    );
 }
 
 #[tokio::test]

@@ -379,8 +379,21 @@ impl JobService {
         S::Future: Send,
     {
         JobService(Arc::new(move |job| {
-            let service = service.clone();
-            Box::pin(async move { tower::ServiceExt::oneshot(service, job).await.map_err(Into::into) })
+            let mut service = service.clone();
+            Box::pin(async move {
+                // A layer that limits concurrency or a rate makes the job wait here.
+                let (guard, start) = StartGuard::new(job.clone());
+                let ready = std::future::poll_fn(|context| service.poll_ready(context).map_err(Into::into));
+                tokio::select! {
+                    biased;
+                    ready = ready => ready?,
+                    () = guard.stopped_before_start() => return Ok(not_started()),
+                }
+                if !start.claim_after_wait() {
+                    return Ok(not_started());
+                }
+                service.call(job).await.map_err(Into::into)
+            })
         }))
     }
 }

@@ -118,22 +118,13 @@ impl Client {
     /// Returns the errors of [`Client::publish`]. Also returns [`Error::Server`] if the exchange does not
     /// exist, or if [`must_route`](Message::must_route) is set and no queue gets the message.
     pub async fn publish_message(&self, message: Message) -> Result<Published, Error> {
-        self.publish_while(message, || false).await
-    }
-
-    /// Repeats the request during an outage while `is_patient` holds. The id prevents duplicates.
-    pub(crate) async fn publish_while(
-        &self,
-        message: Message,
-        is_patient: impl Fn() -> bool,
-    ) -> Result<Published, Error> {
         let mut message = message.into_publish(self.hooks())?;
         message.job.id.get_or_insert_with(new_id);
         let span = Span::enqueue(&message.routing_key, &mut message.job);
         let request = Request::Publish(Box::new(message));
-        let published = self.ask_while(request, "publish", is_patient).await;
+        let published = self.ask_to_publish(request, "publish").await;
         span.end(published.as_ref().err());
-        published.inspect(|_| crate::room::set_has_enqueued(true))
+        published
     }
 
     /// Publishes up to 10,000 messages of at most 16 MiB together. Either all of them are stored or none is.
@@ -169,9 +160,9 @@ impl Client {
         if many.jobs.is_empty() {
             return Ok(PublishedMany::default());
         }
-        let published = self.ask(Request::PublishMany(Box::new(many)), "publish_many").await;
+        let published = self.ask_to_publish(Request::PublishMany(Box::new(many)), "publish_many").await;
         spans.into_iter().for_each(|span| span.end(published.as_ref().err()));
-        published.inspect(|_| crate::room::set_has_enqueued(true))
+        published
     }
 
     /// Sets the topics that a queue is subscribed to, and creates the queue if it does not exist. In a topic

@@ -2,10 +2,13 @@
 //! either.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use windlass_core::requests::ErrorCode;
 
+use crate::client::Client;
 use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::now;
@@ -28,22 +31,61 @@ pub(crate) fn watch_blocking<R>(handler: impl FnOnce() -> R) -> R {
     HAS_ENQUEUED.sync_scope(Cell::new(false), handler)
 }
 
-pub(crate) fn set_has_enqueued(has_enqueued: bool) {
+/// The client of a job, and what it has done in any task or thread.
+#[derive(Debug)]
+pub(crate) struct JobClient {
+    pub(crate) client: Client,
+    has_enqueued: AtomicBool,
+    /// The text of the last error that was a lack of room.
+    refusal: Mutex<Option<String>>,
+}
+
+impl JobClient {
+    pub(crate) fn new(client: Client) -> JobClient {
+        JobClient { client, has_enqueued: AtomicBool::new(false), refusal: Mutex::new(None) }
+    }
+}
+
+/// Notes whether an enqueue or a publish has stored something. `job` owns the client, if any job does.
+pub(crate) fn note_enqueue(job: Option<&JobCtx>, outcome: Result<bool, &Error>) {
+    match (outcome, job) {
+        (Ok(true), _) => set_has_enqueued(job, true),
+        (Err(error), Some(job)) if is_full(error) => {
+            *job.job_client().refusal.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(error.to_string());
+        }
+        _ => {}
+    }
+}
+
+pub(crate) fn set_has_enqueued(job: Option<&JobCtx>, has_enqueued: bool) {
     let _ = HAS_ENQUEUED.try_with(|cell| cell.set(has_enqueued));
+    job.inspect(|job| job.job_client().has_enqueued.store(has_enqueued, Ordering::Release));
+}
+
+fn is_full(error: &Error) -> bool {
+    matches!(error, Error::QueueFull(_)) || error.code() == Some(ErrorCode::StoreFull)
 }
 
 /// Returns the delay of a job whose error is a lack of room, or `None` if the error must use an attempt.
-///
+pub(crate) fn delay_after(error: &(dyn std::error::Error + 'static), job: &JobCtx) -> Option<Duration> {
+    let causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.filter_map(<dyn std::error::Error>::downcast_ref).any(is_full).then(|| delay(job))?
+}
+
+/// Like [`delay_after`], for an error that `?` has converted into the text of a verdict.
+pub(crate) fn delay_after_text(error: &str, job: &JobCtx) -> Option<Duration> {
+    let refusal = job.job_client().refusal.lock().unwrap_or_else(PoisonError::into_inner);
+    error.contains(refusal.as_deref()?).then(|| delay(job))?
+}
+
 /// Delays are not counted, so a run must be safe to repeat without end. That excludes a job with one attempt,
 /// and a run that would enqueue the same jobs again.
-pub(crate) fn delay_after(error: &(dyn std::error::Error + 'static), job: &JobCtx) -> Option<Duration> {
-    let is_full =
-        |error: &Error| matches!(error, Error::QueueFull(_)) || error.code() == Some(ErrorCode::StoreFull);
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
+fn delay(job: &JobCtx) -> Option<Duration> {
     let delivery = &job.running().delivery;
     let waits = delivery.max_attempts > 1
         && HAS_ENQUEUED.try_with(Cell::get).ok() == Some(false)
-        && causes.filter_map(<dyn std::error::Error>::downcast_ref).any(is_full);
+        && !job.job_client().has_enqueued.load(Ordering::Acquire);
     let age = || Duration::from_millis(now().since_ms(delivery.enqueued_at));
     waits.then(|| (age() / 4).clamp(DELAY_MIN, DELAY_MAX))
 }

@@ -108,7 +108,7 @@ impl JobCtx {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.check_not_cancelled(state, name)?;
-        self.yield_if_cancelled(state).await?;
+        self.yield_if(state, &state.is_cancelled).await?;
         // A stopping worker might have to interrupt the step.
         self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
@@ -123,7 +123,7 @@ impl JobCtx {
         if outcome.is_err() && !is_inside_step() {
             state.activity.finish_steps(0).await;
         }
-        self.yield_if_cancelled(state).await.and(outcome)
+        self.yield_after_last_step(state).await.and(outcome)
     }
 
     /// Saves a value that has no function of its own.
@@ -135,7 +135,7 @@ impl JobCtx {
         forgotten: Option<Forgotten>,
     ) -> Result<(), Error> {
         state.activity.run_step(name, is_inside_step(), self.store(state, name, value, forgotten)).await?;
-        self.yield_if_cancelled(state).await
+        self.yield_after_last_step(state).await
     }
 
     /// Saves a value durably, and replaces any earlier value with this name. Use it for the cursor of a long
@@ -158,8 +158,9 @@ impl JobCtx {
         self.run_state().await?.saved(name).map(|value| decode(name, Some(&value))).transpose()
     }
 
-    async fn yield_if_cancelled(&self, state: &RunState) -> Result<(), Error> {
-        self.yield_if(state, &state.is_cancelled).await
+    /// Releases a cancelled job. A step that still runs may need this one's value, or a lock of its caller.
+    async fn yield_after_last_step(&self, state: &RunState) -> Result<(), Error> {
+        if state.activity.has_steps() { Ok(()) } else { self.yield_if(state, &state.is_cancelled).await }
     }
 
     /// Returns the job to its queue once the running steps have finished.
@@ -194,7 +195,7 @@ impl JobCtx {
             state.is_cancelled.store(true, Ordering::Release);
         }
         if forgotten.is_some() || state.saved(name).is_none() {
-            crate::room::set_has_enqueued(false);
+            crate::room::set_has_enqueued(Some(self), false);
         }
         forgotten.iter().for_each(|forgotten| state.forget(forgotten));
         state.insert(
@@ -251,7 +252,7 @@ impl JobCtx {
 
     /// Returns a client for the namespace of this job.
     pub(crate) fn own_client(&self) -> Client {
-        self.client().member(self.running().steps.member)
+        self.running().client.member(self.running().steps.member)
     }
 
     /// Returns the idempotency key for an addition to a batch. It is the same in every run in which the same

@@ -3,12 +3,16 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::context::JobCtx;
 use crate::outage_clock::OutageClock;
+
+/// A job that has waited this long for a thread or a layer was not about to start when the worker stopped.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// The reason for a stop request. Later variants take precedence over earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +54,8 @@ pub(crate) struct Stop {
     /// Whether the handler gets a grace period after its timeout. This is set for handlers that check for
     /// stop requests, and for blocking handlers. The future of any other handler is dropped immediately.
     needs_grace: AtomicBool,
+    /// How often the handler has checked for a stop request.
+    checks: AtomicU32,
     /// Whether the handler called [`JobCtx::complete_anyway`].
     pub(crate) completes_anyway: AtomicBool,
     /// Whether the attempt ended while its handler was still waiting for a thread or a slot.
@@ -114,9 +120,14 @@ impl Stop {
     /// Like `reason`, but for calls from the handler: it also records that the handler has seen the request.
     pub(crate) fn observe(&self) -> Option<StopLevel> {
         self.request_grace();
+        self.checks.fetch_add(1, Ordering::Relaxed);
         let reason = self.reason()?;
         self.is_seen.store(true, Ordering::Release);
         Some(reason)
+    }
+
+    pub(crate) fn checks(&self) -> u32 {
+        self.checks.load(Ordering::Relaxed)
     }
 
     pub(crate) fn request_grace(&self) {
@@ -172,11 +183,12 @@ pub(crate) struct StartPermit {
     job: JobCtx,
     /// Whether the handler has started or the guard has revoked the permission.
     is_taken: Arc<AtomicBool>,
+    since: Instant,
 }
 
 impl StartGuard {
     pub(crate) fn new(job: JobCtx) -> (StartGuard, StartPermit) {
-        let permit = StartPermit { job, is_taken: Arc::default() };
+        let permit = StartPermit { job, is_taken: Arc::default(), since: Instant::now() };
         (StartGuard(permit.clone()), permit)
     }
 
@@ -213,11 +225,16 @@ impl StartPermit {
         !self.is_taken.swap(true, Ordering::AcqRel)
     }
 
-    /// Like [`claim`](StartPermit::claim), but the job's timeout then counts from now.
+    /// Like [`claim`](StartPermit::claim), but the wait does not count towards the job's timeout. After a long
+    /// wait, a stopping worker releases the job instead, because it might have to interrupt it.
     pub(crate) fn claim_after_wait(&self) -> bool {
-        let stop = &self.job.running().stop;
-        if let Some(Some(started_at)) = stop.started_at.get().filter(|_| stop.reason().is_none()) {
-            stop.outages.add(started_at.elapsed());
+        let (stop, waited) = (&self.job.running().stop, self.since.elapsed());
+        if waited >= LONG_WAIT && stop.is_draining.load(Ordering::Acquire) {
+            stop.raise(StopLevel::Shutdown);
+            return false;
+        }
+        if stop.reason().is_none() {
+            stop.outages.add(waited);
         }
         self.claim()
     }

@@ -210,6 +210,7 @@ async fn run(
         states,
         progress,
         client: fake.client().with_hooks(&settings.hooks),
+        job_client: std::sync::OnceLock::new(),
         slots,
         steps: Steps::default(),
     });

@@ -221,17 +221,21 @@ pub(crate) fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
         }
         Some(Verdict::Dead { error }) if whole.contains(&error) => Verdict::Dead { error: whole },
         Some(verdict) => verdict,
-        None => match crate::room::delay_after(error, job) {
-            Some(delay) => {
-                tracing::warn!(
-                    error = whole,
-                    "the job is delayed without using an attempt until there is room"
-                );
-                Verdict::Snooze(delay)
-            }
-            None => Verdict::Retry { error: whole, retry_in: None },
-        },
+        None => retry_or_delay(whole, crate::room::delay_after(error, job)),
     }
+}
+
+/// Like [`failed`], for an error that is already a verdict.
+fn failed_with(verdict: Verdict, job: &JobCtx) -> Verdict {
+    let Verdict::Retry { error, retry_in: None } = verdict else { return verdict };
+    let delay = crate::room::delay_after_text(&error, job);
+    retry_or_delay(error, delay)
+}
+
+fn retry_or_delay(error: String, delay: Option<Duration>) -> Verdict {
+    let Some(delay) = delay else { return Verdict::Retry { error, retry_in: None } };
+    tracing::warn!(error, "the job is delayed without using an attempt until there is room");
+    Verdict::Snooze(delay)
 }
 
 /// Calls a function with the error as `&dyn Error`, keeping its concrete type available for downcasting.
@@ -330,6 +334,10 @@ impl<T: Serialize, E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaResult> for
 impl<T: Serialize> IntoVerdict<ViaVerdictError> for Result<T, Verdict> {
     fn into_verdict(self) -> Verdict {
         self.map_or_else(|verdict| verdict, |value| returned(&value))
+    }
+
+    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
+        self.map_or_else(|verdict| failed_with(verdict, job), |value| returned(&value))
     }
 }
 

@@ -227,6 +227,20 @@ fn final_state_of_a_job_can_be_read_after_its_record_is_deleted() {
 }
 
 #[test]
+fn kind_of_a_job_with_an_idempotency_key_is_known_for_as_long_as_its_id() {
+    let (mut rig, derived) = (Rig::new(), JobId([0x80; 16]));
+    rig.enqueue(&[derived, chosen(1)], |_| {});
+    rig.run(&Verdict::Done(None));
+    rig.restart();
+    let view = rig.look(derived).unwrap();
+    assert_eq!([view.kind_other_than("work"), view.kind_other_than("refund")], [None, Some("work")]);
+    assert_eq!((view.has_details(), rig.keys(region::ENDED_KINDS)), (false, 1));
+    rig.pass(2 * DAY);
+    rig.restart();
+    assert_eq!(rig.keys(region::ENDED_KINDS), 0);
+}
+
+#[test]
 fn retried_dead_job_keeps_its_id() {
     let mut rig = Rig::new();
     rig.enqueue(&[chosen(7)], |spec| spec.options_mut().max_attempts = Some(1));

@@ -101,7 +101,11 @@ pub fn by_id(store: &(impl Reads + ?Sized), queue: QueueNo, lookup: &Lookup) -> 
         RecordBody::Record(record) => decode_job(record),
         RecordBody::InChunk(chunk, index) => chunk.job(*index),
         RecordBody::Ended(End::Deleted) => return Ok(None),
-        RecordBody::Ended(how) => Ok(read_ids::of(lookup.id, Some(*how))),
+        RecordBody::Ended(how) => Ok(super::ended_kinds::read_into(
+            store,
+            (queue, found.0.place),
+            read_ids::of(lookup.id, Some(*how)),
+        )?),
     };
     let job = job.map_err(bad_record(&format!("the record of job {}", lookup.id)))?;
     Ok(Some(Box::new(Stored { place: found.0.place, in_chunk: found.0.in_chunk, job })))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::command::Stored;
+use super::ended_kinds;
 use super::machine::{EffectsBuilder, Queue};
 use super::read_ids;
 use super::unique::alias_key;
@@ -41,6 +42,7 @@ impl Queue {
             }
             if !(was_in_chunk && made) {
                 fx.delete(keys::index_key(self.record.no, &job.id));
+                ended_kinds::delete(self.record.no, &job.id, fx);
                 self.ids.count_deleted();
             }
         }
@@ -71,6 +73,7 @@ impl Queue {
         let Some(until) = self.ids.expiry(made, ended_at) else { return false };
         let ended = Ended { how, made, until };
         self.write_ended(&job.id, ended, fx);
+        ended_kinds::write(self.record.no, job, JobPosition::ended(ended), fx);
         self.unflushed.put(self.commits.current(), JobPosition::ended(ended), Arc::clone(job));
         true
     }
@@ -127,6 +130,7 @@ impl Queue {
                 // be reported as succeeded.
                 Some(ended) if is_over(ended) && self.chunks.candidates(&id).is_empty() => {
                     fx.delete(keys::index_key(self.record.no, &id));
+                    ended_kinds::delete(self.record.no, &id, fx);
                     if job.kind == read_ids::ALIAS {
                         fx.delete(alias_key(self.record.no, &id));
                     }

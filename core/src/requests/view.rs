@@ -124,7 +124,9 @@ impl JobView {
     /// Returns the job's kind if it is known and differs from `kind`.
     #[must_use]
     pub fn kind_other_than(&self, kind: &str) -> Option<&str> {
-        Some(self.kind.as_str()).filter(|own| self.has_details() && *own != kind)
+        let own =
+            if self.has_details() { Some(self.kind.as_str()) } else { self.header(crate::job::ENDED_KIND) };
+        own.filter(|own| *own != kind)
     }
 
     /// Returns the job's group, which is stored in the header [`GROUP`].

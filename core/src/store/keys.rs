@@ -51,6 +51,7 @@
 //! | `6` queue, `e` | which job events a queue publishes, as JSON |
 //! | `6` queue, `n` | the length limits of a queue, as JSON |
 //! | `6` queue, `h` | the [retention](crate::requests::Retention) of a queue, as JSON |
+//! | `j` queue, id | the index entry and the kind of an ended job that had an idempotency key |
 //! | `p` queue, `s` | empty; marks that the size limit of the retention includes steps |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
@@ -544,6 +545,11 @@ pub(crate) fn new_settings_marker() -> super::Write {
 #[must_use]
 pub fn index_key(queue: QueueNo, id: &JobId) -> Bytes {
     of_queue(region::INDEX, queue, &[&id.0])
+}
+
+/// Key of the kind of an ended job.
+pub(crate) fn ended_kind_key(queue: QueueNo, id: &JobId) -> Bytes {
+    of_queue(region::ENDED_KINDS, queue, &[&id.0])
 }
 
 /// Builds a key from a prefix byte (`region`), a queue number and further parts.

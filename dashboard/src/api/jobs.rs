@@ -142,7 +142,8 @@ impl SentUnderKey {
         };
         // Skip the comparison in two cases: a job that ended a while ago has no stored payload, and a job
         // with a unique key may have had its payload replaced.
-        let may_differ = !known.has_details() || Unique::of(&known.headers).is_some();
+        let is_forgotten = !known.has_details() && known.kind_other_than(&self.kind).is_none();
+        let may_differ = is_forgotten || Unique::of(&known.headers).is_some();
         if may_differ || known.kind == self.kind && known.payload == self.payload {
             return Ok(true);
         }

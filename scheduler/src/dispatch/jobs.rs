@@ -17,6 +17,9 @@ use windlass_core::time::{Now, Timestamp};
 use super::DispatcherParts;
 use crate::queue::{Op, QueueHandle, next_request, stopping};
 
+/// How long a wait goes on after its timeout if the job has ended, but that is not yet durable.
+const COMMIT_WAIT: Duration = Duration::from_secs(2);
+
 /// The number of queues that are searched concurrently.
 const SEARCH_CONCURRENCY: usize = 512;
 /// The maximum number of queues to name in the error for a job id that exists in several queues.
@@ -210,16 +213,23 @@ impl DispatcherParts {
         drop(turn);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
-        let ended = queue.ask_job(Command::Watch { reply: request, id, known: None });
-        let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), ended).await;
+        let mut ended = std::pin::pin!(queue.ask_job(Command::Watch { reply: request, id, known: None }));
+        let mut answer = tokio::time::timeout(Duration::from_millis(timeout_ms), &mut ended).await;
+        let mut status = "wait again".to_owned();
+        if answer.is_err() {
+            let turn = self.registry.wait_lookups.acquire().await;
+            let job = self.get_job(Wanted { queue: Some(queue.name()), ..wanted }).await;
+            drop(turn);
+            match job {
+                // The state in memory may never become durable, and the job would then run again.
+                Ok(job) if job.state.is_final() => answer = tokio::time::timeout(COMMIT_WAIT, ended).await,
+                Ok(job) => status = format!("it is {}", job.status_line(self.clock.now().wall)),
+                Err(_) => {}
+            }
+        }
         let _turn = self.registry.wait_lookups.acquire().await;
         drop(watch);
         let Ok(answer) = answer else {
-            let status = match self.get_job(Wanted { queue: Some(queue.name()), ..wanted }).await {
-                Ok(job) if job.state.is_final() => return Ok(job),
-                Ok(job) => format!("it is {}", job.status_line(self.clock.now().wall)),
-                Err(_) => "wait again".to_owned(),
-            };
             let text = format!("job {id} has not ended within {timeout_ms} ms; {status}");
             return Err(ApiError::new(ErrorCode::Timeout, text));
         };

@@ -166,12 +166,11 @@ impl Page<'_> {
                 Some(queue) => queue.job(answer.id).await,
                 None => Ok(None),
             };
-            match known {
-                Ok(Some(known)) if known.kind_other_than(&entry.job.kind).is_some() => {
-                    let reason = format!("a job of the kind {} has used the idempotency key", known.kind);
-                    self.refuse(entry.key, &reason);
+            match known.as_ref().ok().and_then(|known| known.as_ref()?.kind_other_than(&entry.job.kind)) {
+                Some(kind) => {
+                    self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"))
                 }
-                other => self.settle(vec![entry], other.map(drop)),
+                None => self.settle(vec![entry], known.map(drop)),
             }
         }
     }

@@ -160,7 +160,7 @@ fn jobs_text(count: u64) -> String {
 /// Deletes the remaining keys of a deleted queue, and finally its deletion marker. An interrupted sweep is
 /// resumed at the next start.
 pub(super) async fn sweep(writer: StoreWriter, no: QueueNo) {
-    for region in region::OF_QUEUES.into_iter().chain(Recovery::SIZE_REGIONS.iter().copied()) {
+    for region in [&region::OF_QUEUES, Recovery::SIZE_REGIONS, &[region::ENDED_KINDS]].concat() {
         let (mut from, to) = queue_range(region, no);
         loop {
             let end = to.clone();

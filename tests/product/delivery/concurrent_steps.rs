@@ -76,3 +76,24 @@ async fn delay_that_a_step_asks_for_replaces_its_backoff() -> Outcome {
     assert_eq!(log.entries(), ["call"; 2]);
     Ok(())
 }
+
+#[tokio::test]
+async fn step_is_retried_while_another_one_waits_for_its_lock() -> Outcome {
+    async fn order(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let lock = tokio::sync::Mutex::new(());
+        let held = lock.lock().await;
+        let work = async || if matches!(log.add("charge").await, Ok(1)) { Err("busy") } else { Ok(()) };
+        let charge =
+            async { job.try_step("charge", StepRetries::new(2, SHORT), work).await.map(|()| drop(held)) };
+        let ship = job.step("ship", async || {
+            let _held = lock.lock().await;
+            log.add("ship").await
+        });
+        tokio::try_join!(charge, ship).map(drop)
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
+    client.job(client.enqueue(Job::of_kind("order")).await?.id).wait_end(TIMEOUT).await?;
+    assert_eq!(log.entries(), ["charge", "charge", "ship"]);
+    Ok(())
+}

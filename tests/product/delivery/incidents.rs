@@ -87,6 +87,28 @@ async fn timed_out_job_keeps_its_lease_until_its_blocking_work_has_ended() {
 }
 
 #[tokio::test]
+async fn cancelled_job_keeps_its_lease_until_its_blocking_work_has_ended() {
+    let server = TestServer::start();
+    let (client, gate) = (client(&server).await, Arc::new(Barrier::new(2)));
+    let id = client.enqueue(job("slow")).await.unwrap().id;
+    let ((returned, mut returns), waits) = (mpsc::channel(1), Arc::clone(&gate));
+    let _running = start(worker(&server).handle("slow", async move |job: JobCtx| {
+        job.client().cancel(job.id()).await.unwrap();
+        tokio::select! {
+            biased;
+            _ = job.blocking(move || waits.wait()) => {}
+            () = job.cancelled() => returned.send(()).await.unwrap(),
+        }
+    }));
+    returns.recv().await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let state = client.status(id).await.unwrap().unwrap().state;
+    tokio::task::spawn_blocking(move || gate.wait()).await.unwrap();
+    assert_eq!(state, JobState::Running);
+    wait_until(&client, id, |job| job.state == JobState::Cancelled).await;
+}
+
+#[tokio::test]
 async fn blocked_runtime_returns_the_jobs_that_cannot_start_and_takes_them_again_later() {
     let server = TestServer::start();
     let (client, gate) = (client(&server).await, Arc::new(Barrier::new(2)));

@@ -63,12 +63,11 @@ impl Client {
             return Ok(answer);
         };
         let request = JobAct::Get.on(*id, Some(queue.clone()));
-        match Box::pin(self.ask_with_retries::<Box<JobView>>(request, "enqueue")).await {
-            Ok(known) if known.kind_other_than(kind).is_some() => {
-                Err(Error::IdempotencyKeyReused { id: *id, other_kind: known.kind })
-            }
-            // The server has confirmed a duplicate, so a failed comparison does not fail the enqueue.
-            _ => Ok(answer),
+        let known = Box::pin(self.ask_with_retries::<Box<JobView>>(request, "enqueue")).await;
+        // The server has confirmed a duplicate, so a failed comparison does not fail the enqueue.
+        match known.as_ref().ok().and_then(|known| known.kind_other_than(kind)) {
+            Some(other) => Err(Error::IdempotencyKeyReused { id: *id, other_kind: other.to_owned() }),
+            None => Ok(answer),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Enqueues a stream of jobs. The jobs are batched into frames by queue, several frames are in flight at
 //! once, and memory use does not depend on the length of the stream.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
@@ -68,7 +68,8 @@ impl<S> std::fmt::Debug for EnqueueMany<'_, S> {
 impl Client {
     /// Enqueues many jobs, which may belong to different queues, in batches of up to 1,000. Memory use does
     /// not depend on the length of the iterator. An invalid job does not prevent the other jobs from being
-    /// enqueued.
+    /// enqueued. Jobs that name a [group](crate::Job::group) keep their order. Other batches are sent side by
+    /// side, and can overtake each other if the server is busy.
     ///
     /// ```no_run
     /// # async fn run(client: windlass_worker::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -88,7 +89,8 @@ impl Client {
         self.enqueue_stream(futures_util::stream::iter(jobs))
     }
 
-    /// Like [`Client::enqueue_many`], but reads the jobs from an asynchronous stream.
+    /// Like [`Client::enqueue_many`], but reads the jobs from an asynchronous stream. Whenever the stream has
+    /// to wait, the jobs that it has yielded are sent.
     pub fn enqueue_stream<S>(&self, jobs: S) -> EnqueueMany<'_, S>
     where
         S: Stream,
@@ -187,7 +189,10 @@ struct SentJob {
     refusal: Option<Box<Error>>,
 }
 
+type Frame = (Vec<JobSpec>, Vec<SentJob>);
+
 struct SentFrame {
+    is_in_order: bool,
     destination: Destination,
     marks: Vec<SentJob>,
     result: Result<Vec<Enqueued>, ReturnedJobs>,
@@ -199,6 +204,8 @@ struct EnqueueRun<'c> {
     jobs: usize,
     bytes: usize,
     in_flight: FuturesUnordered<BoxFuture<'c, SentFrame>>,
+    /// For each destination with a frame of grouped jobs in flight, the frames that must follow that one.
+    in_order: BTreeMap<Destination, VecDeque<Frame>>,
     summary: EnqueueSummary,
     first: Option<(u64, Error)>,
     /// Set when no more jobs can be sent, for example because the server is unreachable, the buffer is full
@@ -215,6 +222,7 @@ impl<'c> EnqueueRun<'c> {
             jobs: 0,
             bytes: 0,
             in_flight: FuturesUnordered::new(),
+            in_order: BTreeMap::new(),
             summary: EnqueueSummary::default(),
             first: None,
             stopped: false,
@@ -231,7 +239,8 @@ impl<'c> EnqueueRun<'c> {
         let (mut index, mut ended) = (0, false);
         let frames_max = FRAMES_IN_FLIGHT * self.client.members().len();
         while !(self.in_flight.is_empty() && (ended || self.stopped)) {
-            let room = self.in_flight.len() < frames_max && !ended && !self.stopped;
+            let frames = self.in_flight.len() + self.in_order.values().map(VecDeque::len).sum::<usize>();
+            let room = frames < frames_max && !ended && !self.stopped;
             tokio::select! {
                 // Handle responses first, because they make room for more frames.
                 biased;
@@ -246,6 +255,8 @@ impl<'c> EnqueueRun<'c> {
                         self.send_all();
                     }
                 },
+                // The stream has no job ready, and may have none for a long time.
+                () = std::future::ready(()), if self.jobs > 0 && self.in_flight.is_empty() => self.send_all(),
             }
         }
         self.refuse_rest();
@@ -287,16 +298,22 @@ impl<'c> EnqueueRun<'c> {
     fn send(&mut self, destination: Destination, group: EnqueueGroup) {
         self.jobs -= group.specs.len();
         self.bytes -= group.bytes;
-        self.submit(destination, group.specs, group.marks);
+        let is_in_order =
+            group.specs.iter().flat_map(|job| &job.options).any(|options| options.group().is_some());
+        if let Some(later) = self.in_order.get_mut(&destination) {
+            return later.push_back((group.specs, group.marks));
+        }
+        self.in_order.extend(is_in_order.then(|| (destination.clone(), VecDeque::new())));
+        self.submit(destination, (group.specs, group.marks), is_in_order);
     }
 
-    fn submit(&mut self, destination: Destination, specs: Vec<JobSpec>, mut marks: Vec<SentJob>) {
+    fn submit(&mut self, destination: Destination, (specs, mut marks): Frame, is_in_order: bool) {
         let client: &'c Client = self.client;
         let member = &client.members()[destination.1];
         self.in_flight.push(Box::pin(async move {
             let keyed: Vec<_> =
                 specs.iter().enumerate().filter_map(|(at, job)| Some((at, keyed(job)?))).collect();
-            let result = member.submit_jobs(destination.0.clone(), specs).await;
+            let result = client.submit_to(member, &destination.0, specs).await;
             for part in keyed.chunks(COMPARED_AT_ONCE) {
                 let Ok(answers) = &result else { break };
                 let checks: Vec<_> = part
@@ -307,25 +324,36 @@ impl<'c> EnqueueRun<'c> {
                     marks[*at].refusal = checked.err().map(Box::new);
                 }
             }
-            SentFrame { destination, marks, result }
+            SentFrame { is_in_order, destination, marks, result }
         }));
     }
 
-    fn settle(&mut self, SentFrame { destination, marks, result }: SentFrame) {
+    fn settle(&mut self, SentFrame { is_in_order, destination, mut marks, result }: SentFrame) {
+        let mut later = is_in_order.then(|| self.in_order.remove(&destination)).flatten();
         match result {
-            Err(ReturnedJobs { error, jobs })
+            Err(ReturnedJobs { error, mut jobs })
                 if error.code().is_some_and(is_about_one_job)
                     && jobs.len() == marks.len()
                     && jobs.len() > 1 =>
             {
-                // The server rejected the whole frame because of one job. Resend the jobs one by one to find
-                // it.
-                for (mark, spec) in marks.into_iter().zip(jobs) {
-                    self.submit(destination.clone(), vec![spec], vec![mark]);
+                // The server rejected the whole frame because of one job. Resend smaller parts to find it.
+                if let Some(later) = &mut later {
+                    let half = jobs.len() / 2;
+                    later.push_front((jobs.split_off(half), marks.split_off(half)));
+                    later.push_front((jobs, marks));
+                } else {
+                    for (mark, spec) in marks.into_iter().zip(jobs) {
+                        self.submit(destination.clone(), (vec![spec], vec![mark]), false);
+                    }
                 }
             }
             result => self.settle_whole(marks, result),
         }
+        let Some(mut later) = later.filter(|later| !later.is_empty()) else { return };
+        if let Some(next) = (!self.stopped).then(|| later.pop_front()).flatten() {
+            self.submit(destination.clone(), next, true);
+        }
+        self.in_order.insert(destination, later);
     }
 
     /// Records the result of a frame, whose jobs either all succeeded or all failed.
@@ -348,10 +376,9 @@ impl<'c> EnqueueRun<'c> {
     /// Fails the jobs that were read from the stream but not sent before the bulk enqueue stopped.
     fn refuse_rest(&mut self) {
         let why = self.first.as_ref().map_or(Error::Closed, |(_, first)| clone_error(first));
-        for (_, group) in std::mem::take(&mut self.groups) {
-            for mark in group.marks {
-                self.finish(mark, Err(clone_error(&why)));
-            }
+        let held = std::mem::take(&mut self.in_order).into_values().flatten().flat_map(|(_, marks)| marks);
+        for mark in held.chain(std::mem::take(&mut self.groups).into_values().flat_map(|group| group.marks)) {
+            self.finish(mark, Err(clone_error(&why)));
         }
     }
 

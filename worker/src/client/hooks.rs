@@ -71,7 +71,7 @@ impl Client {
 
     /// Returns a clone of this client with other hooks.
     pub(crate) fn with_hooks(&self, hooks: &Hooks) -> Client {
-        Client { shared: Arc::clone(&self.shared), spread: self.spread.clone(), hooks: hooks.clone() }
+        Client { hooks: hooks.clone(), ..self.clone() }
     }
 
     pub(crate) fn hooks(&self) -> &Hooks {

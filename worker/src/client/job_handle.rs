@@ -292,7 +292,10 @@ impl JobHandle<'_> {
                 {
                     tokio::time::sleep(OUTBOX_POLL).await;
                 }
-                Ok(Err(Error::Server(e))) if e.code == ErrorCode::Busy && began.elapsed() < timeout => {
+                Ok(Err(Error::Server(e)))
+                    if matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable)
+                        && began.elapsed() < timeout =>
+                {
                     tokio::time::sleep(Duration::from_millis(e.retry_after_ms.unwrap_or(BUSY_WAIT_MS))).await;
                 }
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
@@ -302,7 +305,13 @@ impl JobHandle<'_> {
         }
         let lookup = async {
             let _turn = self.client.shared.lookups.acquire().await;
-            self.status().await
+            match self.status().await? {
+                // Unlike the status, a wait shows an end only once it is durable.
+                Some(job) if job.state.is_final() => {
+                    if_found(self.ask(JobAct::Wait { timeout_ms: 1 }, "wait").await)
+                }
+                job => Ok(job),
+            }
         };
         match tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await {
             Ok(Ok(Some(job))) if job.state.is_final() => Ok(job),

@@ -1,14 +1,18 @@
-//! Repeats the requests of workflows and steps while the server is busy, as the connection does for enqueues.
+//! Repeats requests while the server is busy, and those of a running job for as long as an outage lasts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use windlass_core::requests::{ErrorCode, Request, Response};
+use windlass_core::id::QueueName;
+use windlass_core::job::JobSpec;
+use windlass_core::requests::{Enqueued, ErrorCode, Request, Response};
 
 use super::Client;
-use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS};
-use crate::context::JobCtx;
+use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs};
+use crate::context::{JobCtx, RunningJob};
 use crate::error::Error;
+use crate::room::note_enqueue;
 
 impl Client {
     /// Like [`Client::ask`], for a request that can be repeated without harm.
@@ -31,22 +35,56 @@ impl Client {
         }
     }
 
-    /// Like [`Client::ask`], but repeats the request during an outage for as long as `is_patient` holds.
-    pub(crate) async fn ask_while<T: TryFrom<Response>>(
+    pub(crate) fn of_job(&self, job: &Arc<RunningJob>) -> Client {
+        Client { job: Arc::downgrade(job), ..self.clone() }
+    }
+
+    /// Enqueues jobs through one of this client's members.
+    pub(super) async fn submit_to(
+        &self,
+        member: &Client,
+        queue: &QueueName,
+        mut jobs: Vec<JobSpec>,
+    ) -> Result<Vec<Enqueued>, ReturnedJobs> {
+        let job = self.job.upgrade().map(JobCtx::new);
+        let _waiting = job.as_ref().map(|job| job.running().stop.outages.begin_request());
+        let answers = loop {
+            match member.submit_jobs(queue.clone(), jobs).await {
+                Err(returned) if waits_after(job.as_ref(), &returned.error) => jobs = returned.jobs,
+                answers => break answers,
+            }
+            Box::pin(tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS))).await;
+        };
+        let has_stored = answers.as_ref().map(|answers| answers.iter().any(|answer| !answer.duplicate));
+        note_enqueue(job.as_ref(), has_stored.map_err(|returned| &returned.error));
+        answers
+    }
+
+    /// Sends messages. They must have ids, which make the request safe to repeat.
+    pub(crate) async fn ask_to_publish<T: TryFrom<Response>>(
         &self,
         request: Request,
         what: &'static str,
-        is_patient: impl Fn() -> bool,
     ) -> Result<T, Error> {
-        while is_patient() {
+        let job = self.job.upgrade().map(JobCtx::new);
+        let _waiting = job.as_ref().map(|job| job.running().stop.outages.begin_request());
+        let answer = loop {
+            if job.is_none() {
+                break self.ask(request, what).await;
+            }
             match self.ask(request.clone(), what).await {
-                Err(error) if ends_with_outage(&error) => {}
-                answer => return answer,
+                Err(error) if waits_after(job.as_ref(), &error) => {}
+                answer => break answer,
             }
             tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS)).await;
-        }
-        self.ask(request, what).await
+        };
+        note_enqueue(job.as_ref(), answer.as_ref().map(|_| true));
+        answer
     }
+}
+
+fn waits_after(job: Option<&JobCtx>, error: &Error) -> bool {
+    ends_with_outage(error) && job.is_some_and(|job| job.running().stop.reason().is_none())
 }
 
 /// A failed store counts too, because a restart or another node takes over with the same leases.
@@ -55,7 +93,7 @@ fn is_outage(code: ErrorCode) -> bool {
 }
 
 /// Whether an enqueue was refused for a reason that passes without anybody freeing space.
-pub(super) fn ends_with_outage(error: &Error) -> bool {
+fn ends_with_outage(error: &Error) -> bool {
     match error {
         Error::Server(e) => e.is_outage() || e.code != ErrorCode::StoreFull && is_outage(e.code),
         other => matches!(other, Error::Unreachable { .. }),

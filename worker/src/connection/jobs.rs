@@ -359,6 +359,7 @@ impl WorkerJobs {
                 states: Arc::clone(states),
                 progress: progress.clone(),
                 client: client.clone(),
+                job_client: std::sync::OnceLock::new(),
                 slots: self.slots.clone(),
                 steps: Steps::in_namespace(self.member),
             }))
@@ -485,7 +486,7 @@ impl WorkerJobs {
                 running,
                 ended,
                 "the worker is exiting before the server has recorded the outcomes of some jobs; these \
-                 jobs will run again"
+                 jobs will run again, or be dead if this was their last attempt"
             );
         }
     }

@@ -25,6 +25,7 @@ fn admit(delivery: Delivery) -> JobCtx {
         states,
         progress,
         client,
+        job_client: std::sync::OnceLock::new(),
         slots: None,
         steps: crate::steps::Steps::default(),
     }))

@@ -15,7 +15,7 @@ use crate::executor::{not_started, panicked};
 use crate::handler::JobService;
 use crate::slots::{Share, Slots, Usage};
 use crate::spans::Span;
-use crate::stop::{StartGuard, StartPermit};
+use crate::stop::{StartGuard, StartPermit, ThreadGuard};
 use crate::verdict::Verdict;
 
 /// Maximum total size of the payloads in one call. Any single payload is smaller.
@@ -190,6 +190,8 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>) {
     let (items, jobs, spans, mut replies): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
         members.map(|member| (member.item, member.job, member.span, member.reply)).collect();
     let Some(first) = jobs.first() else { return };
+    // The call goes on after one job has timed out, so that job's retry must wait for it.
+    let _at_work: Vec<_> = jobs.iter().cloned().map(ThreadGuard::new).collect();
     let batch = Span::batch(&first.running().delivery, &spans);
     let span = batch.in_scope(|| tracing::error_span!("jobs", kind = first.kind(), count = jobs.len()));
     let called =

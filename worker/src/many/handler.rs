@@ -1,11 +1,14 @@
 //! The arguments and return types of handlers for many jobs.
 
 use std::error::Error;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use windlass_core::time::millis;
 
 use crate::context::JobCtx;
 use crate::handler::{BoxError, FromJob, Probe, State};
+use crate::stop::Stop;
 use crate::verdict::{
     IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaVerdict, ViaVerdictError, failed, with_error,
 };
@@ -146,6 +149,7 @@ impl IntoVerdicts<ViaVerdict> for Verdict {
             Verdict::Snooze(wait) if jobs.iter().any(|j| j.running().stop.is_throttled_for(millis(wait))) => {
                 jobs.iter().map(|job| job.throttle(wait)).collect()
             }
+            Verdict::Done(_) if has_left_loop(jobs) => jobs.iter().map(unfinished).collect(),
             verdict => vec![verdict; jobs.len()],
         }
     }
@@ -181,4 +185,25 @@ impl<V, R: IntoVerdicts<V>> IntoVerdicts<(ViaVerdictError, V)> for Result<R, Ver
 
 fn all_failed(error: &(dyn Error + 'static), jobs: &[JobCtx]) -> Vec<Verdict> {
     jobs.iter().map(|job| failed(error, job)).collect()
+}
+
+/// Whether the handler has seen the stop request of one job, and may have skipped others because of it. A
+/// handler that only skips the stopped jobs checks every job equally often.
+fn has_left_loop(jobs: &[JobCtx]) -> bool {
+    let stops = || jobs.iter().map(|job| &job.running().stop);
+    stops().any(Stop::may_have_stopped_early)
+        && stops().map(Stop::checks).min() != stops().map(Stop::checks).max()
+}
+
+/// Returns the verdict for a job that the handler may have skipped.
+fn unfinished(job: &JobCtx) -> Verdict {
+    let stop = &job.running().stop;
+    if stop.completes_anyway.load(Ordering::Acquire) || stop.observe().is_some() {
+        // The executor knows what a success means after a stop request.
+        Verdict::done()
+    } else if job.max_attempts() == 1 {
+        Verdict::retry("the handler stopped early because of another job; return one outcome for each job")
+    } else {
+        Verdict::Snooze(Duration::ZERO)
+    }
 }

@@ -104,6 +104,16 @@ impl Activity {
         }
     }
 
+    pub(super) fn has_steps(&self) -> bool {
+        !self.0.borrow().steps.is_empty()
+    }
+
+    /// Returns `true` after `time` if steps have been running all along, and `false` once none is.
+    pub(super) async fn has_steps_for(&self, time: Duration) -> bool {
+        tokio::task::yield_now().await;
+        tokio::time::timeout(time, self.begin(|now| now.steps.is_empty(), |_| {})).await.is_err()
+    }
+
     /// Returns the name of a step that goes on in another task after the handler has returned.
     pub(super) async fn leftover_step(&self) -> Option<String> {
         let _ = tokio::time::timeout(ABORT_WAIT, self.begin(|now| now.steps.is_empty(), |_| {})).await;

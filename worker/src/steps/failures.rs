@@ -132,9 +132,12 @@ impl JobCtx {
                 }
                 Some(Ok(Failure { failures: before, wait: Some(wait), due, .. })) => {
                     // Another step may have suspended the job first, and that time counts for this step too.
-                    let left = due.map(|due| Duration::from_millis(due.saturating_sub(now().0)));
-                    self.wait(state, &wait, Wait::within(left.unwrap_or(retries.delay_after(before))))
-                        .await?;
+                    let until = |due: u64| Duration::from_millis(due.saturating_sub(now().0));
+                    let left = || due.map_or(retries.delay_after(before), until);
+                    // The job cannot be suspended while steps run, and they may be waiting for this one.
+                    if state.ended_wait(&wait).is_some() || !state.activity.has_steps_for(left()).await {
+                        self.wait(state, &wait, Wait::within(left())).await?;
+                    }
                     (failures, forgotten) =
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
                 }

@@ -61,6 +61,8 @@ pub struct WorkerBuilder {
     queues: Vec<(String, u32)>,
     /// The queues of the registered handlers. The worker uses them if no queues were set explicitly.
     own_queues: Vec<(String, u32)>,
+    /// Whether [`queues`](WorkerBuilder::queues) was called.
+    has_listed_queues: bool,
     /// The queues that were added with `declared_queue`, whose names are exempt from the rules for ordinary
     /// queue names.
     declared_queues: Vec<QueueName>,
@@ -107,6 +109,7 @@ impl WorkerBuilder {
             labels: Vec::new(),
             queues: Vec::new(),
             own_queues: Vec::new(),
+            has_listed_queues: false,
             declared_queues: Vec::new(),
             subscriptions: Vec::new(),
             strict: false,
@@ -151,6 +154,7 @@ impl WorkerBuilder {
     /// also uses the queue `default` if a handler was added with [`handle`](WorkerBuilder::handle) or
     /// [`handle_blocking`](WorkerBuilder::handle_blocking).
     pub fn queues<Q: AsRef<str>>(mut self, names: impl IntoIterator<Item = Q>) -> WorkerBuilder {
+        self.has_listed_queues = true;
         for name in names {
             self = self.queue_weight(name, 1);
         }
@@ -158,7 +162,8 @@ impl WorkerBuilder {
     }
 
     /// Adds a queue, or changes its weight. While two queues both have jobs, a queue with twice the weight is
-    /// served twice as often. The weight must be at least 1.
+    /// served twice as often. The weight must be at least 1. As with [`queues`](WorkerBuilder::queues), the
+    /// worker then serves only the queues that were named.
     pub fn queue_weight(mut self, name: impl AsRef<str>, weight: u32) -> WorkerBuilder {
         let name = name.as_ref();
         match self.queues.iter_mut().find(|(known, _)| known == name) {
@@ -536,7 +541,7 @@ impl WorkerBuilder {
 
     /// Sets how long a handler has to return after its job was cancelled or has
     /// [timed out](JobCtx::deadline), before its future is dropped. Defaults to 5 s, and to 30 s for blocking
-    /// work that has timed out, whose retry waits meanwhile.
+    /// work. The job's retry and the next job of an ordered group wait meanwhile.
     pub fn cancel_grace(mut self, grace: Duration) -> WorkerBuilder {
         self.cancel_grace = Some(grace);
         self
@@ -614,6 +619,9 @@ impl WorkerBuilder {
             Ok(Subscribe { queue: QueueName::new(&queue)?, topics, filter: String::new(), expires_ms })
         });
         let subscriptions = subscriptions.collect::<Result<_, Error>>()?;
+        if !self.has_listed_queues {
+            warn_of_unserved(&self.own_queues, &self.queues);
+        }
         let queues = if self.queues.is_empty() { self.own_queues } else { self.queues };
         Ok(WorkerSettings {
             targets,
@@ -640,6 +648,19 @@ impl WorkerBuilder {
             connect_on: self.connect_on,
             platform: self.platform,
         })
+    }
+}
+
+/// A weight for some of the default queues was probably not meant to remove the others.
+fn warn_of_unserved(defaults: &[(String, u32)], weighted: &[(String, u32)]) {
+    let is_unserved = |name: &&String| weighted.iter().all(|(other, _)| other != *name);
+    let queues: Vec<_> = defaults.iter().map(|(name, _)| name).filter(is_unserved).collect();
+    if (1..defaults.len()).contains(&queues.len()) {
+        tracing::warn!(
+            ?queues,
+            "the worker has handlers for these queues, but serves only those of queue_weight; list all queues \
+             that it should serve with queues"
+        );
     }
 }
 

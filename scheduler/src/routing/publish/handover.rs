@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
+use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::queue::{NewJobs, Origin, Reply};
 use windlass_core::requests::{Enqueued, ErrorCode};
@@ -93,11 +94,11 @@ struct Waiting {
     parcels: VecDeque<(Parcel, u32, Option<Arc<Receipt>>)>,
 }
 
-fn count_duplicates(notices: &QueueNotices, reply: &Reply) {
+fn count_duplicates((notices, queue): &(Arc<QueueNotices>, QueueName), reply: &Reply) {
     let Reply::Enqueued(jobs) = reply else { return };
     let mut known = jobs.iter().filter(|job| job.duplicate);
     if let Some(Enqueued { id, .. }) = known.next() {
-        let detail = format_args!("a queue knows the message as job {id}");
+        let detail = format_args!("queue {queue} knows the message as job {id}");
         notices.dropped.record(DropReason::Duplicate, 1 + known.count() as u64, detail);
     }
 }
@@ -159,7 +160,12 @@ impl Transfers {
 
     /// Posts jobs to a queue, after any messages that are already waiting for it.
     pub(super) fn hand_over(self: &Arc<Self>, to: &Recipient, origin: Origin, new: NewJobs, then: Published) {
-        self.push(to.queue.clone(), to.deletions, Parcel::Ops(self.ops(origin, new, then)), None);
+        self.push(
+            to.queue.clone(),
+            to.deletions,
+            Parcel::Ops(self.ops((origin, to.queue.name()), new, then)),
+            None,
+        );
     }
 
     /// Records that a queue was deleted. After this returns, no message that was routed earlier is posted to
@@ -187,10 +193,15 @@ impl Transfers {
 
     /// Returns the operations that enqueue `new`. If the queue is deleted first, the writes in
     /// `new.alongside` are committed without the jobs.
-    fn ops(self: &Arc<Self>, origin: Origin, new: NewJobs, then: Published) -> Vec<Op> {
+    fn ops(
+        self: &Arc<Self>,
+        (origin, queue): (Origin, &QueueName),
+        new: NewJobs,
+        then: Published,
+    ) -> Vec<Op> {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
         let is_published = matches!(origin, Origin::Message | Origin::Transfer);
-        let notices = is_published.then(|| Arc::clone(&self.notices));
+        let notices = is_published.then(|| (Arc::clone(&self.notices), queue.clone()));
         vec![Op::Admit(
             origin,
             new,
@@ -200,7 +211,7 @@ impl Transfers {
                     None => then(Ok(())),
                 },
                 result => {
-                    then(result.map(|reply| notices.iter().for_each(|it| count_duplicates(it, &reply))))
+                    then(result.map(|reply| notices.iter().for_each(|it| count_duplicates(it, &reply))));
                 }
             }),
         )]
@@ -215,7 +226,7 @@ impl Transfers {
             (Arc::clone(self), key, copying)
         });
         self.ops(
-            origin,
+            (origin, &queue.clone()),
             new,
             Box::new(move |result| match (result, shared) {
                 (Err(error), _) => {
