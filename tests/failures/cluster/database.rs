@@ -2,7 +2,7 @@
 //! either restarted or replaced by its synchronous standby.
 
 use std::fs::File;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_tests::http;
 use windlass_tests::postgres::Postgres;
-use windlass_tests::process::{Process, binary, cycles};
+use windlass_tests::process::{Process, ReservedPort, binary, cycles};
 
 use crate::cluster::fleet::{Fleet, load};
 
@@ -94,17 +94,19 @@ struct LoggedNode {
     http: SocketAddr,
     log: PathBuf,
     _process: Process,
+    _port: ReservedPort,
 }
 
 impl LoggedNode {
     fn start(dir: &Path, postgres: &Postgres, name: &str) -> Result<LoggedNode> {
-        let http = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let port = ReservedPort::loopback()?;
+        let http = port.address;
         let log = dir.join(name);
         let mut command = Command::new(binary());
         command.args(["server", "--store", &postgres.url(), "--name", name, "--http", &http.to_string()]);
         command.args(["--native", "127.0.0.1:0", "--faktory", "off", "--gossip", "off"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).current_dir(dir);
-        Ok(LoggedNode { http, log, _process: Process::spawn(&mut command)? })
+        Ok(LoggedNode { http, log, _process: Process::spawn(&mut command)?, _port: port })
     }
 
     fn until(&self, path: &str, status: u16) -> Result<()> {

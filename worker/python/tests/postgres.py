@@ -29,7 +29,9 @@ def running_postgres():
             shutil.chown(directory, "postgres")
         data = Path(directory, "data")
         _run("initdb", "-D", data, "-U", "app", "-A", "trust", "-E", "UTF8", "--locale", "C", "--no-sync")
-        with socket.create_server(("127.0.0.1", 0)) as reserved:
+        with socket.create_server(("127.0.0.1", 0)) as reserved, socket.create_connection(reserved.getsockname()):
+            # A connection in TIME_WAIT keeps the system from giving the port to another test.
+            reserved.accept()[0].close()
             port = reserved.getsockname()[1]
         options = f"-p {port} -h 127.0.0.1 -c unix_socket_directories= -c fsync=off"
         _run("pg_ctl", "-D", data, "-w", "-l", Path(directory, "log"), "-o", options, "start")

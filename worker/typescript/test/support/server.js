@@ -146,9 +146,11 @@ export function seeded(seed) {
 
 /** Returns a port for a program that cannot pick one itself. */
 export async function freePort() {
-  const listener = net.createServer().listen(0, "127.0.0.1");
+  const listener = net.createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
   await once(listener, "listening");
   const { port } = listener.address();
+  // A connection in TIME_WAIT keeps the system from giving the port to another test.
+  await once(net.connect(port, "127.0.0.1").resume(), "close");
   await once(listener.close(), "close");
   return String(port);
 }
