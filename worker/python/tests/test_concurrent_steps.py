@@ -293,3 +293,24 @@ def test_step_that_needs_the_value_of_another_gets_it_despite_a_retry_or_cancell
     handle = order.enqueue()
     runner.run_all(app)
     assert (handle.status().state, effects) == (state, ["charge", "charge", "ship"])
+
+
+def test_cancellation_frees_a_lock_that_a_running_step_needs(runner, app, monkeypatch):
+    monkeypatch.setattr("windlass_queue._steps._BRANCH_WAIT", 0)
+    effects = []
+
+    @app.job
+    async def order():
+        job, lock = current_job(), asyncio.Lock()
+
+        async def pay():
+            async with lock:
+                await job.astep("reserve", handle.acancel)
+                await job.astep("charge", effects.append, "charge")
+
+        await job.aon_cancel(lambda: effects.append(job.saved("stock")))
+        await asyncio.gather(pay(), job.astep("stock", lock.acquire))
+
+    handle = order.enqueue()
+    runner.run_all(app)
+    assert (handle.status().state, effects) == ("cancelled", [True])

@@ -52,6 +52,8 @@ TURN_POLL = 0.01
 ON_CANCEL_HEADER = "windlass-on-cancel"
 #: How long a suspended handler may clean up before it is stopped like any other that has no lease, in seconds.
 _UNWIND_TIME = 5.0
+#: How long a branch holds back `Suspended` for running steps, in seconds. One of them may need a lock that it holds.
+_BRANCH_WAIT = 60.0
 
 log = logging.getLogger("windlass")
 
@@ -117,7 +119,8 @@ class Steps:
             except Suspended:
                 self._end_branch()
                 # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
-                while self._running > 0 and self.scope().step is None:
+                deadline = time.monotonic() + _BRANCH_WAIT
+                while self._running > 0 and self.scope().step is None and time.monotonic() < deadline:
                     await asyncio.sleep(TURN_POLL)
                 raise
 

@@ -228,7 +228,9 @@ export class StepRun {
   yieldToCancellation(): void {
     if (this.#isCancelled) return;
     this.#isCancelled = true;
-    this.#releaseJob().catch(() => {});
+    // A running step may need a lock that a blocked branch holds, and no timeout ends that wait.
+    const timer = setTimeout(() => this.job.unwinding?.begin(), SIBLINGS_WAIT_MS).unref();
+    this.#releaseJob().catch(() => clearTimeout(timer));
   }
 
   /** Call this before the error of a step reaches the handler. `Promise.all` then rejects, and a suspension would delay the undo. */
@@ -254,6 +256,7 @@ export class StepRun {
     const forgotten = open.find((operation) => !operation.isSetAside && (operation.isCompensation || !isCompensation));
     while (this.#running.size > 0) await Promise.all(this.#running.values());
     if (this.#misuse) throw this.#misuse;
+    if (this.#isCancelled) this.job.release();
     if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
 
