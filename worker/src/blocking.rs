@@ -126,22 +126,3 @@ impl Drop for BlockingPool {
         }
     }
 }
-
-/// The number of calls of [`run_detached`] that run at a time, which is the size of tokio's own pool.
-const DETACHED_THREADS_MAX: usize = 512;
-
-/// Runs work on a new thread, for which the shutdown of the runtime does not wait. A panic is passed on.
-pub(crate) async fn run_detached<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    static THREADS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(DETACHED_THREADS_MAX);
-    let (permit, runtime) = (THREADS.acquire().await, tokio::runtime::Handle::current());
-    let (sender, outcome) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || {
-        let _held = (permit, runtime.enter());
-        // The caller may have stopped waiting.
-        let _ = sender.send(std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)));
-    });
-    outcome
-        .await
-        .expect("the thread sends its outcome")
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}

@@ -159,10 +159,10 @@ impl JobCtx {
         self.0.deadline().map(Instant::into_std)
     }
 
-    /// Runs blocking work on a thread. If the attempt fails, times out or is cancelled, the job keeps its
-    /// lease while the work runs, for up to 30 s, so that its retry does not run at the same time. Unlike
-    /// [`tokio::task::spawn_blocking`], the work does not keep the process from exiting after the worker has
-    /// released the job. Long work should still call [`JobCtx::check`].
+    /// Runs blocking work with [`tokio::task::spawn_blocking`]. If the attempt fails, times out or is
+    /// cancelled, the job keeps its lease while the work runs, for up to 30 s, so that its retry does not run
+    /// at the same time. Long work should still call [`JobCtx::check`], because the runtime's shutdown waits
+    /// for it even after a stopping worker has released the job.
     ///
     /// ```
     /// async fn checksum(data: Vec<u8>, job: windlass_worker::JobCtx) -> Result<u64, std::io::Error> {
@@ -172,15 +172,15 @@ impl JobCtx {
     /// ```
     ///
     /// # Panics
-    /// Panics if `work` panics, or if no thread can be started.
+    /// Panics if `work` panics, or if the runtime shuts down before it has started.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (guard, span) = (ThreadGuard::new(self.clone()), tracing::Span::current());
         let work = attempt_log::inherit(work);
-        crate::blocking::run_detached(move || {
+        let done = tokio::task::spawn_blocking(move || {
             let _guard = guard;
             span.in_scope(work)
-        })
-        .await
+        });
+        done.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
     }
 
     /// Enqueues a job over the worker's connection. See [`Client::enqueue`].

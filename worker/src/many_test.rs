@@ -119,9 +119,8 @@ async fn calls_are_limited_in_jobs_and_bytes() {
 
 #[tokio::test]
 async fn timeout_fails_only_its_own_job() {
-    async fn outlast(_: Vec<u8>, jobs: Vec<JobCtx>) -> Vec<()> {
+    async fn outlast(_: Vec<u8>, jobs: Vec<JobCtx>) {
         jobs[0].cancelled().await;
-        vec![(); 2]
     }
     let worker = builder().handle_many("k", FULL_ONLY, outlast);
     let done = verdicts(worker, [job(1).timeout(Duration::from_millis(500)), job(2)]).await;
@@ -129,20 +128,14 @@ async fn timeout_fails_only_its_own_job() {
 }
 
 #[tokio::test]
-async fn jobs_do_not_succeed_if_the_handler_leaves_its_loop_at_a_stopped_one() {
-    async fn export(_: Vec<u8>, State(breaks): State<bool>, jobs: Vec<JobCtx>) {
-        jobs[0].running().stop.raise(crate::stop::StopLevel::Cancelled);
-        for job in jobs {
-            if job.is_cancelled() && breaks {
-                break;
-            }
-        }
+async fn no_stopped_job_succeeds_if_the_handler_has_seen_one_of_the_stops() {
+    async fn export(_: Vec<u8>, jobs: Vec<JobCtx>) {
+        jobs[..2].iter().for_each(|job| job.running().stop.raise(crate::stop::StopLevel::Cancelled));
+        jobs[0].cancelled().await;
     }
-    for (breaks, other) in [(true, Verdict::Snooze(Duration::ZERO)), (false, Verdict::done())] {
-        let done =
-            verdicts(builder().state(breaks).handle_many("k", FULL_ONLY, export), [job(1), job(2)]).await;
-        assert_eq!(done, [Verdict::cancel("cancelled while it ran"), other]);
-    }
+    let done = verdicts(builder().handle_many("k", FULL_ONLY, export), (0..3).map(job)).await;
+    assert_eq!(done[..2], twice(Verdict::cancel("cancelled while it ran")));
+    assert_eq!(done[2], Verdict::done());
 }
 
 #[tokio::test]

@@ -54,8 +54,6 @@ pub(crate) struct Stop {
     /// Whether the handler gets a grace period after its timeout. This is set for handlers that check for
     /// stop requests, and for blocking handlers. The future of any other handler is dropped immediately.
     needs_grace: AtomicBool,
-    /// How often the handler has checked for a stop request.
-    checks: AtomicU32,
     /// Whether the handler called [`JobCtx::complete_anyway`].
     pub(crate) completes_anyway: AtomicBool,
     /// Whether the attempt ended while its handler was still waiting for a thread or a slot.
@@ -120,14 +118,9 @@ impl Stop {
     /// Like `reason`, but for calls from the handler: it also records that the handler has seen the request.
     pub(crate) fn observe(&self) -> Option<StopLevel> {
         self.request_grace();
-        self.checks.fetch_add(1, Ordering::Relaxed);
         let reason = self.reason()?;
         self.is_seen.store(true, Ordering::Release);
         Some(reason)
-    }
-
-    pub(crate) fn checks(&self) -> u32 {
-        self.checks.load(Ordering::Relaxed)
     }
 
     pub(crate) fn request_grace(&self) {

@@ -25,7 +25,7 @@ async fn jobs_of_a_stream_are_sent_while_it_waits() -> Outcome {
 async fn jobs_of_a_group_keep_their_order_although_one_is_refused() -> Outcome {
     let server = TestServer::start();
     let client = client(&server).await;
-    let unique = |job: Job| job.unique(Unique::key("held").or_refuse());
+    let unique = |job: Job| job.unique(Unique::key("held").per_queue().or_refuse());
     client.enqueue(unique(Job::of_kind("holder"))).await?;
     let job = |n: u32| Job::new("k", &n).map(|job| if n == 7 { unique(job) } else { job }.group("a"));
     let error = client.enqueue_many((0..1_050).map(job)).await.unwrap_err();

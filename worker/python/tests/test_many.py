@@ -135,26 +135,16 @@ def test_coroutine_is_cancelled_only_when_all_its_jobs_are(jobs):
         until(lambda: first.status().state == second.status().state == "cancelled")
 
 
-@pytest.mark.parametrize("breaks", [True, False])
-def test_other_job_runs_once_if_the_handler_stops_at_a_cancelled_one_or_skips_it(jobs, breaks):
-    done = []
-
-    @jobs.many()
+def test_cancelled_job_that_the_handler_has_noticed_does_not_succeed_with_the_others(jobs, caplog):
+    @jobs.many(max_jobs=2, max_wait="1h")
     def export(items: list[int]) -> None:
-        if items[0] == 1:
-            first.cancel()
-            current_jobs()[0].stop.wait(DEADLINE)
-        for item, job in zip(items, current_jobs(), strict=True):
-            if not job.stop.is_set():
-                done.append(item)
-            elif breaks:
-                break
+        export.handle(current_jobs()[0].id).cancel()
+        current_jobs()[0].stop.wait(DEADLINE)
 
-    first, second = jobs.enqueue_many([export.job(1), export.job(2)])
+    handles = jobs.enqueue_many([export.job(1), export.job(2)])
     with running_worker(jobs):
-        second.result(DEADLINE)
-        until(lambda: first.status().state == "cancelled")
-    assert done == [2]
+        until(lambda: [it.status().state for it in handles] == ["cancelled", "succeeded"])
+    assert "the others count as done" in caplog.text
 
 
 def test_call_starts_when_its_payloads_reach_the_size_limit(jobs, monkeypatch):

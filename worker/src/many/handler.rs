@@ -1,14 +1,11 @@
 //! The arguments and return types of handlers for many jobs.
 
 use std::error::Error;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use windlass_core::time::millis;
 
 use crate::context::JobCtx;
 use crate::handler::{BoxError, FromJob, Probe, State};
-use crate::stop::Stop;
 use crate::verdict::{
     IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaVerdict, ViaVerdictError, failed, with_error,
 };
@@ -149,7 +146,10 @@ impl IntoVerdicts<ViaVerdict> for Verdict {
             Verdict::Snooze(wait) if jobs.iter().any(|j| j.running().stop.is_throttled_for(millis(wait))) => {
                 jobs.iter().map(|job| job.throttle(wait)).collect()
             }
-            Verdict::Done(_) if has_left_loop(jobs) => jobs.iter().map(unfinished).collect(),
+            Verdict::Done(_) if jobs.iter().any(|job| job.running().stop.may_have_stopped_early()) => {
+                share_seen_stop(jobs);
+                vec![self; jobs.len()]
+            }
             verdict => vec![verdict; jobs.len()],
         }
     }
@@ -187,23 +187,14 @@ fn all_failed(error: &(dyn Error + 'static), jobs: &[JobCtx]) -> Vec<Verdict> {
     jobs.iter().map(|job| failed(error, job)).collect()
 }
 
-/// Whether the handler has seen the stop request of one job, and may have skipped others because of it. A
-/// handler that only skips the stopped jobs checks every job equally often.
-fn has_left_loop(jobs: &[JobCtx]) -> bool {
-    let stops = || jobs.iter().map(|job| &job.running().stop);
-    stops().any(Stop::may_have_stopped_early)
-        && stops().map(Stop::checks).min() != stops().map(Stop::checks).max()
-}
-
-/// Returns the verdict for a job that the handler may have skipped.
-fn unfinished(job: &JobCtx) -> Verdict {
-    let stop = &job.running().stop;
-    if stop.completes_anyway.load(Ordering::Acquire) || stop.observe().is_some() {
-        // The executor knows what a success means after a stop request.
-        Verdict::done()
-    } else if job.max_attempts() == 1 {
-        Verdict::retry("the handler stopped early because of another job; return one outcome for each job")
-    } else {
-        Verdict::Snooze(Duration::ZERO)
+/// A handler that has seen one stop request may have left its loop, so no job that should stop has succeeded.
+fn share_seen_stop(jobs: &[JobCtx]) {
+    let others = jobs.iter().filter(|job| job.running().stop.observe().is_none()).count();
+    if others > 0 {
+        tracing::warn!(
+            others,
+            "a job of the call was stopped, and the others count as done; if the handler skips them too, it \
+             must return one outcome for each job"
+        );
     }
 }

@@ -117,22 +117,16 @@ describe("handleMany", { concurrency: 4 }, () => {
     assert.deepEqual([await states(), await handles[1].result()], [["cancelled", "succeeded"], false]);
   });
 
-  for (const breaks of [true, false]) {
-    it(`runs each other job once if the handler ${breaks ? "leaves its loop at" : "skips"} a cancelled one`, async (t) => {
-      const { site, jobs, index, handles } = await setUp(t, range(2));
-      const done = [];
-      const handler = async (items, running) => {
-        if (items[0] === 0) await Promise.all([once(running[0].signal, "abort"), handles[0].cancel()]);
-        for (const [at, { signal }] of running.entries()) {
-          if (!signal.aborted) done.push(items[at]);
-          else if (breaks) break;
-        }
-      };
-      startWorker(t, jobs, [index.handleMany(handler)]);
-      await site.state(handles[1], "succeeded");
-      assert.deepEqual(done, [1]);
-    });
-  }
+  it("lets no stopped job succeed if the handler has noticed one of the stops, and warns about the others", async (t) => {
+    const { site, jobs, index, handles, states } = await setUp(t, range(3));
+    const handler = async (_, [first, second]) => {
+      await handles[1].cancel().then(() => second.progress(1));
+      await Promise.all([once(first.signal, "abort"), handles[0].cancel()]);
+    };
+    await work(jobs, [index.handleMany(handler)], ONCE);
+    assert.deepEqual(await states(), ["cancelled", "cancelled", "succeeded"]);
+    assert.match(site.logged.join(), /the others count as done/);
+  });
 
   it("runs as many calls at once as its own concurrency allows", async (t) => {
     const { site, jobs, index } = await setUp(t, range(10));

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _sentry, _transaction
 from ._codec import Arguments
-from ._errors import Snooze, Suspended
+from ._errors import Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
@@ -212,8 +212,8 @@ class _Call:
         handler, result = self._handler, self.result
         if (error := _as_error(handler, result)) is not None:
             raise error
-        if handler.many and result is None and _has_left_loop(self.jobs):
-            result = [None if job._stop.is_set() else _may_be_skipped(job) for job in self.jobs]
+        if handler.many and result is None and any(job._watches_stop and job._stop.is_set() for job in self.jobs):
+            _share_noticed_stop(handler, self.jobs)
         if not handler.many or result is None:
             if isinstance(result, (list, tuple)) and (
                 errors := [e for it in result if (e := _unfinished(handler, it))]
@@ -239,15 +239,13 @@ class _Call:
         return [self._outcomes[job] for job in self._all_jobs]
 
 
-def _has_left_loop(jobs: Sequence[Job]) -> bool:
-    """Whether the handler may have skipped jobs because one was stopped. To skip only that one, it checks them all."""
-    return any(job._watches_stop and job._stop.is_set() for job in jobs) and not all(job._watches_stop for job in jobs)
-
-
-def _may_be_skipped(job: Job) -> Exception:
-    if job.max_attempts > 1:
-        return Snooze(0)
-    return RuntimeError("the handler stopped early because of another job; return one outcome for each job")
+def _share_noticed_stop(handler: Handler, jobs: Sequence[Job]) -> None:
+    """A handler that has noticed one stop may have left its loop, so no job that should stop has succeeded."""
+    for job in jobs:
+        job._watches_stop = True
+    if not all(job._stop.is_set() for job in jobs):
+        advice = "if the handler skips them too, it must return one outcome for each job"
+        log.warning("%s: a job of the call was stopped, and the others count as done; %s", handler.name, advice)
 
 
 def _is_suspension(error: BaseException) -> bool:

@@ -3,11 +3,12 @@
 import { types } from "node:util";
 import type { Handler } from "../handler.js";
 import { received } from "../json.js";
+import type { Log } from "../log.js";
 import { Dead, errorIn, Snooze } from "../outcomes.js";
 import { validate } from "../schema.js";
 import { unfinishedIn } from "../unfinished.js";
 import { runAs } from "./blocking.js";
-import { CallContext } from "./call-context.js";
+import { CallContext, subjectOf } from "./call-context.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
@@ -51,6 +52,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
     const call = (): unknown => runAs(context, () => handler.call(payloads, jobs));
     const returned = await (telemetry ? telemetry.inside(jobs, call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
+    if (handler.many && returned === undefined && jobs.some((job) => job.canNoticeStop && job.stopReason)) outcomes = afterNoticedStop(jobs, producer.log);
   } catch (error) {
     outcomes = jobs.map(() => ({ ok: false, error }));
   }
@@ -90,7 +92,7 @@ function isFailure(outcome: Outcome): outcome is Outcome & { ok: false } {
 }
 
 function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
-  if (returned === undefined) return jobs.map(hasLeftLoop(jobs) ? mayBeSkipped : () => ({ ok: true, result: undefined }));
+  if (returned === undefined) return jobs.map(() => ({ ok: true, result: undefined }));
   if (!Array.isArray(returned) || returned.length !== jobs.length) {
     const what = Array.isArray(returned) ? `${returned.length} outcomes` : "a value that is not an array";
     throw new TypeError(`the handler returned ${what} for ${jobs.length} jobs; return one outcome for each job, or nothing`);
@@ -103,14 +105,12 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
   return Array.from(returned, outcomeOfEntry);
 }
 
-/** Returns whether the handler may have skipped jobs because one was stopped. To skip only that one, it checks them all. */
-function hasLeftLoop(jobs: RunningJob[]): boolean {
-  return jobs.some((job) => job.canNoticeStop && job.stopReason) && !jobs.every((job) => job.canNoticeStop);
-}
-
-function mayBeSkipped({ firstStopReason, maxAttempts }: RunningJob): Outcome {
-  const again = maxAttempts > 1 ? new Snooze(0) : new Error("the handler stopped early because of another job; return one outcome for each job");
-  return { ok: false, error: firstStopReason ?? again };
+/** A handler that has noticed one stop may have left its loop, so no job that should stop has succeeded. */
+function afterNoticedStop(jobs: RunningJob[], log: Log): Outcome[] {
+  const others = jobs.filter(({ stopReason }) => !stopReason);
+  const advice = "if the handler skips them too, it must return one outcome for each job";
+  if (others.length > 0) log("warn", `${subjectOf(others)}: a job of the call was stopped, and the others count as done; ${advice}`);
+  return jobs.map(({ firstStopReason: error }) => (error ? { ok: false, error } : { ok: true, result: undefined }));
 }
 
 function outcomeOfEntry(entry: unknown): Outcome {
