@@ -247,8 +247,8 @@ pub enum Response {
     IncarnationPage(IncarnationPage),
     /// The counts of the items that a deletion would remove.
     DeletionCount(DeletionCount),
-    /// Names of nodes, sorted.
-    NodeNames(Vec<String>),
+    /// The names of nodes or databases.
+    Names(Vec<String>),
     /// Positions in [`Request::WaitJobs`], each with the ended job or the reason why it cannot be awaited.
     EndedJobs(Vec<(u32, Result<Box<JobView>, ApiError>)>),
 }

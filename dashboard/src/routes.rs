@@ -372,6 +372,8 @@ pub const ROUTES: &[Route] = &[
         doc("overview", "route.overview").returns::<Overview>()),
     route!(Get Read "/api/v1/outboxes" => api::outboxes::list,
         doc("overview", "route.outboxes").returns_list::<OutboxView>()),
+    route!(Get Enqueue "/api/v1/outboxes/databases" => api::outboxes::databases,
+        doc("overview", "route.outbox_databases").returns_list::<String>()),
     route!(Get Read "/api/v1/cluster" => api::cluster::get,
         doc("cluster", "route.cluster").returns::<ClusterView>()),
     route!(Post Steer "/api/v1/nodes/{name}/drain" => api::cluster::drain,

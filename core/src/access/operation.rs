@@ -230,6 +230,7 @@ operations! {
     EndRestore "namespace.restore.end" Manage Repeat 5 "Complete or cancel a restore.";
     AddTopics "queue.topics.add" Enqueue Repeat 5 "Add topics to those that a queue subscribes to.";
     WaitJobs "job.wait.many" Look Repeat 5 "Wait until one of several jobs ends.";
+    ListOutboxDatabases "outbox.databases" Enqueue Repeat 5 "List the names of the outboxes' databases.";
 }
 
 impl Request {
@@ -490,6 +491,7 @@ impl<'a> Target<'a> {
             | Request::GetCluster
             | Request::ListExchanges
             | Request::ListOutboxes
+            | Request::ListOutboxDatabases
             | Request::ListNamespaces
             | Request::CreateNamespace { .. }
             | Request::ChangeNamespace { .. }

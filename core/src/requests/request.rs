@@ -733,7 +733,7 @@ pub enum Request {
         /// Whether the maintenance begins.
         is_on: bool,
     },
-    /// List the nodes that are in maintenance. Answer: [`Response::NodeNames`].
+    /// List the nodes that are in maintenance. Answer: [`Response::Names`].
     ListMaintenance,
     /// Begin to restore a backup as a new namespace. Answer: [`Response::Done`].
     StartRestore(Box<super::RestoreSpec>),
@@ -762,6 +762,8 @@ pub enum Request {
         /// The longest wait, in milliseconds.
         timeout_ms: u64,
     },
+    /// List the names of the databases whose outboxes feed the namespace. Answer: [`Response::Names`].
+    ListOutboxDatabases,
 }
 
 impl Request {

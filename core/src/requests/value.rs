@@ -78,7 +78,7 @@ values! {
     super::WorkflowCounts = WorkflowCounts;
     super::IncarnationPage = IncarnationPage;
     super::DeletionCount = DeletionCount;
-    Vec<String> = NodeNames;
+    Vec<String> = Names;
 }
 
 /// Extracts the number of changed objects from [`Response::Done`].

@@ -10,6 +10,10 @@ pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
     forward(&dashboard, Request::ListOutboxes).await
 }
 
+pub(crate) async fn databases(dashboard: Dashboard) -> HttpResult {
+    forward(&dashboard, Request::ListOutboxDatabases).await
+}
+
 /// Returns the outboxes for the overview and the metrics. A caller that is limited to some queues gets none,
 /// because an outbox has rows for all queues.
 pub(crate) async fn visible(dashboard: &Dashboard) -> Result<Vec<OutboxView>, ApiError> {

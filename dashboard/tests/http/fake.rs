@@ -454,7 +454,7 @@ impl World {
                 Ok(Response::Cluster(Box::new(view)))
             }
             Request::WaitJobs { .. } => Ok(Response::EndedJobs(Vec::new())),
-            Request::ListMaintenance => Ok(Response::NodeNames(Vec::new())),
+            Request::ListMaintenance | Request::ListOutboxDatabases => Ok(Response::Names(Vec::new())),
             Request::SetMaintenance { .. } => Ok(Response::Done { count: 1 }),
             Request::DrainNode { .. } if self.cluster.is_none() => {
                 let text = "there is no other node to take over; stop the server instead";

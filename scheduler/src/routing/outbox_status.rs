@@ -54,6 +54,12 @@ impl OutboxStatuses {
         lock(&self.0).iter().map(Status::view).collect()
     }
 
+    /// Returns the names of the databases. Producers may see them, so the hosts are left out.
+    pub(crate) fn databases(&self) -> Vec<String> {
+        let name = |view: &OutboxView| view.database.rsplit('/').next().unwrap_or_default().to_owned();
+        self.list().iter().map(name).collect()
+    }
+
     /// Returns the warnings for the overview.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut problems = Vec::new();

@@ -143,6 +143,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /api/v1/workers", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/overview", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/outboxes", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/outboxes/databases", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/cluster", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/schedules", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/schedules/{name}", PLANS, NOTHING, NOTHING),

@@ -153,6 +153,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
         (126, Request::SetMaintenance { node: String::new(), is_on: true }),
         (127, Request::ListMaintenance),
+        (133, Request::ListOutboxDatabases),
         (128, Request::StartRestore(Box::default())),
         (
             129,
@@ -302,7 +303,7 @@ fn response_variants_keep_their_wire_numbers() {
         (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
         (57, Response::EndedJobs(Vec::new())),
-        (56, Response::NodeNames(Vec::new())),
+        (56, Response::Names(Vec::new())),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -414,6 +414,16 @@ def test_outbox_of_another_database_than_the_server_reads_gets_a_warning(
     assert "autocommit" not in caplog.text
 
 
+def test_producer_token_is_enough_for_the_warning(database, create_database, start_server, caplog, monkeypatch):
+    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    read = create_database()
+    server = start_server("--outbox", read, env={"WINDLASS_ADMIN_TOKEN": "the-admin-token-of-this-test-server"})
+    token = server.request("POST", "/tokens", {"name": "app", "role": "producer", "queues": ["default"]})["secret"]
+    with psycopg.connect(database) as tx:
+        Windlass(server.url, token=token).job(kind="k")(lambda: None).using(tx=tx).enqueue()
+    until(lambda: f"reads the outbox of {read.rpartition('/')[2].partition('?')[0]}, and not of" in caplog.text)
+
+
 def test_tx_without_a_transaction_gets_one_warning(database, server, caplog):
     engine = sqlalchemy.create_engine(
         engine_url(database, "psycopg2"), poolclass=sqlalchemy.NullPool, isolation_level="AUTOCOMMIT"

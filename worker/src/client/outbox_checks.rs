@@ -44,9 +44,16 @@ impl Client {
         }
     }
 
-    /// Errors are ignored, because rows are written without a server, and not every token may list outboxes.
+    /// Errors are ignored, because rows are written without a server.
     async fn warn_without_outbox(self) {
-        if matches!(self.call(Request::ListOutboxes).await, Ok(Response::Outboxes(all)) if all.is_empty()) {
+        let is_unread = match self.call(Request::ListOutboxDatabases).await {
+            Ok(Response::Names(all)) => all.is_empty(),
+            // Older servers have only this request, which producers may not send.
+            _ => {
+                matches!(self.call(Request::ListOutboxes).await, Ok(Response::Outboxes(all)) if all.is_empty())
+            }
+        };
+        if is_unread {
             tracing::warn!(
                 "the server reads no outbox, so its rows will not become jobs; start it with --outbox"
             );

@@ -329,7 +329,9 @@ export class ServerBackend implements Backend {
   }
 
   async hasOutbox(): Promise<boolean> {
-    return (await this.#connection.callOnce<unknown[]>({ method: "GET", path: "/outboxes", isList: true }, OUTBOX_QUESTION_MS)).length > 0;
+    const list = (path: string) => this.#connection.callOnce<unknown[]>({ method: "GET", path, isList: true }, OUTBOX_QUESTION_MS);
+    // Older servers have only the second route, which producers may not use.
+    return (await list("/outboxes/databases").catch(() => list("/outboxes"))).length > 0;
   }
 
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {

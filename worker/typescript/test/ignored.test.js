@@ -121,3 +121,10 @@ it("a row is written with a warning if the server reads no outbox, or if its con
   await until(() => site.logged.length >= 2);
   assert.deepEqual([tx.mock.callCount(), site.logged.map((line) => /acts like "skip"|reads none/.exec(line)?.[0])], [3, ['acts like "skip"', "reads none"]]);
 });
+
+it("a producer's token is enough for the warning that the server reads no outbox", async (t) => {
+  const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: "an-admin-token-for-this-test" } });
+  const { secret } = await site.api("POST", "/tokens", { name: "app", role: "producer", queues: ["default"] });
+  await site.client({ token: secret }).define("ship").enqueue(1, { tx: async () => {} });
+  await until(() => site.logged.some((line) => line.includes("reads none")));
+});

@@ -139,6 +139,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListExchanges,
         Request::ListStreams,
         Request::ListOutboxes,
+        Request::ListOutboxDatabases,
         Request::ListNamespaces,
         Request::ListClusterTokens,
         Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },

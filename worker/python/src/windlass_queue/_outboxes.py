@@ -21,14 +21,23 @@ _checked: weakref.WeakKeyDictionary[Connection, set[Destination]] = weakref.Weak
 log = logging.getLogger("windlass")
 
 
+def _list_outboxes(server: Connection) -> list[tuple[str, str | None]]:
+    """Returns the database and the error of each outbox. Producers and workers get only the databases' names."""
+    try:
+        return [(it["database"], it["error"]) for it in server.send("GET", "/outboxes", timeout=_TIMEOUT)]
+    except WindlassError as error:
+        if error.code != "denied":
+            raise
+    return [(name, None) for name in server.send("GET", "/outboxes/databases", timeout=_TIMEOUT)]
+
+
 def find_problem(server: Connection, database: str | None = None) -> str | None:
     """Returns why the server does not read the outbox of the database with this name, or of any database.
 
-    It returns `None` if the server is away or the token may not list outboxes.
+    It returns `None` if the server is away or does not tell.
     """
     try:
-        outboxes = server.send("GET", "/outboxes", timeout=_TIMEOUT)
-        errors = [(it["database"], it["error"]) for it in outboxes]
+        errors = _list_outboxes(server)
     except (WindlassError, TypeError, KeyError):
         return None
     subject, advice = f"the server at {server.settings.urls[0]}", ADVICE
