@@ -145,7 +145,7 @@ export class Declarations {
       name: `the schedule ${name}`,
       path: `/schedules/${segment(name)}`,
       body: isJob ? withPayload({ ...scheduledJob(name, work, owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
-      checkPayloads: () => (isJob ? checkPayload(work) : work.checkPayloads()),
+      checkPayloads: async () => void (await (isJob ? checkPayload(work) : work.checkPayloads())),
       drafts: isJob ? [work] : work.drafts,
     });
     this.#scheduleNames.add(name);

@@ -27,7 +27,13 @@ export type Transaction = Query | { query: Query; /** A pool is not a transactio
 export interface TransactionOption {
   /**
    * Inserts a row into the table `windlass_outbox` instead of sending a request. The job exists only if this transaction commits.
-   * Await the call before the transaction ends, or the row may be inserted after a rollback.
+   *
+   * The INSERT is issued before the call returns, so a later ROLLBACK undoes it. It has to wait only for an asynchronous schema,
+   * hook or iterable, for the earlier rows of more than 1,000 jobs or 2 MiB, and in edge runtimes for an idempotency key. If an
+   * object `tx` gets a COMMIT or ROLLBACK through its `query` meanwhile, the call throws a `TypeError`. A function `tx` must
+   * refuse such a late statement itself, as Prisma does.
+   *
+   * If a client of `pg` reports that it has no open transaction, the row is inserted, and a warning is logged once.
    *
    * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. That needs a
    * token that may read all queues. The row is written in any case.

@@ -4,6 +4,7 @@ import { type Backend, type EncodedJob, messageBodyOf, redirects, type StoredJob
 import { callingJobs } from "./caller.js";
 import { text, trimmedName } from "./check.js";
 import { milliseconds } from "./duration.js";
+import { andThen, type Eager } from "./eager.js";
 import { findEndpoint, namespaceOf } from "./endpoint.js";
 import { isTooLarge, messageOf, PartlyEnqueued, WindlassError } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
@@ -14,11 +15,12 @@ import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS } from "./options.js";
 import { warnIfForeign } from "./origin.js";
-import { headersOfRow, type OutboxRow, type Query, queryOf, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
+import { headersOfRow, type OutboxRow, type Query, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
 import { variable } from "./runtime.js";
-import { validate } from "./schema.js";
+import { validateEagerly } from "./schema.js";
 import { type Span, Spans } from "./spans.js";
 import { namespaceNames, openBackend, Spread } from "./spread.js";
+import { inTransaction } from "./transaction-guard.js";
 import type { WindlassOptions } from "./windlass.js";
 import type { NodeJob } from "./workflow/backend.js";
 
@@ -140,16 +142,26 @@ export class Producer {
     return backend instanceof Spread ? backend.memberForWorkflow(name) : backend;
   }
 
-  async enqueue(draft: Draft, tx: Transaction | undefined): Promise<JobHandle> {
-    const query = tx === undefined ? undefined : queryOf(tx);
-    const [handle] = await this.#send([await this.#prepare(draft, query)], query);
-    return handle as JobHandle;
+  enqueue(draft: Draft, tx: Transaction | undefined): Promise<JobHandle> {
+    return this.#withQuery(tx, (query) => this.#sendOne(draft, query)) as Promise<JobHandle>;
   }
 
-  async publish(draft: Draft, tx: Transaction | undefined): Promise<Published> {
-    const query = tx === undefined ? undefined : queryOf(tx);
-    const [published] = await this.#send([await this.#prepare(draft, query)], query);
-    return published as Published;
+  publish(draft: Draft, tx: Transaction | undefined): Promise<Published> {
+    return this.#withQuery(tx, (query) => this.#sendOne(draft, query)) as Promise<Published>;
+  }
+
+  /**
+   * With `tx`, `run` must not await anything needlessly before its INSERT. Otherwise a ROLLBACK of the caller could overtake the
+   * INSERT, which the guard cannot see for every driver.
+   */
+  #withQuery<Value>(tx: Transaction | undefined, run: (query: Query | undefined) => Promise<Value>): Promise<Value> {
+    return tx === undefined ? run(undefined) : inTransaction(tx, this.log, run);
+  }
+
+  async #sendOne(draft: Draft, query: Query | undefined): Promise<JobHandle | Published> {
+    const job = this.#prepare(draft, query);
+    const [sent] = await this.#send([query && !(job instanceof Promise) ? job : await job], query);
+    return sent;
   }
 
   /** Publishes messages in one request. Their ids make it safe to repeat. */
@@ -191,8 +203,11 @@ export class Producer {
     return rowOf(job);
   }
 
-  async enqueueMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, tx: Transaction | undefined): Promise<JobHandle[]> {
-    const query = tx === undefined ? undefined : queryOf(tx);
+  enqueueMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, tx: Transaction | undefined): Promise<JobHandle[]> {
+    return this.#withQuery(tx, (query) => this.#sendMany(requests, query));
+  }
+
+  async #sendMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, query: Query | undefined): Promise<JobHandle[]> {
     const handles: (JobHandle | undefined)[] = [];
     const batches = new Map<string, { jobs: Prepared[]; positions: number[] }>();
     let [count, bytes] = [0, 0];
@@ -207,18 +222,28 @@ export class Producer {
       batches.clear();
       [count, bytes] = [0, 0];
     };
-    try {
-      for await (const request of requests) {
-        const draft = draftOf(request);
-        if (draft.options.queue === undefined) throw new TypeError("enqueueMany takes jobs; send a message with publish()");
-        const job = await this.#prepare(draft, query);
-        const destination = `${this.members.indexOf(job.backend as Backend)} ${job.outgoing.queue}`;
+    const add = (request: JobRequest): Eager<void> => {
+      const draft = draftOf(request);
+      if (draft.options.queue === undefined) throw new TypeError("enqueueMany takes jobs; send a message with publish()");
+      return andThen(this.#prepare(draft, query), (job: Prepared) => {
+        // One INSERT takes the rows of all queues.
+        const destination = query ? "outbox" : `${this.members.indexOf(job.backend as Backend)} ${job.outgoing.queue}`;
         const batch = batches.get(destination) ?? { jobs: [], positions: [] };
         batches.set(destination, batch);
         batch.jobs.push(job);
         batch.positions.push(handles.push(undefined) - 1);
         bytes += draft.payloadBytes + JSON.stringify(job.fields).length;
-        if (++count >= BATCH_JOBS_MAX || bytes >= BATCH_BYTES_MAX) await flush();
+        return ++count >= BATCH_JOBS_MAX || bytes >= BATCH_BYTES_MAX ? flush() : undefined;
+      });
+    };
+    try {
+      if (query && !(Symbol.asyncIterator in Object(requests))) {
+        for (const request of requests as Iterable<JobRequest>) {
+          const adding = andThen(request, add);
+          if (adding) await adding;
+        }
+      } else {
+        for await (const request of requests) await add(request);
       }
       await flush();
     } catch (error) {
@@ -250,22 +275,23 @@ export class Producer {
     }
   }
 
-  async #beforeEnqueue(draft: Draft): Promise<OutgoingJob> {
+  #beforeEnqueue(draft: Draft): Eager<OutgoingJob> {
     warnIfForeign(draft, this);
     // Comparing a payload means encoding it again, so that waits until a hook reads it.
     let read: { payload: unknown } | undefined;
     const get = (): unknown => (read ??= { payload: sentPayload(draft) }).payload;
     const outgoing = outgoingOf(draft, this.options.beforeEnqueue || this.options.afterEnqueue ? { get, set: refuseNewPayload } : { value: draft.payload });
-    const returned = await this.options.beforeEnqueue?.(outgoing);
-    // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
-    const isReturned = (key: string): boolean => (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
-    if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.keys(outgoing).some(isReturned)) {
-      throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
-    }
-    if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
-    if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing, read?.payload);
-    dropForwardedUnique(outgoing);
-    return outgoing;
+    return andThen(this.options.beforeEnqueue?.(outgoing), (returned) => {
+      // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
+      const isReturned = (key: string): boolean => (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
+      if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.keys(outgoing).some(isReturned)) {
+        throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
+      }
+      if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
+      if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing, read?.payload);
+      dropForwardedUnique(outgoing);
+      return outgoing;
+    });
   }
 
   #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob, readPayload: unknown): void {
@@ -280,26 +306,36 @@ export class Producer {
     this.#warnings.add(message);
   }
 
-  async #prepare(draft: Draft, query: Query | undefined): Promise<Prepared> {
-    await checkPayload(draft);
-    const outgoing = await this.#beforeEnqueue(draft);
-    try {
-      if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
-      const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
-      if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
-      if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
-      // The server remembers random ids for long enough to recognise a row that it reads a second time.
-      const id = (await idFromKey(outgoing)) ?? (query ? crypto.randomUUID() : timeOrderedId());
+  #prepare(draft: Draft, query: Query | undefined): Eager<Prepared> {
+    const hooked = andThen(checkPayload(draft), () => this.#beforeEnqueue(draft));
+    return andThen(hooked, (outgoing: OutgoingJob) => {
+      const fail = async (error: unknown): Promise<never> => {
+        await this.#afterEnqueue(outgoing, { error });
+        throw error;
+      };
+      try {
+        const job = this.#encode(draft, outgoing, query);
+        return job instanceof Promise ? job.catch(fail) : job;
+      } catch (error) {
+        return fail(error);
+      }
+    });
+  }
+
+  #encode(draft: Draft, outgoing: OutgoingJob, query: Query | undefined): Eager<Prepared> {
+    if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
+    const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
+    if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
+    if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
+    // The server remembers random ids for long enough to recognise a row that it reads a second time.
+    return andThen(idFromKey(outgoing) ?? (query ? crypto.randomUUID() : timeOrderedId()), (id: string) => {
       Object.assign(fields, this.#trace(outgoing, id));
       const namespace = query && this.#namespace;
       if (namespace) Object.assign(fields, { headers: headersOfRow(fields, namespace) });
-      let { backend } = this;
-      if (backend instanceof Spread && !query) backend = await backend.memberFor({ fields, payload: draft.json }, id);
-      return { id, fields, payload: draft.json, outgoing, type: draft.type, backend };
-    } catch (error) {
-      await this.#afterEnqueue(outgoing, { error });
-      throw error;
-    }
+      const { backend } = this;
+      const job: Prepared = { id, fields, payload: draft.json, outgoing, type: draft.type, backend };
+      return backend instanceof Spread && !query ? andThen(backend.memberFor(job, id), (member: Backend) => ({ ...job, backend: member })) : job;
+    });
   }
 
   /** Starts the span of a valid job that has no trace context. Returns the job's new fields if it has added headers. */
@@ -351,21 +387,20 @@ export class Producer {
 
   async #deliver(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
     const { backend } = jobs[0];
-    const { queue } = jobs[0].outgoing;
     if (query) {
       await backend.insert(jobs, query);
       this.#warnAboutRows(jobs);
     }
-    if (queue === undefined) return [{ handle: { id: jobs[0].id, queues: query ? undefined : await (backend as Backend).publish(jobs[0]) } }];
+    if (jobs[0].outgoing.queue === undefined) return [{ handle: { id: jobs[0].id, queues: query ? undefined : await (backend as Backend).publish(jobs[0]) } }];
     const entries: StoredJob[] = query ? jobs : await (backend as Backend).enqueue(jobs);
     return jobs.map((job, index) => {
       const { id, duplicate_of, other_kind } = entries[index];
       if (other_kind !== undefined && !job.type.kinds.includes(other_kind)) return { error: keyReused(job.outgoing, other_kind) };
       // If the server already knows an id that was generated for this call, only a response was lost.
       const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
-      const { idempotencyKey, kind } = job.outgoing;
+      const { idempotencyKey, kind, queue } = job.outgoing;
       const otherKindError = query && idempotencyKey !== undefined ? keyReused.bind(undefined, { idempotencyKey, queue, kind }) : undefined;
-      return { handle: new JobHandle({ backend, type: job.type, rules: this.options, isInOutbox: query !== undefined, otherKindError }, id, queue, duplicate) };
+      return { handle: new JobHandle({ backend, type: job.type, rules: this.options, isInOutbox: query !== undefined, otherKindError }, id, queue as string, duplicate) };
     });
   }
 
@@ -390,8 +425,8 @@ export class Producer {
 }
 
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export async function checkPayload({ type: { payloadSchema }, json, kind, rules }: Draft): Promise<void> {
-  if (payloadSchema) await validate(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
+export function checkPayload({ type: { payloadSchema }, json, kind, rules }: Draft): Eager<unknown> {
+  return payloadSchema && validateEagerly(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
 }
 
 function keyReused({ idempotencyKey, queue, kind }: Pick<OutgoingJob, "idempotencyKey" | "queue" | "kind">, otherKind: string): WindlassError {
@@ -449,7 +484,7 @@ function outgoingOf({ kind, options }: Draft, payload: PropertyDescriptor): Outg
   return Object.defineProperties(job, { kind: fixed(kind), payload: { ...payload, enumerable: true }, queue: fixed(options.queue) }) as OutgoingJob;
 }
 
-function idFromKey({ idempotencyKey: key, queue, exchange = DEFAULT_EXCHANGE, kind }: OutgoingJob): Promise<string> | undefined {
+function idFromKey({ idempotencyKey: key, queue, exchange = DEFAULT_EXCHANGE, kind }: OutgoingJob): Eager<string> | undefined {
   if (key === undefined) return undefined;
   if (text("idempotencyKey", key) === "") throw new TypeError("idempotencyKey must not be empty");
   return derivedId(queue === undefined ? `key of ${exchange} ${kind} ${key}` : `key ${queue} 0 ${key}`);

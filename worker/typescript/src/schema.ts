@@ -1,6 +1,7 @@
 // Validates payloads and results with any library that implements Standard Schema, version 1.
 
 import { brand } from "./brand.js";
+import { andThen, type Eager } from "./eager.js";
 
 /** A Standard Schema of version 1, as zod (3.24 or later), valibot and arktype create them. */
 export interface Schema<Input = unknown, Output = Input> {
@@ -48,12 +49,19 @@ export class SchemaError extends TypeError {
 
 /** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
 export async function validate(schema: Schema, value: unknown, kind: string, part: "payload" | "result" | "signal"): Promise<unknown> {
-  const checked = await schema["~standard"].validate(value);
-  if (!checked.issues) return checked.value;
-  // JSON has turned `undefined` into `null`, which schemas for optional values refuse.
-  const absent = value === null ? await schema["~standard"].validate(undefined) : checked;
-  if (!absent.issues) return absent.value;
-  throw new SchemaError(kind, part, checked.issues);
+  return validateEagerly(schema, value, kind, part);
+}
+
+/** Like `validate`, but synchronous if the schema is. */
+export function validateEagerly(schema: Schema, value: unknown, kind: string, part: "payload" | "result" | "signal"): Eager<unknown> {
+  return andThen(schema["~standard"].validate(value), (checked: Validated<unknown>) => {
+    if (!checked.issues) return checked.value;
+    // JSON has turned `undefined` into `null`, which schemas for optional values refuse.
+    return andThen(value === null ? schema["~standard"].validate(undefined) : checked, (absent: Validated<unknown>) => {
+      if (absent.issues) throw new SchemaError(kind, part, checked.issues);
+      return absent.value;
+    });
+  });
 }
 
 /** Throws unless the option `name` is absent or a Standard Schema. */
