@@ -5,7 +5,7 @@ import { callingJobs } from "./caller.js";
 import { text, trimmedName } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { andThen, type Eager } from "./eager.js";
-import { findEndpoint, namespaceOf } from "./endpoint.js";
+import { type Endpoint, findEndpoint, namespaceOf } from "./endpoint.js";
 import { isTooLarge, messageOf, PartlyEnqueued, WindlassError } from "./errors.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
@@ -75,20 +75,23 @@ interface Prepared extends EncodedJob {
 }
 
 export class Producer {
-  readonly options: WindlassOptions;
+  /** Job types, requests and handlers share these options, and applications log those objects. */
+  readonly options: Omit<WindlassOptions, "token">;
   /** The application's name, with which its schedules are marked. */
   readonly name: string | undefined;
   readonly log: Log;
   readonly spans: Spans | undefined;
   readonly #spanOf = new WeakMap<OutgoingJob, Span>();
+  readonly #token: string | undefined;
   readonly #giveUpMs: number;
   readonly #spread: string[] | undefined;
   #server: Backend | Spread | undefined;
   #namespaces: string[] | undefined;
   readonly #warnings = new Set<string>();
 
-  constructor(options: WindlassOptions) {
+  constructor({ token, ...options }: WindlassOptions) {
     this.options = options;
+    this.#token = token;
     this.name = options.name === undefined ? undefined : trimmedName("name", options.name);
     this.log = logTo(options.logger);
     this.spans = options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry, () => this.#serverUrl);
@@ -98,7 +101,11 @@ export class Producer {
 
   /** Reads the environment at first use, because applications often load their `.env` file after their imports. */
   get backend(): Backend | Spread {
-    return redirects.at(-1) ?? (this.#server ??= openBackend(findEndpoint(this.options), this.#spread, this.#giveUpMs, this.options.fetch));
+    return redirects.at(-1) ?? (this.#server ??= openBackend(this.#findEndpoint(), this.#spread, this.#giveUpMs, this.options.fetch));
+  }
+
+  #findEndpoint(): Endpoint {
+    return findEndpoint({ url: this.options.url, token: this.#token });
   }
 
   /** The backend of each namespace. */
@@ -124,7 +131,7 @@ export class Producer {
   /** The namespaces that the settings select, even if a test has replaced the server. It is empty if they are invalid. */
   get namespaces(): readonly string[] {
     try {
-      return (this.#namespaces ??= this.#spread ? [...this.#spread].sort() : [namespaceOf(findEndpoint(this.options)) ?? "default"]);
+      return (this.#namespaces ??= this.#spread ? [...this.#spread].sort() : [namespaceOf(this.#findEndpoint()) ?? "default"]);
     } catch {
       return (this.#namespaces = []);
     }
