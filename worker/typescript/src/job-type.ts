@@ -11,6 +11,7 @@ import type { TransactionOption } from "./outbox.js";
 import { checkPayload, type Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
 import type { Delivered } from "./steps.js";
+import { UNSENT } from "./unfinished.js";
 
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
@@ -46,6 +47,8 @@ export class Draft {
   readonly rules: JsonOptions | undefined;
   /** The client on which the job was declared. */
   readonly origin: Producer | undefined;
+  /** Whether the application has passed it to a method that takes requests. */
+  isUsed = false;
 
   constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: JsonOptions, origin?: Producer) {
     this.origin = origin;
@@ -64,11 +67,22 @@ export class Draft {
   get routingKey(): string {
     return this.kind;
   }
+
+  /** @internal */
+  get [UNSENT](): string | undefined {
+    if (this.isUsed) return undefined;
+    return this.options.queue === undefined
+      ? "a message that was not sent; call publish(), or pass it to publishMany()"
+      : "a job that was not sent; call enqueue() instead of job(), or pass it to enqueueMany()";
+  }
 }
 
+/** Returns the contents of a request, and marks it as used. */
 export function draftOf(request: JobRequest | MessageRequest): Draft {
-  if (request instanceof Draft) return request;
-  throw new TypeError("expected a job as the method job(payload) of a job type returns it");
+  if (!(request instanceof Draft)) throw new TypeError("expected a job as the method job(payload) of a job type returns it");
+  // An assignment would throw if the application has frozen the request.
+  Reflect.set(request, "isUsed", true);
+  return request;
 }
 
 /** @inline */
@@ -97,8 +111,8 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * {@link Retry}, {@link Dead}, {@link Snooze} and {@link Throttle} choose another outcome.
    *
    * Returning unfinished work also fails the attempt. This is a promise, generator, open stream, running subprocess, pending
-   * timer or function, also inside an array, plain object, `Map`, `Set` or instance of a class without methods. A promise that is
-   * the whole return value is awaited.
+   * timer, function, workflow that was not started, or job or message that was not sent, also inside an array, plain object,
+   * `Map`, `Set` or instance of a class without methods. A promise that is the whole return value is awaited.
    */
   handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options?: SingleOptions): Handler;
   handle(run: (payload: never, job: never) => unknown, options: SingleOptions = {}, extra?: unknown): Handler {

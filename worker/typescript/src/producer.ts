@@ -182,7 +182,7 @@ export class Producer {
         if (!(request instanceof Draft) || request.options.queue !== undefined) {
           throw new TypeError("publishMany takes messages as message(routingKey, payload) returns them");
         }
-        const message = await this.#prepare(request, undefined);
+        const message = await this.#prepare(draftOf(request), undefined);
         messages.push(message);
         const [own, first] = [message.outgoing, messages[0].outgoing];
         if ((own.exchange ?? DEFAULT_EXCHANGE) !== (first.exchange ?? DEFAULT_EXCHANGE) || !own.mustRoute !== !first.mustRoute) {

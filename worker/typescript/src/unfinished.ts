@@ -2,6 +2,9 @@
 
 import { isPlain, tagOf } from "./json.js";
 
+/** A request, workflow or node has this property. While it has not been sent, the value says what it is and what to call. */
+export const UNSENT: unique symbol = Symbol.for("windlass-queue.unsent");
+
 const LAZY_TAGS = ["Generator", "AsyncGenerator", "Iterator Helper", "ReadableStream", "WritableStream", "TransformStream"];
 const COLLECTION_TAGS = ["Set", "Array Iterator", "Set Iterator", "Map Iterator"];
 /** Further down, a function is usually part of a library's response, such as the settings in that of axios. */
@@ -21,7 +24,9 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
   for (const [item, { path, depth }] of found) {
     try {
       const kind = kindOfWork(item as object, depth);
-      if (kind) first ??= `${path} is ${kind}`;
+      if (kind) first ??= `${path} is ${kind}, so the work may not be done; wait for its end before you return, for example with Promise.all`;
+      const unsent = kind ? undefined : (item as { [UNSENT]?: unknown })[UNSENT];
+      if (typeof unsent === "string") first ??= `${path} is ${unsent}`;
       // The attempt fails anyway, and an unhandled rejection would end a test that uses the fake.
       if (kind && tagOf(item) === "Promise" && item instanceof Promise) item.catch(() => {});
       if (kind) continue;
@@ -33,7 +38,7 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
       // The encoding of the value reports a getter that throws.
     }
   }
-  return first === undefined ? undefined : new TypeError(`${first}, so the work may not be done; wait for its end before you return, for example with Promise.all`);
+  return first === undefined ? undefined : new TypeError(first);
 }
 
 function depthInside(value: object, depth: number): number {

@@ -153,6 +153,7 @@ describe("a value", { concurrency: 3 }, () => {
 describe("unfinished work", { concurrency: 2 }, () => {
   const never = () => new Promise(() => {});
   const timers = [];
+  let client, child, sent;
   after(() => timers.forEach(clearTimeout));
   const unfinished = {
     "result.0 is a promise": () => [never()],
@@ -168,6 +169,10 @@ describe("unfinished work", { concurrency: 2 }, () => {
     "result is a running subprocess": () => spawn("true"),
     "result.sent.0 is a promise": () => Object.assign(new (class extends Order {})(), { sent: [never()] }),
     "result.1 is a promise": () => new Map([["ada", 1], ["bob", never()]]).values(),
+    "result is a workflow that was not started; await its start()": () => client.chain(child.job()),
+    "result is a node of a workflow that was not started": () => client.workflow().add(child),
+    "result.0 is a job that was not sent; call enqueue()": () => [child.job()],
+    "result.news is a message that was not sent; call publish()": () => ({ news: client.message("news") }),
     "result is a timer": () => (timers[timers.length] = setTimeout(() => {}, 600_000)),
   };
   const finished = {
@@ -181,6 +186,7 @@ describe("unfinished work", { concurrency: 2 }, () => {
     "an instance with methods": () => Object.assign(new (class { close() {} })(), { closed: never() }),
     "a timer that was cleared": () => setTimeout(() => {}, 600_000).close(),
     "a timer without a reference": () => setTimeout(() => {}, 600_000).unref(),
+    "a workflow, jobs and messages that were sent": () => sent,
     "a circular value": () => {
       const list = [];
       return Object.assign(list, [list]);
@@ -190,6 +196,10 @@ describe("unfinished work", { concurrency: 2 }, () => {
   it("fails the attempt in handle, handleMany and steps", async (t) => {
     const site = await server(t);
     const jobs = site.client();
+    [client, child] = [jobs, jobs.define("child", { queue: "children" })];
+    const [flow, requests, messages] = [jobs.workflow(), [child.job()], [jobs.message("news")]];
+    sent = [flow, flow.add(child), requests, messages];
+    await Promise.all([flow.start(), jobs.enqueueMany(requests), jobs.publishMany(messages)]);
     const run = (name) => (unfinished[name] ?? finished[name])();
     const [single, many, stepped] = ["single", "many", "stepped"].map((kind) => jobs.define(kind, KEPT));
     startWorker(t, jobs, [single.handle(run), many.handleMany((names) => Promise.all(names.map(run))), stepped.handle((name, job) => job.step("a", () => run(name)))]);

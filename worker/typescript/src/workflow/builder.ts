@@ -9,6 +9,7 @@ import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
 import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
 import { markedBy } from "../pruning.js";
 import { SchemaError } from "../schema.js";
+import { UNSENT } from "../unfinished.js";
 import { explainOldServer } from "../versions.js";
 import { type Edge, encodeWorkflow, type NodeSpec, type WorkflowSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
@@ -230,6 +231,11 @@ export class Workflow<Final = unknown> {
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
     return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final, id);
+  }
+
+  /** @internal */
+  get [UNSENT](): string | undefined {
+    return this.#starts > 0 || this.#isScheduled ? undefined : "a workflow that was not started; await its start()";
   }
 
   /** @internal */

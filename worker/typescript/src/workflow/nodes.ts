@@ -2,6 +2,7 @@
 
 import { brand } from "../brand.js";
 import type { Draft } from "../job-type.js";
+import { UNSENT } from "../unfinished.js";
 import type { Edge } from "./backend.js";
 import type { Workflow } from "./builder.js";
 
@@ -63,6 +64,11 @@ export class Dependency<Value = unknown> {
   /** @hidden `toJson` recognises a misplaced node by this tag. */
   get [Symbol.toStringTag](): string {
     return "WorkflowNode";
+  }
+
+  /** @internal */
+  get [UNSENT](): string | undefined {
+    return this.node.workflow[UNSENT] && "a node of a workflow that was not started; await start() of the workflow";
   }
 }
 
