@@ -8,7 +8,7 @@ import { segment } from "./names.js";
 import { encodeOptions, instant } from "./options.js";
 import { publishFields } from "./outbox.js";
 import { checkPayload } from "./producer.js";
-import { markedBy } from "./pruning.js";
+import { markedBy, unmarked } from "./pruning.js";
 import { bytes, type Size } from "./size.js";
 import type { Workflow } from "./workflow/builder.js";
 
@@ -126,28 +126,7 @@ export class Declarations {
 
   /** `owner` is the application's name. */
   schedule(name: string, work: Draft | Workflow, options: ScheduleOptions, owner: string | undefined): void {
-    checkKeys("schedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
-    const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
-    if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
-    const timing = {
-      cron,
-      every_ms: every === undefined ? undefined : milliseconds("every", every),
-      zone,
-      catch_up: catchUp,
-      catch_up_max: optionalCount("catchUpMax", catchUpMax),
-      overlap,
-      spread_ms: spread === undefined ? undefined : milliseconds("spread", spread),
-      from: from === undefined ? undefined : instant("from", from),
-      until: until === undefined ? undefined : instant("until", until),
-    };
-    const isJob = work instanceof Draft;
-    this.#add({
-      name: `the schedule ${name}`,
-      path: `/schedules/${segment(name)}`,
-      body: isJob ? withPayload({ ...scheduledJob(name, work, owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule()),
-      checkPayloads: async () => void (await (isJob ? checkPayload(work) : work.checkPayloads())),
-      drafts: isJob ? [work] : work.drafts,
-    });
+    this.#add(scheduleRequest(name, work, options, { owner }));
     this.#scheduleNames.add(name);
   }
 
@@ -202,14 +181,41 @@ export class Declarations {
   }
 }
 
+/** Returns the request that stores a schedule. Only a `declared` one is marked with the name of its application. */
+export function scheduleRequest(name: string, work: Draft | Workflow, options: ScheduleOptions, declared?: { owner: string | undefined }): Declaration {
+  checkKeys(declared ? "schedule()" : "putSchedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
+  const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
+  if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
+  const timing = {
+    cron,
+    every_ms: every === undefined ? undefined : milliseconds("every", every),
+    zone,
+    catch_up: catchUp,
+    catch_up_max: optionalCount("catchUpMax", catchUpMax),
+    overlap,
+    spread_ms: spread === undefined ? undefined : milliseconds("spread", spread),
+    from: from === undefined ? undefined : instant("from", from),
+    until: until === undefined ? undefined : instant("until", until),
+  };
+  const isJob = work instanceof Draft;
+  return {
+    name: `the schedule ${name}`,
+    path: `/schedules/${segment(name)}`,
+    body: isJob ? withPayload({ ...scheduledJob(name, work, declared), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule(!!declared)),
+    checkPayloads: async () => void (await (isJob ? checkPayload(work) : work.checkPayloads())),
+    drafts: isJob ? [work] : work.drafts,
+  };
+}
+
 /** JSON has null for NaN and Infinity, which the server takes for an absent setting. The server checks the exact range. */
 function optionalCount(name: string, value: number | undefined): number | undefined {
   return value === undefined || value === null ? value : wholeNumber(name, value, 0, Number.MAX_SAFE_INTEGER);
 }
 
 /** Returns the keys that describe the job of a schedule, except its payload. */
-function scheduledJob(schedule: string, { kind, options }: Draft, owner: string | undefined): object {
+function scheduledJob(schedule: string, { kind, options }: Draft, declared: { owner: string | undefined } | undefined): object {
   const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => options[key]);
   if (refused) throw new TypeError(`the job of the schedule ${schedule} cannot have the option ${refused}`);
-  return { kind, ...encodeOptions({ ...markedBy(owner, options), delay: undefined }), ...publishFields(kind, options) };
+  const own = declared ? markedBy(declared.owner, options) : unmarked(options);
+  return { kind, ...encodeOptions({ ...own, delay: undefined }), ...publishFields(kind, options) };
 }

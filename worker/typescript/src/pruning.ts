@@ -15,6 +15,11 @@ export function markedBy<Options extends { headers: Record<string, string> }>(ow
   return owner === undefined ? options : { ...options, headers: { ...options.headers, [OWNER_HEADER]: owner } };
 }
 
+/** Returns the options without the mark, which a handler may have passed on with the headers of its own scheduled job. */
+export function unmarked<Options extends { headers: Record<string, string> }>(options: Options): Options {
+  return { ...options, headers: Object.fromEntries(Object.entries(options.headers).filter(([name]) => name !== OWNER_HEADER)) };
+}
+
 /** A schedule of a workflow has no headers, so its jobs have the mark. */
 export function ownersOf(schedule: ScheduleJson): string[] {
   return [schedule, ...Object.values(schedule.workflow?.nodes ?? {})].flatMap(({ headers }) => headers?.[OWNER_HEADER] ?? []);

@@ -4,7 +4,7 @@ import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
 import { checkKeys, flag, noMoreOptions, noOptions, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
-import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions } from "./declarations.js";
+import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions, scheduleRequest } from "./declarations.js";
 import type { Duration } from "./duration.js";
 import { WindlassError } from "./errors.js";
 import type { Fetch } from "./fetch-transport.js";
@@ -360,7 +360,7 @@ export class Windlass {
 
   /**
    * Declares a schedule, which enqueues the job, publishes the message or starts the workflow each time it fires. A starting
-   * worker or {@link apply} stores the declaration.
+   * worker or {@link apply} stores the declaration. For a schedule that is created at run time, use {@link putSchedule}.
    *
    * Throws a `TypeError` if the workflow has a name, if the schedule is already declared differently, or if the job or message
    * has `delay`, `runAt`, `expiresIn`, `expiresAt`, `idempotencyKey` or `mustRoute`.
@@ -384,6 +384,20 @@ export class Windlass {
     noMoreOptions("schedule(name, job, options)", extra);
     const work = request instanceof Workflow ? request : draftOf(request);
     this.declarations.schedule(trimmedName("the name of a schedule", name), work, options, this.producer.name);
+  }
+
+  /**
+   * Creates or replaces one schedule at once, such as that of a customer. It needs an operator's token. The schedule is not
+   * declared, so {@link apply} neither stores it again nor prunes it. It throws the errors of {@link schedule}, a `TypeError` if
+   * this client declares the name, and a {@link WindlassError} if the server refuses it. The fake stores no schedules.
+   */
+  putSchedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): Promise<void>;
+  async putSchedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions, extra?: unknown): Promise<void> {
+    noMoreOptions("putSchedule(name, job, options)", extra);
+    const exact = trimmedName("the name of a schedule", name);
+    if (this.declarations.hasSchedule(exact)) throw new TypeError(`the schedule ${exact} is declared, so a starting worker would replace it again; use another name`);
+    const work = request instanceof Workflow ? request : draftOf(request);
+    await this.store(scheduleRequest(exact, work, options), this.producer.members[0]);
   }
 
   /**

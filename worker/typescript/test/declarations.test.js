@@ -60,6 +60,25 @@ describe("declarations", { concurrency: 4 }, () => {
     assert.deepEqual(stored, { ...stored, ...expected });
   });
 
+  it("do not include the schedules of putSchedule", async (t) => {
+    const site = await server(t);
+    const jobs = site.client({ name: "saas" });
+    const report = jobs.define("report", { payload: z.string() });
+    const stored = async () => (await site.api("GET", "/schedules")).map(({ name, cron }) => `${name} ${cron}`);
+    const forwarded = { headers: { "windlass-declared-by": "saas" } };
+    for (const cron of ["0 8 * * *", "0 9 * * *"]) await jobs.putSchedule("a/job", report.job("acme", forwarded), { cron });
+    await assert.rejects(jobs.putSchedule("a/job", report.job("acme"), { cron: "0 25 * * *" }), /cannot store the schedule a\/job/);
+    await assert.rejects(jobs.putSchedule("wrong", report.job(1), { every: "1h" }), { name: "SchemaError" });
+    await assert.rejects(jobs.putSchedule("wrong", report.job("acme"), { every: "1h", tx: {} }), /putSchedule\(\) has no option tx/);
+    await jobs.putSchedule("flow", jobs.chain(report.job("acme", forwarded)), { cron: "0 7 * * *" });
+    for (const name of ["deleted", "message"]) await jobs.putSchedule(name, jobs.message("tick"), { cron: "0 6 * * *" });
+    await site.client().deleteSchedule("deleted");
+    await jobs.apply({ prune: true });
+    assert.deepEqual(await stored(), ["a/job 0 9 * * *", "flow 0 7 * * *", "message 0 6 * * *"]);
+    jobs.schedule("nightly", report.job("all"), { every: "1d" });
+    await assert.rejects(jobs.putSchedule("nightly", report.job("acme"), { every: "1h" }), /nightly is declared/);
+  });
+
   it("cause one warning with a worker's token, and are stored with an operator's", async (t) => {
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: "an-admin-token-for-this-test" } });
     await site.api("POST", "/tokens", { name: "admin", role: "admin" });

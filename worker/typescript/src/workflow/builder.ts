@@ -7,7 +7,7 @@ import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
 import { boundedDuration, nodeName, workflowName } from "../limits.js";
 import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
 import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
-import { markedBy } from "../pruning.js";
+import { markedBy, unmarked } from "../pruning.js";
 import { SchemaError } from "../schema.js";
 import { UNSENT } from "../unfinished.js";
 import { explainOldServer } from "../versions.js";
@@ -244,11 +244,11 @@ export class Workflow<Final = unknown> {
   }
 
   /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */
-  encodeForSchedule(): string {
+  encodeForSchedule(isDeclared: boolean): string {
     if (!this.#hasRandomName) throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
     const jobs = this.#jobNodes().map(({ draft: { kind, options, json } }) => {
       checkNodeOptions(kind, options);
-      return { fields: { kind, ...encodeOptions(markedBy(this.#producer.name, options)) }, payload: json };
+      return { fields: { kind, ...encodeOptions(isDeclared ? markedBy(this.#producer.name, options) : unmarked(options)) }, payload: json };
     });
     this.#isScheduled = true;
     return encodeWorkflow(this.#specs(jobs), this.#settings());
