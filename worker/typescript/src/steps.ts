@@ -96,9 +96,9 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them, and releases
  *   the job without using an attempt. The run ends as at a suspension.
  * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its record, so
- *   the next attempt skips the work. A step that has used an older, still open transaction of `pg`, also through a library,
- *   throws a {@link Dead} error instead of being saved. A wait beside an open transaction logs a warning. Other drivers, and a
- *   `pg` inside a bundle, cannot be observed.
+ *   the next attempt skips the work. A step that has used an older, still open transaction of `pg` or of `sql.begin` in
+ *   postgres.js 4, also through a library, throws a {@link Dead} error instead of being saved. A wait beside an open transaction
+ *   logs a warning. Other drivers, and a `pg` inside a bundle, cannot be observed.
  *
  * The following mistakes make the job dead at once, with an error that explains them, because further attempts would only repeat
  * its side effects. Correct the handler and retry the job; its steps are kept.

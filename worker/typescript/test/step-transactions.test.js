@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { test } from "node:test";
+import postgresJs from "postgres";
 import { Windlass } from "windlass-queue";
 import { postgres } from "./support/postgres.js";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
-import { launch, server, startWorker } from "./support/server.js";
+import { defer, launch, server, startWorker } from "./support/server.js";
 
-test("steps and transactions of pg", async (t) => {
+test("steps and database transactions", async (t) => {
   const { pool, url } = await postgres(t);
   const main = new Windlass({ logger: quiet }).define("main", { maxAttempts: 1 });
   const transaction = async (work) => {
@@ -55,6 +56,25 @@ test("steps and transactions of pg", async (t) => {
       await runAll([handler]);
       await assert.rejects(handle.result(WAIT), /step\("a"\) is inside a database transaction/);
       assert.equal(pool.idleCount, pool.totalCount);
+    });
+
+    await t.test(`only a step that uses an older transaction of postgres.js is refused in the ${helper}`, async (t) => {
+      const { runAll } = await start(t);
+      const sql = postgresJs(url, { max: 2 });
+      defer(t, () => sql.end());
+      const select = async (own) => void (await own`SELECT 1`);
+      const cases = {
+        step: (job) => sql.begin((own) => job.step("a", () => select(own))),
+        savepoint: (job) => sql.begin((own) => job.step("a", () => own.savepoint(select))),
+        inside: (job) => sql.begin(select).then(() => job.step("a", () => sql.begin(select))).then(() => job.step("b", () => select(sql))),
+        beside: (job) => sql.begin(() => job.step("a", () => select(sql))),
+      };
+      for (const name of Object.keys(cases)) {
+        const handle = await main.enqueue();
+        await runAll([main.handle((_, job) => cases[name](job))]);
+        if (["inside", "beside"].includes(name)) await handle.result(WAIT);
+        else await assert.rejects(handle.result(WAIT), /step\("a"\) is inside a database transaction/);
+      }
     });
 
     await t.test(`a lazy query and a turn of a loop are refused too in the ${helper}`, async (t) => {

@@ -1,13 +1,14 @@
-// Finds the steps that use a transaction which began before them. It knows `pg`, and so the libraries on top of it.
+// Finds the steps that use a transaction which began before them. It knows `pg` and postgres.js 4, and so the libraries on top of them.
 //
-// The driver has no events for statements, so its method `query` is wrapped once a handler runs. It is never imported.
+// `pg` has no events for statements, so its method `query` is wrapped once a handler runs. No driver is ever imported.
 // An open transaction alone proves nothing: limiters and pools run the callbacks of one job in the context of another.
 
+import { subscribe } from "node:diagnostics_channel";
 import { createRequire, Module } from "node:module";
 import { Dead } from "../outcomes.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import type { Turn } from "./steps/names.js";
-import { currentPlace, type Operation } from "./steps/place.js";
+import { currentPlace, type Operation, type Place } from "./steps/place.js";
 
 interface Client {
   query(...args: unknown[]): unknown;
@@ -28,6 +29,11 @@ interface Session {
   transaction?: Origin | undefined;
 }
 
+/** A transaction or query in the diagnostics channels of postgres.js. It gets the id of its connection after its start. */
+interface Trace {
+  connection?: number | null;
+}
+
 const CLIENT_FILE = /[\\/]node_modules[\\/]pg[\\/]lib[\\/]client\.js$/;
 /** The status with which PostgreSQL says that no transaction is open. */
 const IDLE = "I";
@@ -46,7 +52,10 @@ const wrapped = new Set<Client>();
 /** Starts to record transactions as soon as the application has loaded the driver. */
 export function watchTransactions(): void {
   if (wrapped.size > 0 || performance.now() - searchedAt < SEARCH_EVERY_MS) return;
-  if (searchedAt === -Infinity) watchLoading();
+  if (searchedAt === -Infinity) {
+    watchLoading();
+    watchPostgresJs();
+  }
   searchedAt = performance.now();
   wrapLoadedClients();
 }
@@ -61,6 +70,35 @@ function watchLoading(): void {
     if (args[0] === "./client") wrapLoadedClients();
     return loaded;
   };
+}
+
+/** Only the transactions of `sql.begin` are published. */
+function watchPostgresJs(): void {
+  const transactions = new Map<Trace, Session>();
+  const senders = new WeakMap<Trace, { call: CallContext | undefined; place: Place | undefined }>();
+  const on = (event: string, listener: (trace: Trace) => void): void => subscribe(`tracing:postgres:${event}`, (trace) => listener(trace as Trace));
+  on("transaction:start", (trace) => {
+    const origin = { call: currentCall.getStore(), begunSteps };
+    if (!origin.call) return;
+    const session = { last: origin, transaction: origin };
+    transactions.set(trace, session);
+    open.add(session);
+  });
+  on("transaction:asyncEnd", (trace) => {
+    const session = transactions.get(trace);
+    if (!session) return;
+    session.transaction = undefined;
+    transactions.delete(trace);
+    open.delete(session);
+  });
+  on("query:start", (trace) => {
+    if (transactions.size > 0) senders.set(trace, { call: currentCall.getStore(), place: currentPlace.getStore() });
+  });
+  on("query:asyncEnd", (trace) => {
+    const sender = senders.get(trace);
+    if (!sender?.place || typeof trace.connection !== "number") return;
+    for (const [{ connection }, session] of transactions) if (connection === trace.connection) noteUse(session, sender.call, sender.place);
+  });
 }
 
 function wrapLoadedClients(): void {
@@ -82,12 +120,15 @@ function record(client: Client): void {
   const origin = { call: currentCall.getStore(), begunSteps };
   const session = sessions.get(client) ?? watch(client, origin);
   session.last = origin;
+  noteUse(session, origin.call, currentPlace.getStore());
+}
+
+function noteUse(session: Session, call: CallContext | undefined, place: Place | undefined): void {
   const { transaction } = session;
-  if (!transaction || transaction.call !== origin.call) return;
+  if (!transaction || transaction.call !== call) return;
   const note = (part: Operation | Turn): void => {
     steps.get(part)?.set(session, transaction);
   };
-  const place = currentPlace.getStore();
   for (let operation = place?.inside; operation; operation = operation.inside) note(operation);
   for (let turn = place?.turn; turn; turn = turn.outer) note(turn);
 }
