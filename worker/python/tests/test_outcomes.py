@@ -164,3 +164,21 @@ def test_returned_exceptions_of_gather_fail_the_attempt(windlass_fake):
     gathering.enqueue()
     with pytest.raises(TypeError, match="contains the exception ValueError"):
         windlass_fake.run_all(app)
+
+
+@pytest.mark.parametrize("method", ["step", "loop"])
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_step_that_returns_unsent_work_is_told_what_to_call(windlass_fake, method, is_strict):
+    jobs = Windlass(strict_values=is_strict)
+    unsent = {"call its start": jobs.chain(other.job()), "call enqueue": [other.job(), other.job()]}
+
+    @jobs.job(max_attempts=1)
+    def forgetful(advice: str):
+        arguments = (lambda: unsent[advice],) if method == "step" else (lambda _: unsent[advice], 0)
+        getattr(current_job(), method)("send", *arguments)
+
+    for advice in unsent:
+        handle = forgetful.enqueue(advice)
+        windlass_fake.run_all(jobs, raise_errors=False)
+        with pytest.raises(JobFailed, match=advice):
+            handle.result(0)

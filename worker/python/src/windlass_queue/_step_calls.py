@@ -116,7 +116,8 @@ class StepCall:
             return encode(self._codec, self._value)
         except (TypeError, ValueError) as error:
             # Every further attempt would repeat the step's effect and then fail in the same way.
-            raise Dead(f"the step {self._name!r} has run, but its result cannot be saved: {error}") from error
+            problem = f"it is or contains {work}" if (work := find_unfinished(self._value)) else error
+            raise Dead(f"the step {self._name!r} has run, but its result cannot be saved: {problem}") from error
 
 
 async def call_anywhere(function: Callable[..., Any], *args: Any) -> Any:

@@ -20,6 +20,7 @@ from ._step_values import check_function, check_not_async, check_not_coroutine, 
 from ._steps import TURN_POLL, Steps
 from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
+from ._unfinished import refuse_unfinished
 
 #: Marks a record of turn 0 whose time is not the beginning of that turn. An older version may have run a part of it.
 _PLACEHOLDER = "placeholder"
@@ -126,9 +127,14 @@ class Loop:
             problem = f"every turn of {self._name!r} would get the signal {scope.kept_signal!r} again"
             advice = "use a series with send and receive, or give the signal another name"
             raise Dead(f"{problem}, because a wait outside the loop has that name; {advice}")
+        try:
+            plain = encode(self._codec, state if following is None else following)[0]
+        except TypeError:
+            refuse_unfinished(following, f"the result of a turn of {self._name!r}")
+            raise
         record = {
             "turn": self._record["turn"] + 1,
-            "state": encode(self._codec, state if following is None else following)[0],
+            "state": plain,
             "done": following is None,
             "series": self._record["series"] | {name: list(self._steps.series[name]) for name in scope.series},
         }

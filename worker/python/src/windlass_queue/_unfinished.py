@@ -51,6 +51,12 @@ def find_unfinished(result: Any) -> str | None:
     return found
 
 
+def refuse_unfinished(value: Any, subject: str) -> None:
+    """Raises `TypeError` if a value that could not be converted contains unfinished work."""
+    if (work := find_unfinished(value)) is not None:
+        raise TypeError(f"{subject} is or contains {work}") from None
+
+
 def _describe_running(value: Any) -> str | None:
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, (map, filter, zip, enumerate)) or module == "itertools":
@@ -60,7 +66,7 @@ def _describe_running(value: Any) -> str | None:
     if isinstance(value, BaseException):
         return f"the exception {name}, so a part of the work has failed; raise it, or return its text"
     if isinstance(value, OutgoingJob):
-        return f"a job of {value.kind}, which returning does not enqueue; call enqueue instead of job"
+        return f"a job of {value.kind}, which returning does not enqueue; call enqueue instead of job, or enqueue_many"
     if isinstance(value, Workflow) and not value._has_started:
         return "a workflow that has not been started; call its start"
     if isinstance(value, contextlib._GeneratorContextManagerBase) and hasattr(value, "args"):

@@ -30,6 +30,7 @@ from .._job import Job, current_job, timeout_error
 from .._outages import persist
 from .._quantities import Duration
 from .._unawaited import must_be_awaited
+from .._unfinished import refuse_unfinished
 from ._jobs import RUN_AFTER, AnyTask, decode_arguments, with_distinct_keys
 from ._results import enqueue_time, local_time, time_of, update
 
@@ -146,7 +147,11 @@ class _Attempt:
             raise TimeoutError(timeout_error(self._job._timeout_ms))
         if self._job._is_worker_stopping and self._job._stop.is_set():
             raise asyncio.CancelledError
-        plain = normalize_json(value)
+        try:
+            plain = normalize_json(value)
+        except TypeError:
+            refuse_unfinished(value, f"the result of {self._job.kind}")
+            raise
         update(self.result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=plain)
         return plain
 
