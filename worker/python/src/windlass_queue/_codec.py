@@ -264,6 +264,9 @@ class Signature:
     def _result_type(self) -> Any:
         return self._hints.get("return", Any)
 
+    def parameter_type(self, name: str | None) -> Any:
+        return self._hints.get(name or "", Any)
+
     @cached_property
     def _defaults(self) -> dict[str, Any]:
         """The defaults that are sent with the job, so that unique keys and workers in other languages see them."""
@@ -353,6 +356,9 @@ class MessageSignature(Signature):
 
     def _payload_type(self) -> Any:
         return self._hints.get(next(iter(self.parameters)), Any)
+
+    def parameter_type(self, name: str | None) -> Any:
+        return self._payload_type()
 
     @cached_property
     def payload(self) -> Codec:

@@ -34,3 +34,17 @@ def input_of(task: Any) -> tuple[str, bool] | None:
     from .django._jobs import first_parameter
 
     return first_parameter(task)
+
+
+def receiver_of(task: Any, key: str) -> tuple[str, Any] | None:
+    """Returns the name and annotation of the parameter that gets a key of `job_of`, if they are known."""
+    from .django._jobs import parameter_at
+
+    return parameter_at(task, key)
+
+
+def failure_job_of(task: Any) -> OutgoingJob[Any] | None:
+    """Returns the job of a task that has the parameters for a workflow's failure, and `None` for other tasks."""
+    from .django._jobs import failure_job
+
+    return failure_job(task)

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, overload
 
 from typing_extensions import ParamSpec, TypeVar
 
-from ._foreign import ForeignTask, input_of, is_task, job_of
+from ._edge_types import check_edge
+from ._foreign import ForeignTask, failure_job_of, input_of, is_task, job_of, receiver_of
 from ._http import in_thread
 from ._job_type import Enqueueable
 from ._members import Hooks, check_member
@@ -76,18 +77,32 @@ class Workflow(Generic[R]):
         `-2`, `-3` and so on.
 
         A node must be a whole argument, and not part of a list or model. mypy checks the other arguments, but accepts a
-        node for any parameter; the worker checks its result against the annotation.
+        node for any parameter; the worker checks its result against the annotation. If the annotations of the two
+        functions show that the result would arrive changed, `add` raises `TypeError` with `strict_values`, and
+        otherwise logs one warning.
         """
         if isinstance(job, OutgoingJob) and not (args or kwargs):
             return self._add_job(job, [])
         if is_task(job):
             made, nodes = job_of(job, args, kwargs)
-            return self._add_job(made, [dataclasses.replace(edge_of(self, it), field=key) for key, it in nodes.items()])
+            edges = [dataclasses.replace(edge_of(self, it), field=key) for key, it in nodes.items()]
+            for key, edge in zip(nodes, edges, strict=True):
+                if edge.on != "death" and (found := receiver_of(job, key)) is not None:
+                    check_edge(edge.node._job, made.kind, *found, strict=self._app.strict_values, restores=False)
+            return self._add_job(made, edges)
         if not isinstance(job, Enqueueable):
             advice = "pass the job type without calling it, as in add(charge, order=7)"
             raise TypeError(f"expected a function with @jobs.job and its arguments, not {type(job).__name__}; {advice}")
         payload, inputs = job._signature.encode_around_placeholders(args, kwargs)
         edges = [dataclasses.replace(edge_of(self, given), field=field) for field, given in inputs.items()]
+        for edge in edges:
+            if edge.on != "death":
+                name = edge.field or next(iter(job._signature.parameters))
+                try:
+                    annotation = job._signature.parameter_type(edge.field)
+                except TypeError:
+                    continue  # It may name a class that is defined further down.
+                check_edge(edge.node._job, job.kind, name, annotation, strict=job.app.strict_values)
         return self._add_job(job._job_with(payload), edges, has_payload=None not in inputs)
 
     @overload
@@ -101,8 +116,8 @@ class Workflow(Generic[R]):
 
         The first dead or cancelled node without an `end` or `death` edge fails it, even while other nodes run.
 
-        It takes the arguments of `add`, but no nodes. A job type without arguments that has the parameters `cause`,
-        `node` and `error` gets the failure in them.
+        It takes the arguments of `add`, but no nodes. A job type or Django task without arguments that has the
+        parameters `cause`, `node` and `error` gets the failure in them.
         """
         if self._failure_node is not None:
             raise ValueError(f"the workflow already has {self._failure_node!r} for its failure; undo everything there")
@@ -111,6 +126,8 @@ class Workflow(Generic[R]):
         parameters = job._signature.parameters if isinstance(job, Enqueueable) and not (args or kwargs) else {}
         if parameters.keys() >= {"cause", "node", "error"}:
             node = self._add_job(job._job_with(None), [], has_payload=False)
+        elif is_task(job) and not (args or kwargs) and (made := failure_job_of(job)) is not None:
+            node = self._add_job(made, [], has_payload=False)
         else:
             node = self.add(job, *args, **kwargs)
         # The last node has the workflow's result.

@@ -7,6 +7,7 @@ import pickle
 import sys
 import uuid
 from datetime import timedelta
+from decimal import Decimal
 
 import pytest
 from django.contrib.auth.models import Group
@@ -286,6 +287,38 @@ def test_tasks_run_in_workflows(either):
     assert (graph.result(last, timeout=0), chain.result(timeout=0)) == (16, "ab")
     with pytest.raises(TypeError, match="invalid arguments of add: missing a required argument: 'a'"):
         job_of(tasks.add)
+
+
+@pytest.mark.parametrize("report", [tasks.report_failure, tasks.report_failure_in_context])
+def test_task_as_failure_node_gets_the_failure(either, report):
+    flow = jobs.workflow()
+    flow.add(tasks.add, 1, b="text").named("sum")
+    node = flow.on_failure(report)
+    handle = flow.start()
+    either.run_all(raise_errors=False)
+    cause, name, error = handle.result(node, timeout=0)
+    assert (cause, name, "TypeError" in error) == ("dead", "sum", True)
+
+
+def test_result_that_would_reach_a_task_changed_is_refused():
+    app = Windlass(strict_values=True)
+
+    @app.job
+    def price() -> Decimal: ...
+
+    flow = app.workflow()
+    node = flow.add(price)
+    for args, kwargs in [((node,), {}), ((1,), {"b": node})]:
+        with pytest.raises(TypeError, match="Decimal would arrive as a string; return plain JSON"):
+            flow.add(tasks.add, *args, **kwargs)
+    flow.add(tasks.add, node.on("death"))
+    flow.add(tasks.report_failure, node, "", "")
+
+
+def test_task_that_returns_an_unstarted_workflow_is_told_what_to_call(either):
+    result = tasks.forget_to_start.enqueue()
+    either.run_all(raise_errors=False)
+    assert "call its start" in finished(result).errors[0].traceback
 
 
 def test_tasks_run_on_schedules(windlass_server, set_options):

@@ -6,7 +6,7 @@ import inspect
 import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, get_type_hints
 
 from django.tasks import Task
 from django.utils import timezone
@@ -27,6 +27,8 @@ T = TypeVar("T")
 
 #: The server puts the result of an earlier node at the top of the payload, under such a prefix and its index or name.
 _ARG, _KWARG = "arg:", "kwarg:"
+#: The keys of the payload that the server gives to the failure node of a workflow.
+_FAILURE = ("cause", "node", "error")
 #: The server replaces a time in the past with its own, so this header keeps the task's `run_after`.
 RUN_AFTER = "windlass-run-after"
 #: A `run_after` that is this close may have passed when the job reaches the server.
@@ -114,9 +116,31 @@ def first_parameter(task: AnyTask) -> tuple[str, bool] | None:
     return None
 
 
+def parameter_at(task: AnyTask, key: str) -> tuple[str, Any] | None:
+    """Returns the name and annotation of the parameter that gets the result under this key of the payload."""
+    signature, marker = signature_of(task.func), object()
+    try:
+        if key.startswith(_KWARG):
+            bound = signature.bind_partial(**{key.removeprefix(_KWARG): marker})
+        else:
+            bound = signature.bind_partial(*[None] * (task.takes_context + int(key.removeprefix(_ARG))), marker)
+        name = list(bound.arguments)[-1]
+        return name, get_type_hints(task.func, include_extras=True).get(name, Any)
+    except Exception:  # noqa: BLE001  Django never evaluates the annotations, so they can raise anything.
+        return None
+
+
+def failure_job(task: AnyTask) -> OutgoingJob[Any] | None:
+    parameters = list(signature_of(task.func).parameters.values())[task.takes_context :]
+    named = {it.name for it in parameters if it.kind in (it.POSITIONAL_OR_KEYWORD, it.KEYWORD_ONLY)}
+    return job_around_nodes(task, (), dict.fromkeys(_FAILURE))[0] if named.issuperset(_FAILURE) else None
+
+
 def decode_arguments(payload: Any) -> Arguments:
     match payload:
         case {"args": list(args), "kwargs": dict(kwargs)}:
             results = {key.removeprefix(_KWARG): it for key, it in payload.items() if key.startswith(_KWARG)}
             return [payload.get(f"{_ARG}{n}", it) for n, it in enumerate(args)], kwargs | results
+        case {"cause": _, "node": _, "error": _}:
+            return [], {name: payload[name] for name in _FAILURE}
     raise TypeError('the payload of a Django task must be {"args": [...], "kwargs": {...}}')

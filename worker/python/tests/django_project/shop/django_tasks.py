@@ -7,7 +7,7 @@ from django.contrib.auth.models import Group
 from django.db import connection
 from django.tasks import task
 
-from windlass_queue import current_job
+from windlass_queue import Windlass, current_job
 
 
 @task
@@ -105,3 +105,18 @@ async def describe_task(context):
 @task
 def fail_at_length(text, is_built_in):
     raise ValueError(text * 20_000) if is_built_in else json.JSONDecodeError(text * 20_000, "", 0)
+
+
+@task
+def report_failure(cause: str, node, error):
+    return [cause, node, error]
+
+
+@task(takes_context=True)
+async def report_failure_in_context(context, *, cause=None, node=None, error=None):
+    return [cause, node, error]
+
+
+@task
+def forget_to_start():
+    return Windlass().workflow()
