@@ -15,6 +15,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 from ._errors import WindlassError
 from ._flows import Flows, ServerFlows
 from ._http import Connection, Headers, Settings, in_thread, is_transient, query, segment
+from ._inserts_in_flight import inserting
 from ._merger import Entry, Merger, post_jobs
 from ._options import OutgoingJob, encode_json
 from ._outages import aoutlast, outlast
@@ -183,9 +184,10 @@ class Server(Connection):
             return await aoutlast(self, lambda: self._astore(batch))
         if isinstance(tx, CustomTransaction):
             return self.enqueue(batch)
-        if _has_unusual_queue(batch):
-            await in_thread(self._require_queue, batch[0].job.queue)
-        self._check_outbox(batch, await ainsert(tx, (it.job for it in batch), self._namespace_of(batch)))
+        with inserting(tx):
+            if _has_unusual_queue(batch):
+                await in_thread(self._require_queue, batch[0].job.queue)
+            self._check_outbox(batch, await ainsert(tx, (it.job for it in batch), self._namespace_of(batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
 
     def _namespace_of(self, batch: Sequence[Prepared]) -> str | None:

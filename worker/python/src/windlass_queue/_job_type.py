@@ -15,6 +15,7 @@ from ._codec import MessageSignature, Signature
 from ._handle import Handle
 from ._hints import CeleryHints
 from ._http import in_thread
+from ._inserts_in_flight import wait_for_inserts
 from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_tx, refuse_unknown
 from ._quantities import names
 from ._rules import check_unique_paths, queue_name
@@ -124,7 +125,12 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     @must_be_awaited
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
-        return (await self.app.aenqueue_many([self.job(*args, **kwargs)]))[0]
+        try:
+            job = self.job(*args, **kwargs)
+        except Exception:
+            await wait_for_inserts([self._options.get("tx")])
+            raise
+        return (await self.app.aenqueue_many([job]))[0]
 
     def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
         """Returns a job as a `Row` of the outbox, for a database driver that `tx` does not accept.

@@ -14,6 +14,7 @@ from ._errors import QueueFull, StoreFull, WindlassError
 from ._handle import Handle, Published, PublishedMany
 from ._headers import drop_forwarded_unique
 from ._http import in_thread
+from ._inserts_in_flight import wait_for_inserts
 from ._options import OutgoingJob, encode_json
 from ._origin import Origin
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
@@ -51,6 +52,8 @@ class Submission:
         self._origin, self._strict = origin, strict
         self._backend, self._before, self._after, self._tx = backend, before, after, tx
         self._results: list[Any] = []
+        #: The values of `tx` that the jobs have had so far, by their ids.
+        self._transactions: dict[int, object] = {}
         #: For each job without a receipt: its index in the results, and whether its id was generated.
         self._unconfirmed: dict[OutgoingJob[Any], tuple[int, bool]] = {}
         self._spans = current_spans()
@@ -71,6 +74,8 @@ class Submission:
                 await self._asend_batch(batch)
         except BaseException as error:
             self._fail(error)
+            if isinstance(error, Exception):
+                await wait_for_inserts([self._tx, *self._transactions.values()])
             raise
         return self._results
 
@@ -157,6 +162,7 @@ class Submission:
         self._origin.warn_if_foreign(original.kind, original._origin)
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
         job = original._copy()
+        self._transactions[id(job.tx)] = job.tx
         if self._tx is not None:
             if job.tx is not None and job.tx is not self._tx:
                 raise ValueError("a job has another tx than enqueue_many; give tx in only one place")
@@ -169,6 +175,7 @@ class Submission:
         drop_forwarded_unique(job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
         job.tx = resolve(job.tx)
+        self._transactions[id(job.tx)] = job.tx  # A hook may have set it.
         if job.topic is None:
             job.queue = queue_name(job.queue)
             # Only a real server can have a queue that an AMQP client has declared.

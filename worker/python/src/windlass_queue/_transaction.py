@@ -269,6 +269,15 @@ def _find_driver(tx: object, *, is_async: bool) -> tuple[_Driver, object]:
     raise TypeError(_explain_refusal(tx))
 
 
+def async_connection(tx: object) -> object:
+    """Returns the asynchronous connection or session that `tx` stands for, or `None` for any other value."""
+    try:
+        connection = _find_driver(tx, is_async=True)[1]
+    except TypeError:
+        return None
+    return connection() if callable(connection) else connection  # A scoped session returns the current one.
+
+
 def _explain_refusal(tx: object) -> str:
     names = _classes(tx)
     if _POOLS.intersection(names):
