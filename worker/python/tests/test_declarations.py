@@ -1,5 +1,6 @@
 """Messages, schedules and limits."""
 
+import asyncio
 import queue
 from dataclasses import dataclass
 from datetime import datetime, timezone
@@ -160,3 +161,23 @@ def test_prune_deletes_only_the_schedules_that_the_application_no_longer_declare
     command = start_worker(server, "app:part", "app:jobs", "--apply", "--prune", cwd=tmp_path)
     assert (command.wait(), command.log().count("deleted")) == (0, 1)
     assert "deleted the schedule flow" in command.log()
+
+
+def test_put_schedule_stores_one_schedule_that_apply_leaves_alone(server):
+    jobs = Windlass(server.url, name="shop", timeout=DEADLINE)
+    report = jobs.job(kind="report")(lambda customer: None)
+    jobs.put_schedule("acme", report.job("acme"), every="1h")
+    with pytest.raises(WindlassError):
+        jobs.put_schedule("invalid", report.job("x"), cron="never")
+    with pytest.raises(ValueError, match="either cron or every"):
+        jobs.put_schedule("untimed", report.job("x"))
+    with pytest.raises(TypeError, match="'tx' is not an option"):
+        jobs.put_schedule("in-tx", report.job("x"), every="1h", tx=object())
+    asyncio.run(jobs.aput_schedule("acme", report.job("renamed"), cron="0 3 * * *"))
+    jobs.put_schedule("flow/1", jobs.chain(report.job("a"), report), every="1h")
+    assert jobs.apply(prune=True) == []
+    assert sorted(it["name"] for it in server.request("GET", "/schedules")) == ["acme", "flow/1"]
+    assert server.request("GET", "/schedules/acme")["payload"] == {"customer": "renamed"}
+    assert jobs.delete_schedule("acme")
+    jobs.apply()
+    assert not jobs.delete_schedule("acme")

@@ -24,6 +24,7 @@ Save this as `app.py`, and run its jobs with `windlass-worker app:jobs`.
 | build a workflow | `Windlass.workflow`, `Windlass.chain`, `Workflow`, `WorkflowHandle` |
 | publish and read messages | `Windlass.publish`, `Windlass.subscribe`, `Stream` |
 | declare schedules and limits | `Windlass.schedule`, `Windlass.limit`, `Windlass.retain`, `Windlass.apply` |
+| store a schedule at run time | `Windlass.put_schedule`, `Windlass.delete_schedule` |
 | handle errors | `WindlassError` and its subclasses |
 | test an application | `windlass_queue.testing` |
 | use Django | `windlass_queue.django` |

@@ -17,23 +17,25 @@ from typing_extensions import Unpack
 from ._backend import Backend, Server, redirected
 from ._backup import save_backup
 from ._codec import ManySignature, MessageSignature, Signature
-from ._declarations import Declarations, Retention, prune_schedules
+from ._declarations import Declarations, Retention, Timing, prune_schedules, schedule_name, timing_body
 from ._execute import Around
 from ._foreign import ForeignTask
 from ._handle import Handle, Published, PublishedMany
 from ._handlers import Handler, Many, Registry
 from ._hints import CeleryHints
 from ._http import Settings, in_thread
+from ._inserts_in_flight import wait_for_inserts
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
 from ._origin import Origin
-from ._quantities import Duration, milliseconds, names, seconds, timestamp_ms
+from ._quantities import Duration, names, seconds
 from ._rules import queue_name
 from ._search import ListedJob, Search, SearchOptions, listed
 from ._spread import Spread, namespace_names, open_backend
 from ._step_values import codec_for
 from ._stream import Stream, StreamStatus, status_of
 from ._submission import AfterEnqueue, BeforeEnqueue, Submission
+from ._tokens import Secret
 from ._transaction import InsertedByCaller, Row, row_of
 from ._unawaited import must_be_awaited
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
@@ -129,7 +131,7 @@ class Windlass(CeleryHints):
         hook is only logged.
         """
         self.handlers = Registry()
-        self._settings = url, token, tls_ca, seconds(timeout, "timeout")
+        self._settings = url, Secret(token), tls_ca, seconds(timeout, "timeout")
         if self._settings[3] == 0:
             raise ValueError("timeout must be longer than zero")
         self._spread = None if spread is None else namespace_names(spread)
@@ -144,7 +146,7 @@ class Windlass(CeleryHints):
         if (replacement := redirected()) is not None:
             return replacement
         if self._backend is None:
-            self._backend = open_backend(Settings.resolve(*self._settings), self._spread)
+            self._backend = open_backend(_resolve(self._settings), self._spread)
         return self._backend
 
     @property
@@ -425,7 +427,11 @@ class Windlass(CeleryHints):
         **options: Unpack[MessageOptions],
     ) -> Published:
         """Like `publish`, without blocking the event loop."""
-        message = _message(self, topic, payload, exchange, must_route, options)
+        try:
+            message = _message(self, topic, payload, exchange, must_route, options)
+        except Exception:
+            await wait_for_inserts([options.get("tx")])
+            raise
         published: Published = (await self._submission().asend([message]))[0]
         return published
 
@@ -523,20 +529,29 @@ class Windlass(CeleryHints):
         - `spread`: delays each job by less than this, depending on the schedule's name.
         - `from_`, `until`: the earliest and the latest time that can be due, with a time zone.
 
-        The schedule is stored when a worker starts, or by `apply`. Declaring a name twice raises `ValueError`.
+        The schedule is stored when a worker starts, or by `apply`. Declaring a name twice raises `ValueError`. For
+        schedules that are made at run time, use `put_schedule`.
         """
-        timing = {
-            "cron": cron,
-            "every_ms": None if every is None else milliseconds(every, "every"),
-            "zone": zone,
-            "catch_up": catch_up,
-            "catch_up_max": catch_up_max,
-            "overlap": overlap,
-            "spread_ms": None if spread is None else milliseconds(spread, "spread"),
-            "from": None if from_ is None else timestamp_ms(from_, "from_"),
-            "until": None if until is None else timestamp_ms(until, "until"),
-        }
+        timing = timing_body(cron, every, zone, catch_up, catch_up_max, overlap, spread, from_, until)
         self.declarations.schedule(name.strip(), job, timing)
+
+    def put_schedule(
+        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, **timing: Unpack[Timing]
+    ) -> None:
+        """Stores one schedule at once, or replaces the one with this name. It needs an operator's token.
+
+        It takes the arguments of `schedule`, and is meant for schedules that are made at run time, such as one for each
+        customer. The schedule is not declared, so `apply` neither stores nor prunes it. `delete_schedule` deletes it.
+        """
+        refuse_unknown(timing, Timing)
+        self.declarations.put_schedule(self._servers()[0], schedule_name(name), job, timing_body(**timing))
+
+    @must_be_awaited
+    async def aput_schedule(
+        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, **timing: Unpack[Timing]
+    ) -> None:
+        """Like `put_schedule`, without blocking the event loop."""
+        await in_thread(partial(self.put_schedule, name, job, **timing))
 
     def limit(
         self,
@@ -725,11 +740,8 @@ class Windlass(CeleryHints):
         If the application still declares the schedule, the next worker that starts stores it again. The request is not
         resent once it may have reached the server.
         """
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a schedule must be a string, not {name!r}")
-        if not name.strip():
-            raise ValueError("the name of the schedule is empty")
-        return self._servers()[0].delete_schedule(name.strip())
+        name = schedule_name(name)
+        return self._servers()[0].delete_schedule(name)
 
     async def adelete_schedule(self, name: str) -> bool:
         """Like `delete_schedule`, without blocking the event loop."""
@@ -783,7 +795,12 @@ def _messages(
 
 
 def _namespaces(settings: tuple[Any, ...], spread: list[str] | None) -> list[str]:
-    return spread or [Settings.resolve(*settings).namespace or "default"]
+    return spread or [_resolve(settings).namespace or "default"]
+
+
+def _resolve(settings: tuple[Any, ...]) -> Settings:
+    url, token, tls_ca, timeout = settings
+    return Settings.resolve(url, token.reveal(), tls_ca, timeout)
 
 
 def _message(

@@ -5,14 +5,15 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, TypedDict
+from datetime import datetime
+from typing import Any, Literal, NamedTuple, TypedDict
 
 from ._errors import WindlassError
 from ._foreign import ForeignTask, is_task, job_of
 from ._http import Connection, is_transient, segment
 from ._options import OutgoingJob, refuse_unknown, without_none
 from ._origin import Origin
-from ._quantities import Duration, milliseconds, size_bytes, start_rate
+from ._quantities import Duration, milliseconds, size_bytes, start_rate, timestamp_ms
 from ._rules import check_range, queue_name
 from ._workflow import Workflow
 
@@ -30,6 +31,52 @@ class Retention(TypedDict, total=False):
     expired: Duration | None
     dead: Duration | None
     max_bytes: int | str | None
+
+
+class Timing(TypedDict, total=False):
+    """The options of `Windlass.put_schedule`. `Windlass.schedule` describes them."""
+
+    cron: str | None
+    every: Duration | None
+    zone: str | None
+    catch_up: Literal["latest", "skip", "all"] | None
+    catch_up_max: int | None
+    overlap: Literal["allow", "skip", "queue", "cancel"] | None
+    spread: Duration | None
+    from_: datetime | None
+    until: datetime | None
+
+
+def timing_body(
+    cron: str | None = None,
+    every: Duration | None = None,
+    zone: str | None = None,
+    catch_up: str | None = None,
+    catch_up_max: int | None = None,
+    overlap: str | None = None,
+    spread: Duration | None = None,
+    from_: datetime | None = None,
+    until: datetime | None = None,
+) -> dict[str, object]:
+    return {
+        "cron": cron,
+        "every_ms": None if every is None else milliseconds(every, "every"),
+        "zone": zone,
+        "catch_up": catch_up,
+        "catch_up_max": catch_up_max,
+        "overlap": overlap,
+        "spread_ms": None if spread is None else milliseconds(spread, "spread"),
+        "from": None if from_ is None else timestamp_ms(from_, "from_"),
+        "until": None if until is None else timestamp_ms(until, "until"),
+    }
+
+
+def schedule_name(name: object) -> str:
+    if not isinstance(name, str):
+        raise TypeError(f"the name of a schedule must be a string, not {name!r}")
+    if not name.strip():
+        raise ValueError("the name of the schedule is empty")
+    return name.strip()
 
 
 class Declaration(NamedTuple):
@@ -73,15 +120,19 @@ class Declarations:
     def schedule(
         self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, timing: Mapping[str, object]
     ) -> None:
-        if (timing["cron"] is None) == (timing["every_ms"] is None):
-            raise ValueError(f"the schedule {name} needs either cron or every")
-        body = _scheduled(job)
+        body = _schedule_body(name, job, timing)
         if self.name is not None:
             for marked in _jobs_of(body):
                 marked["headers"] = {**marked.get("headers", {}), _DECLARED_BY: self.name}
-        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body | without_none(timing))
-        jobs = [node._job for node in job._nodes] if isinstance(job, Workflow) else [job]
-        self._scheduled_jobs += [it for it in jobs if isinstance(it, OutgoingJob)]
+        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body)
+        self._scheduled_jobs += _outgoing_jobs(job)
+
+    def put_schedule(self, server: Connection, name: str, job: object, timing: Mapping[str, object]) -> None:
+        """Stores a schedule without declaring it, and without the application's name."""
+        body = _schedule_body(name, job, timing)
+        for it in _outgoing_jobs(job):
+            self._origin.warn_if_foreign(it.kind, it._origin)
+        server.request("PUT", f"/schedules/{segment(name)}", body)
 
     def limit(
         self, queue: str, kind: str | None, group: str | None, rate: str | None, burst: int | None, **limits: Any
@@ -189,6 +240,17 @@ def _jobs_of(schedule: dict[str, Any]) -> list[dict[str, Any]]:
     if "workflow" not in schedule:
         return [schedule]
     return [node for node in schedule["workflow"]["nodes"].values() if "batch" not in node]
+
+
+def _outgoing_jobs(job: object) -> list[OutgoingJob[Any]]:
+    jobs = [node._job for node in job._nodes] if isinstance(job, Workflow) else [job]
+    return [it for it in jobs if isinstance(it, OutgoingJob)]
+
+
+def _schedule_body(name: str, job: object, timing: Mapping[str, object]) -> dict[str, Any]:
+    if (timing["cron"] is None) == (timing["every_ms"] is None):
+        raise ValueError(f"the schedule {name} needs either cron or every")
+    return _scheduled(job) | without_none(timing)
 
 
 def _scheduled(job: object) -> dict[str, Any]:

@@ -26,7 +26,7 @@ from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
 from ._response import Response
-from ._tokens import namespace_of, read_token, token_for
+from ._tokens import Secret, namespace_of, read_token, token_for
 
 T = TypeVar("T")
 #: Additional headers of one request.
@@ -52,9 +52,9 @@ PROXY_REFUSAL_TIME = 60.0
 _FRAGILE_SEGMENT = re.compile(r"(?<=/)(?:%2B|[^/]*%(?:2F|5C|25|3F|23|3B))[^/]*", re.IGNORECASE)
 
 
-@dataclasses.dataclass(frozen=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Settings:
-    """The addresses and credentials of a server."""
+    """The addresses and credentials of a server. With slots, `vars` cannot show the token."""
 
     urls: tuple[str, ...]
     token: str | None = dataclasses.field(default=None, repr=False)
@@ -189,7 +189,7 @@ class Connection:
         self.settings = settings
         self._headers = {"Content-Type": "application/json", "User-Agent": CLIENT_NAME}
         #: A token, and the lines of the headers with it. Threads replace both at once.
-        self._encoded_headers: tuple[str | None, str] = None, ""
+        self._encoded_headers = Secret(None), Secret("")
         #: The monotonic time at which the token was last replaced by the one in its file.
         self.token_changed_at = -math.inf
         self._node = 0
@@ -321,12 +321,12 @@ class Connection:
         return True
 
     def _header_lines(self, token: str | None, headers: Headers) -> str:
-        encoded_for, lines = self._encoded_headers
-        if headers or not lines or encoded_for != token:
+        encoded_for, cached = self._encoded_headers
+        if headers or not (lines := cached.reveal()) or encoded_for.reveal() != token:
             authorization = {"Authorization": f"Bearer {token}"} if token else {}
             lines = encode_headers({**self._headers, **authorization, **(headers or {})})
             if not headers:
-                self._encoded_headers = token, lines
+                self._encoded_headers = Secret(token), Secret(lines)
         return lines
 
     def _open_with(
