@@ -301,7 +301,8 @@ impl QueueHandle {
     /// Returns `Busy`, `Unavailable`, or the store's read error.
     pub async fn job(&self, id: JobId) -> Result<Option<Box<JobView>>, ApiError> {
         let look = move |queue: &Queue, _, stored: Known| {
-            queue.view(&id).or_else(|| queue.view_of(stored.as_deref()?)).map(Box::new)
+            let in_store = || queue.view_of(stored.as_deref()?).or_else(|| queue.view_of_unlisted(&id));
+            queue.view(&id).or_else(in_store).map(Box::new)
         };
         self.look(Some(id), look).await
     }

@@ -176,16 +176,21 @@ impl Queue {
         known: Known,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let state = self.state_in_store(&id, known.as_deref())?;
+        // The store may still show a job that has just succeeded in its chunk, which counts as stale.
+        let has_result = known.is_some() && self.ended.finished.result(&id).is_some();
+        let state = self.state_in_store(&id, known.as_deref());
+        let state = if has_result { state.unwrap_or(JobState::Succeeded) } else { state? };
         if state.is_final() {
-            let remembered = self.ended.finished.get(&id).cloned();
+            let finished = &self.ended.finished;
+            let result = || finished.result(&id).filter(|_| state == JobState::Succeeded);
+            let remembered = finished.get(&id).or_else(result).cloned();
             let job = remembered.or_else(|| self.find_stored(&id, known).map(|(_, job)| job));
             let Some(job) = job else { return Err(Refusal::NoJob(id)) };
             fx.reply(reply, Reply::Job(Box::new(self.show(&job, state))));
         } else if !self.watchers.add(id, reply) {
             return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
         }
-        self.ended.finished.make_room_for(&self.watchers);
+        self.ended.finished.is_awaited = true;
         Ok(())
     }
 

@@ -6,119 +6,182 @@ use std::sync::Arc;
 
 use super::id_map::{IdHash, IdMap};
 use super::machine::Queue;
+use super::read_ids;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobState};
+use crate::job::{Job, JobState, Payload};
 use crate::limits;
+use crate::requests::JobView;
+use crate::store::keys::End;
 
-/// With this many waits for its jobs, a queue keeps more results. Clients then share requests between waits,
-/// and a job that ends between two such requests has no registered wait.
-const MANY_WAITS: usize = 128;
-/// The maximum number of further jobs that are kept for that reason. The limits in bytes still apply.
-const EXTRA_JOBS_MAX: usize = 50_000;
+/// The maximum size of the results that a queue keeps for late waits, in bytes. It suffices for about 40,000
+/// small ones.
+const RESULTS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A ring buffer of finished jobs, bounded in number and in bytes.
+/// The finished jobs that are only in memory.
 #[derive(Debug)]
 pub(super) struct FinishedJobs {
-    ring: VecDeque<Option<Arc<Job>>>,
-    /// The number of slots that were ever dropped from the front of `ring`. Subtract it from a value in
-    /// `index` to get a position in `ring`.
-    first: u64,
-    index: IdMap<u64>,
-    bytes: usize,
+    /// The newest jobs, which can be listed, read and retried.
+    listed: Ring,
+    /// Older jobs that have succeeded, without their payloads. They only answer waits, because a burst of
+    /// jobs can end before their producer has asked for the first result.
+    results: Ring,
     jobs_max: u32,
-    /// The number of jobs that are kept beyond `jobs_max`. Each finished job lowers it.
-    extra: usize,
-    pub(super) counts: BTreeMap<JobState, u64>,
+    /// Whether a client has waited for a job of the queue. Jobs without a result then go to `results` too.
+    pub(super) is_awaited: bool,
 }
 
 impl Queue {
     /// Returns the size of the finished jobs in memory, in bytes.
     #[must_use]
     pub fn finished_bytes(&self) -> usize {
-        self.ended.finished.bytes
+        self.ended.finished.listed.bytes + self.ended.finished.results.bytes
+    }
+
+    /// Returns the state of a job of which only the result is kept. The store may not show its end yet.
+    #[must_use]
+    pub fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
+        let placeholder = |_| self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded);
+        self.ended.finished.result(id).map(placeholder)
     }
 
     /// Drops the oldest finished jobs from memory until at most `bytes` are left. Their ids are still checked
     /// for duplicates.
     pub fn trim_finished(&mut self, bytes: usize) {
-        self.ended.finished.evict_while(|ring| ring.bytes > bytes);
+        let FinishedJobs { listed, results, .. } = &mut self.ended.finished;
+        results.trim(bytes.saturating_sub(listed.bytes));
+        listed.trim(bytes);
     }
 }
 
 impl FinishedJobs {
     pub(super) fn new(seed: u64, jobs_max: u32) -> FinishedJobs {
-        FinishedJobs {
-            ring: VecDeque::new(),
-            first: 0,
-            index: IdMap::with_hasher(IdHash::new(seed)),
-            bytes: 0,
-            jobs_max,
-            extra: 0,
-            counts: BTreeMap::new(),
-        }
+        FinishedJobs { listed: Ring::new(seed), results: Ring::new(seed), jobs_max, is_awaited: false }
     }
 
     pub(super) fn push(&mut self, job: Arc<Job>) {
-        if self.jobs_max == 0 {
-            return;
-        }
-        *self.counts.entry(state_of(&job)).or_default() += 1;
-        self.bytes += job.weight();
-        self.index.insert(job.id, self.first + self.ring.len() as u64);
-        self.ring.push_back(Some(job));
-        self.extra = self.extra.saturating_sub(1);
-        self.trim();
-    }
-
-    /// Keeps more jobs for a while if many requests wait, unless a user has lowered the limit.
-    pub(super) fn make_room_for(&mut self, waiters: &ResultWaiters) {
-        if waiters.count >= MANY_WAITS && self.jobs_max >= limits::FINISHED_JOBS_DEFAULT {
-            self.extra = EXTRA_JOBS_MAX;
+        if self.jobs_max > 0 {
+            self.listed.push(job);
+            self.trim();
         }
     }
 
     pub(super) fn set_max(&mut self, jobs_max: u32) {
-        (self.jobs_max, self.extra) = (jobs_max, 0);
+        self.jobs_max = jobs_max;
+        if !self.keeps_results() {
+            self.clear_results();
+        }
         self.trim();
     }
 
     pub(super) fn get(&self, id: &JobId) -> Option<&Arc<Job>> {
-        let slot = self.index.get(id)?.checked_sub(self.first)?;
-        self.ring.get(usize::try_from(slot).ok()?)?.as_ref()
+        self.listed.get(id)
     }
 
     pub(super) fn remove(&mut self, id: &JobId) -> Option<Arc<Job>> {
-        let slot = self.index.remove(id)?.checked_sub(self.first)?;
-        let job = self.ring.get_mut(usize::try_from(slot).ok()?)?.take()?;
-        self.uncount(&job);
-        Some(job)
+        self.listed.remove(id)
     }
 
     /// Returns the finished jobs, newest first.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Job>> {
-        self.ring.iter().rev().flatten()
+        self.listed.slots.iter().rev().flatten()
+    }
+
+    pub(super) fn counts(&self) -> &BTreeMap<JobState, u64> {
+        &self.listed.counts
+    }
+
+    /// Returns a job that has succeeded and is no longer listed. It lacks its payload.
+    pub(super) fn result(&self, id: &JobId) -> Option<&Arc<Job>> {
+        self.results.get(id)
+    }
+
+    /// Drops the result of an earlier job with the id of a job that ends now.
+    pub(super) fn forget_result(&mut self, id: &JobId) {
+        if self.results.bytes > 0 {
+            self.results.remove(id);
+        }
+    }
+
+    pub(super) fn clear_results(&mut self) {
+        self.results.trim(0);
+    }
+
+    /// A user who has lowered the limit wants less memory to be used.
+    fn keeps_results(&self) -> bool {
+        self.jobs_max >= limits::FINISHED_JOBS_DEFAULT
     }
 
     fn trim(&mut self) {
-        self.evict_while(|ring| {
-            ring.ring.len() > ring.jobs_max as usize + ring.extra
-                || ring.bytes > limits::FINISHED_BYTES_MAX && ring.ring.len() > 1
-        });
+        while self.listed.slots.len() > self.jobs_max as usize
+            || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1
+        {
+            let Some(mut job) = self.listed.pop() else { continue };
+            let is_wanted = self.is_awaited || job.past.as_ref().is_some_and(|past| past.result.is_some());
+            if is_wanted && self.keeps_results() && state_of(&job) == JobState::Succeeded {
+                Arc::make_mut(&mut job).payload = Payload::note("the payload is no longer kept");
+                self.results.push(job);
+                self.results.trim(RESULTS_BYTES_MAX);
+            }
+        }
+    }
+}
+
+/// Jobs in the order in which they have ended, with an index by id.
+#[derive(Debug)]
+struct Ring {
+    /// The slot of a removed job is empty.
+    slots: VecDeque<Option<Arc<Job>>>,
+    /// The number of slots that were ever dropped from the front. Subtract it from a value in `index` to get
+    /// a position in `slots`.
+    first: u64,
+    index: IdMap<u64>,
+    bytes: usize,
+    counts: BTreeMap<JobState, u64>,
+}
+
+impl Ring {
+    fn new(seed: u64) -> Ring {
+        let index = IdMap::with_hasher(IdHash::new(seed));
+        Ring { slots: VecDeque::new(), first: 0, index, bytes: 0, counts: BTreeMap::new() }
     }
 
-    /// Drops the oldest jobs while `over` returns `true`.
-    fn evict_while(&mut self, over: impl Fn(&FinishedJobs) -> bool) {
-        while over(self) {
-            let Some(slot) = self.ring.pop_front() else { break };
-            let number = self.first;
-            self.first += 1;
-            if let Some(job) = slot {
-                // A newer job with the same id may have finished since. Keep its index entry.
-                if self.index.get(&job.id) == Some(&number) {
-                    self.index.remove(&job.id);
-                }
-                self.uncount(&job);
-            }
+    fn push(&mut self, job: Arc<Job>) {
+        *self.counts.entry(state_of(&job)).or_default() += 1;
+        self.bytes += job.weight();
+        self.index.insert(job.id, self.first + self.slots.len() as u64);
+        self.slots.push_back(Some(job));
+    }
+
+    fn get(&self, id: &JobId) -> Option<&Arc<Job>> {
+        let slot = self.index.get(id)?.checked_sub(self.first)?;
+        self.slots.get(usize::try_from(slot).ok()?)?.as_ref()
+    }
+
+    fn remove(&mut self, id: &JobId) -> Option<Arc<Job>> {
+        let slot = self.index.remove(id)?.checked_sub(self.first)?;
+        let job = self.slots.get_mut(usize::try_from(slot).ok()?)?.take()?;
+        self.uncount(&job);
+        Some(job)
+    }
+
+    /// Drops the oldest slot, and returns its job if it has one.
+    fn pop(&mut self) -> Option<Arc<Job>> {
+        let slot = self.slots.pop_front()?;
+        let number = self.first;
+        self.first += 1;
+        let job = slot?;
+        // A newer job with the same id may have finished since. Keep its index entry.
+        if self.index.get(&job.id) == Some(&number) {
+            self.index.remove(&job.id);
+        }
+        self.uncount(&job);
+        Some(job)
+    }
+
+    /// Drops the oldest jobs until at most `bytes` are left, and the empty slots before the others.
+    fn trim(&mut self, bytes: usize) {
+        while self.slots.front().is_some_and(|slot| slot.is_none() || self.bytes > bytes) {
+            self.pop();
         }
     }
 

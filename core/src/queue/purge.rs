@@ -127,6 +127,7 @@ impl Queue {
         if step.pass == Pass::Finished && step.page.is_none() {
             // Finished jobs without a retention time are only in memory.
             jobs.extend(self.ended.finished.iter().map(|job| (job.id, None)));
+            self.ended.finished.clear_results();
         }
         let mut count = 0;
         for (id, stored) in jobs {

@@ -219,6 +219,7 @@ impl Queue {
         past.ended = Some((state, now.wall));
         past.reason = failure::clip(reason, limits::ERROR_BYTES_MAX);
         let id = job.id;
+        self.ended.finished.forget_result(&id);
         match self.keep_finished(now.wall, &job, state, fx) {
             Some(place) => {
                 self.remove_record(from, fx);

@@ -278,13 +278,26 @@ async fn twenty_thousand_tasks_enqueue_and_await_their_results() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn result_is_kept_if_its_job_ends_between_two_requests_for_many_results() {
+async fn results_of_a_burst_are_kept_until_the_first_wait() {
+    for (jobs, payload_bytes) in [(2_000, 1), (12, 1_000_000)] {
+        let server = TestServer::start();
+        let client = client(&server).await;
+        let burst = (0..jobs).map(|_| Job::new("size", &"x".repeat(payload_bytes)).unwrap());
+        let ids = client.enqueue_many(burst).ids().await.unwrap();
+        let _running =
+            start(worker(&server).handle("size", async |text: String| Ok::<_, String>(text.len())));
+        let is_unlisted = async || !client.status(ids[0]).await.unwrap().unwrap().has_details();
+        windlass_tests::wait::until("the first job is no longer listed", TIMEOUT, is_unlisted).await.unwrap();
+        assert_eq!(client.wait::<usize>(ids[0], TIMEOUT).await.unwrap(), payload_bytes);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_without_a_result_can_be_awaited_after_many_others_have_ended() {
     let server = TestServer::start();
     let client = client(&server).await;
-    let ids = client.enqueue_many((0..2_000_u32).map(|n| Job::new("echo", &n).unwrap())).ids().await.unwrap();
-    let jobs = ids[..200].iter().map(|id| (*id, None)).collect();
-    client.call(windlass_core::requests::Request::WaitJobs { jobs, timeout_ms: 0 }).await.unwrap();
-    let _running = start(worker(&server).handle("echo", async |n: u32| Ok::<_, String>(n)));
+    let ids = client.enqueue_many((0..2_000).map(|_| Job::of_kind("k"))).ids().await.unwrap();
+    let _running = start(worker(&server).concurrency(1).handle("k", async || Ok::<_, String>(())));
     client.wait_end(ids[1_999], TIMEOUT).await.unwrap();
-    assert_eq!(client.wait::<u32>(ids[0], TIMEOUT).await.unwrap(), 0);
+    client.wait::<()>(ids[900], TIMEOUT).await.unwrap();
 }

@@ -72,7 +72,7 @@ def test_twenty_thousand_enqueues_and_results_need_at_most_64_connections(server
     monkeypatch.setattr(_watcher, "_HOLDS", (600, *_watcher._HOLDS[1:]))
     jobs = Windlass(server.url, timeout=DEADLINE)
 
-    @jobs.many(max_jobs=1_000, retention="1h")
+    @jobs.many(max_jobs=1_000)
     def doubled(numbers: list[int]) -> list[int]:
         return [2 * n for n in numbers]
 
