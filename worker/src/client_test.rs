@@ -250,6 +250,19 @@ async fn timed_out_enqueue_is_not_sent_after_a_reconnect() {
     );
 }
 
+#[tokio::test]
+async fn close_does_not_wait_for_a_wait_that_was_dropped() {
+    let peer = MockServer::bind().await;
+    let (client, mut conn) = tokio::join!(Client::connect(peer.address()), peer.accept());
+    let client = client.expect("connected");
+    tokio::select! {
+        _ = client.wait_end(windlass_core::id::JobId([1; 16]), Duration::from_secs(60)) => panic!("no answer was sent"),
+        _ = conn.call() => {}
+    }
+    // Without the check, closing lasts for ten seconds.
+    tokio::time::timeout(Duration::from_secs(8), client.close()).await.expect("closed");
+}
+
 /// Uses tokio's paused clock, which skips ahead whenever all tasks are idle.
 #[tokio::test(start_paused = true)]
 async fn request_to_an_unresponsive_server_fails_on_timeout_or_when_the_client_closes() {

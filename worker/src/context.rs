@@ -23,7 +23,7 @@ use crate::job::IntoJob;
 use crate::room::JobClient;
 use crate::slots::Slots;
 use crate::steps::Steps;
-use crate::stop::{Stop, StopLevel, ThreadGuard};
+use crate::stop::{Stop, StopLevel};
 use crate::verdict::Verdict;
 
 /// The context of a running job. Any handler can take it as an argument, and it is cheap to clone.
@@ -174,10 +174,10 @@ impl JobCtx {
     /// # Panics
     /// Panics if `work` panics, or if the runtime shuts down before it has started.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let (guard, span) = (ThreadGuard::new(self.clone()), tracing::Span::current());
+        let (guards, span) = (crate::many::thread_guards(self), tracing::Span::current());
         let work = attempt_log::inherit(work);
         let done = tokio::task::spawn_blocking(move || {
-            let _guard = guard;
+            let _guards = guards;
             span.in_scope(work)
         });
         done.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))

@@ -292,6 +292,10 @@ impl Job {
         Ok((self.queue, self.spec))
     }
 
+    pub(crate) fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+
     fn set_problem(&mut self, problem: String) {
         self.problem.get_or_insert(problem);
     }

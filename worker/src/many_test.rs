@@ -127,6 +127,60 @@ async fn timeout_fails_only_its_own_job() {
     assert_eq!(done, [Verdict::retry("the attempt took longer than its timeout of 500ms"), Verdict::done()]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn wait_for_a_call_does_not_count_towards_the_timeout() {
+    async fn slow(_: Vec<u8>) {
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+    // The layer holds the second job back, so the first one waits for its call.
+    let hold = layer_fn(|inner: JobService| {
+        service_fn(move |job: JobCtx| {
+            let (inner, wait) =
+                (inner.clone(), Duration::from_millis(1_500) * u32::from(job.deadline().is_none()));
+            async move {
+                tokio::time::sleep(wait).await;
+                inner.oneshot(job).await
+            }
+        })
+    });
+    let worker = builder().handle_many("k", FULL_ONLY, slow).layer(hold);
+    assert_eq!(
+        verdicts(worker, [job(1).timeout(Duration::from_secs(4)), job(2)]).await,
+        twice(Verdict::done())
+    );
+}
+
+#[tokio::test]
+async fn blocking_work_of_a_call_holds_back_the_retries_of_all_its_jobs() {
+    async fn export(
+        _: Vec<u8>,
+        State(ended): State<Arc<Semaphore>>,
+        jobs: Vec<JobCtx>,
+    ) -> Result<(), String> {
+        let work = jobs[1].blocking(move || {
+            std::thread::sleep(Duration::from_millis(200));
+            ended.add_permits(1);
+        });
+        tokio::time::timeout(Duration::from_millis(10), work).await.map_err(|error| error.to_string())
+    }
+    let (ended, (sender, mut seen)) = (Arc::new(Semaphore::new(0)), mpsc::channel(2));
+    let watched = Arc::clone(&ended);
+    let watch = layer_fn(move |inner: JobService| {
+        let (sender, ended) = (sender.clone(), Arc::clone(&watched));
+        service_fn(move |job: JobCtx| {
+            let (inner, sender, ended) = (inner.clone(), sender.clone(), Arc::clone(&ended));
+            async move {
+                let verdict = inner.oneshot(job.clone()).await;
+                job.running().stop.threads_ended().await;
+                sender.try_send(ended.available_permits()).unwrap();
+                verdict
+            }
+        })
+    });
+    verdicts(builder().state(ended).handle_many("k", FULL_ONLY, export).layer(watch), [job(1), job(2)]).await;
+    assert_eq!([seen.recv().await, seen.recv().await], [Some(1); 2]);
+}
+
 #[tokio::test]
 async fn no_stopped_job_succeeds_if_the_handler_has_seen_one_of_the_stops() {
     async fn export(_: Vec<u8>, jobs: Vec<JobCtx>) {

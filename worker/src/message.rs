@@ -55,7 +55,8 @@ impl Message {
         Ok(Message::of(topic, job))
     }
 
-    /// Creates a message from a job, with the job's kind and options. The job's queue is ignored.
+    /// Creates a message from a job, with the job's kind and options. The job's queue is ignored, and its
+    /// idempotency key counts as that of the [message](Message::idempotency_key).
     pub fn of(topic: impl Into<String>, job: impl IntoJob) -> Message {
         Message { exchange: None, topic: topic.into(), job: Job::of(job), must_route: false, key: None }
     }
@@ -86,7 +87,9 @@ impl Message {
     /// Runs the hooks on the message's job and validates it.
     pub(crate) fn into_publish(self, hooks: &Hooks) -> Result<Publish, Error> {
         let Message { exchange, topic: routing_key, job, must_route, key } = self;
-        let (_, mut job) = hooks.apply(job)?.into_parts()?;
+        let job = hooks.apply(job)?;
+        let key = key.or_else(|| job.key().map(str::to_owned));
+        let (_, mut job) = job.into_parts()?;
         if let Some(key) = key {
             // This must match how the HTTP API derives the id of a message.
             let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);

@@ -226,10 +226,16 @@ impl StartPermit {
             stop.raise(StopLevel::Shutdown);
             return false;
         }
-        if stop.reason().is_none() {
-            stop.outages.add(waited);
-        }
+        self.postpone_timeout();
         self.claim()
+    }
+
+    /// Keeps the wait so far from counting towards the job's timeout, unless the job has been stopped.
+    pub(crate) fn postpone_timeout(&self) {
+        let stop = &self.job.running().stop;
+        if stop.reason().is_none() {
+            stop.outages.add(self.since.elapsed());
+        }
     }
 }
 

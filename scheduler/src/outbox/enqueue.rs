@@ -168,7 +168,7 @@ impl Page<'_> {
             };
             match known.as_ref().ok().and_then(|known| known.as_ref()?.kind_other_than(&entry.job.kind)) {
                 Some(kind) => {
-                    self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"))
+                    self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"));
                 }
                 None => self.settle(vec![entry], known.map(drop)),
             }

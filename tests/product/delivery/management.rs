@@ -210,3 +210,13 @@ async fn list_has_a_job_while_its_end_is_being_committed() -> anyhow::Result<()>
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn jobs_are_counted_by_a_filter() -> anyhow::Result<()> {
+    let server = TestServer::start();
+    let client = windlass_worker::Client::connect(server.native_addr().to_string()).await?;
+    client.enqueue_many(["a", "b", "a"].map(Job::of_kind)).await?;
+    assert_eq!((client.count_jobs("kind:a").await?, client.count_jobs("").await?), (2, 3));
+    assert!(client.count_jobs("state:unheard").await.is_err());
+    Ok(())
+}

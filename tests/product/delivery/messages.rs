@@ -212,3 +212,16 @@ async fn worker_receives_messages_of_its_subscribed_topics() {
     let billing: QueueName = "billing".parse().expect("the name is valid");
     assert!(client.list_queues().await.expect("queues").iter().any(|queue| queue.name == billing));
 }
+
+#[tokio::test]
+async fn idempotency_key_of_a_job_applies_to_each_topic_of_its_messages_separately() -> anyhow::Result<()> {
+    let server = windlass_scheduler::testing::TestServer::start();
+    let client = windlass_worker::Client::connect(server.native_addr().to_string()).await?;
+    client.subscribe("orders", ["orders.#"]).await?;
+    for topic in ["orders.created", "orders.paid", "orders.paid"] {
+        let job = windlass_worker::Job::of_kind(topic).idempotency_key("order-2");
+        client.publish_message(windlass_worker::Message::of(topic, job)).await?;
+    }
+    assert_eq!(client.count_jobs("queue:orders").await?, 2);
+    Ok(())
+}

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{
-    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, Request, Response, ScheduleView,
-    TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body,
+    Enqueued, FiringList, JobPage, JobQuery, JobSummary, JobView, Overview, QueueView, Request, Response,
+    ScheduleView, SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -62,6 +62,23 @@ impl Client {
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_jobs(&self, query: JobQuery) -> Result<JobPage, Error> {
         self.ask(Request::ListJobs(query), "list jobs").await
+    }
+
+    /// Returns the number of jobs that match a [filter](windlass_core::filter), such as
+    /// `queue:mail kind:welcome state:dead`. The server scans the jobs, and may reuse a recent scan.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the filter is invalid.
+    pub async fn count_jobs(&self, filter: &str) -> Result<u64, Error> {
+        let query = Box::new(SummaryQuery { filter: filter.to_owned(), ..SummaryQuery::default() });
+        loop {
+            // Each request waits for the scan, which continues in the background.
+            let summary: Box<JobSummary> =
+                self.ask(Request::SummarizeJobs(query.clone()), "count jobs").await?;
+            if summary.scan.complete {
+                return Ok(summary.counts.values().sum());
+            }
+        }
     }
 
     /// Returns all queues, sorted by name.

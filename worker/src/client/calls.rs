@@ -333,6 +333,13 @@ impl Calls {
         self.waiting.values().all(PendingCall::is_wait)
     }
 
+    /// Returns whether no call is pending, apart from waits whose callers are gone.
+    pub(crate) fn has_only_abandoned_waits(&self) -> bool {
+        let is_abandoned =
+            |call: &PendingCall| matches!(call, PendingCall::Call { reply, .. } if reply.is_closed());
+        self.waiting.values().all(|call| call.is_wait() && is_abandoned(call))
+    }
+
     /// Handles a lost connection. Unwritten calls and calls that may be repeated are sent on the next
     /// connection. The other calls fail with [`Error::AnswerLost`].
     pub(crate) fn disconnected(&mut self) {

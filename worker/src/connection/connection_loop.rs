@@ -287,7 +287,8 @@ impl ConnectionLoop {
             Some(jobs) => jobs.may_leave(|| !self.calls.has_only_waits()),
             None => {
                 self.closing
-                    && (self.calls.is_empty() || self.close_by.is_some_and(|by| Instant::now() >= by))
+                    && (self.calls.has_only_abandoned_waits()
+                        || self.close_by.is_some_and(|by| Instant::now() >= by))
             }
         }
     }

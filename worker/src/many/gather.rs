@@ -21,6 +21,18 @@ use crate::verdict::Verdict;
 /// Maximum total size of the payloads in one call. Any single payload is smaller.
 const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+tokio::task_local! {
+    /// The jobs of the call that the current task runs.
+    static CALL: Vec<JobCtx>;
+}
+
+/// Returns the guards for blocking work that `job` starts. In a call, that work may be for any of its jobs.
+pub(crate) fn thread_guards(job: &JobCtx) -> Vec<ThreadGuard> {
+    let mut jobs = CALL.try_with(Vec::clone).unwrap_or_default();
+    jobs.push(job.clone());
+    jobs.into_iter().map(ThreadGuard::new).collect()
+}
+
 /// A job in a call.
 struct Member<T> {
     item: T,
@@ -79,7 +91,7 @@ impl<T> Call<T> {
             self.close(&mut state);
             return Some(member);
         }
-        // Leave the handler at least half of the time that remains until the job's timeout.
+        // The job must not time out while it is gathered, so the call starts after half of the time left.
         let latest = member.job.running().deadline().map(|deadline| now + deadline.duration_since(now) / 2);
         if let Some(latest) = latest.filter(|latest| *latest < state.due) {
             state.due = latest;
@@ -186,7 +198,7 @@ fn join<M: 'static, H: ManyHandler<M>>(
 
 async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>) {
     let is_wanted = |member: &Member<_>| member.job.running().stop.reason().is_none() && member.start.claim();
-    let members = call.take().into_iter().filter(is_wanted);
+    let members = call.take().into_iter().inspect(|member| member.start.postpone_timeout()).filter(is_wanted);
     let (items, jobs, spans, mut replies): (Vec<_>, Vec<_>, Vec<_>, Vec<_>) =
         members.map(|member| (member.item, member.job, member.span, member.reply)).collect();
     let Some(first) = jobs.first() else { return };
@@ -196,7 +208,7 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>) {
     let span = batch.in_scope(|| tracing::error_span!("jobs", kind = first.kind(), count = jobs.len()));
     let called =
         capture(&jobs, AssertUnwindSafe(crate::room::watch(handler.run(items, &jobs))).catch_unwind());
-    let called = batch.around(called.instrument(span));
+    let called = CALL.scope(jobs.clone(), batch.around(called.instrument(span)));
     // The executor ends a job that has timed out or does not stop. The call is dropped with its last job.
     let all_ended = async {
         for reply in &mut replies {
