@@ -15,6 +15,7 @@ pub(crate) mod outboxes;
 mod page_body;
 pub(crate) mod queues;
 pub(crate) mod rabbitmq;
+mod rabbitmq_hosts;
 pub(crate) mod rabbitmq_objects;
 pub(crate) mod reports;
 pub(crate) mod schedules;

@@ -224,7 +224,8 @@ fn ask_to_sign_in(req: &HttpRequest, error: ApiError) -> HttpResponse {
     let problem = Problem::new(StatusCode::UNAUTHORIZED, "unauthenticated", title, error.message);
     let mut response = problem.error_response();
     let challenge = HeaderValue::from_static(match rabbitmq::serves(req.path()) {
-        true => "Basic realm=\"windlass\"",
+        // The Nagios plugins send their password only to this realm.
+        true => "Basic realm=\"RabbitMQ Management\"",
         false => "Bearer realm=\"windlass\"",
     });
     response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);

@@ -142,9 +142,13 @@ impl Planner<'_> {
         } else if let Some(mut queue) = self.check_declaration(name, declared, *is_generated)? {
             if !self.context.queue.is_stored {
                 queue.settings = settings.clone();
-            } else if self.may_limit_deliveries(name) {
-                // A policy could remove the jobs of an existing queue, so only an import applies it there.
-                queue.settings.queue_type = settings.queue_type;
+            } else {
+                // The limits of a policy could remove the jobs of an existing queue, so only an import applies
+                // them there. Its dead-letter exchange saves the messages that consumers reject.
+                queue.settings.dead_letter.clone_from(&settings.dead_letter);
+                if self.may_limit_deliveries(name) {
+                    queue.settings.queue_type = settings.queue_type;
+                }
             }
             queue.without_policy = (*declared != queue.settings).then(|| Box::new(declared.clone()));
             self.put_queue(name, queue);

@@ -311,7 +311,8 @@ impl Topology {
         self.binding_bytes
     }
 
-    pub(super) fn bindings_to(&self, to: Destination) -> impl Iterator<Item = &Arc<Binding>> {
+    /// Returns the bindings that lead to a queue, stream or exchange.
+    pub fn bindings_to(&self, to: Destination) -> impl Iterator<Item = &Arc<Binding>> {
         let first = Binding::new("", "", to.clone());
         self.bindings.range(first..).take_while(move |binding| binding.to == to)
     }

@@ -15,7 +15,7 @@ use windlass_core::job::JobState;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, StreamView};
 
-use super::{json, path, percent_decode, query};
+use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -47,21 +47,23 @@ pub(crate) fn namespace_in(path: &str) -> Option<NamespaceName> {
     NamespaceName::of_virtual_host(&percent_decode(rest.split('/').next()?)?).ok()?
 }
 
+pub(super) fn host_name(namespace: &NamespaceName) -> String {
+    if namespace.is_default() { "/".to_owned() } else { namespace.to_string() }
+}
+
 /// Returns the name of the namespace as a virtual host, and checks that the path names no other.
 pub(super) fn virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<String, Problem> {
     let own = &dashboard.inner.namespace;
     let named: Option<String> = req.match_info().get("vhost").map(|_| path(req, "vhost")).transpose()?;
     match NamespaceName::of_virtual_host(named.as_deref().unwrap_or_default()) {
-        Ok(name) if name.as_ref().is_none_or(|name| name == own) => {
-            Ok(if own.is_default() { "/".to_owned() } else { own.to_string() })
-        }
+        Ok(name) if name.as_ref().is_none_or(|name| name == own) => Ok(host_name(own)),
         _ => Err(Problem::not_found(format!("there is no virtual host {:.100}", named.unwrap_or_default()))),
     }
 }
 
 /// Returns the fields that count messages. Delayed and dead jobs are left out, because more consumers would
 /// not help them. `lag` is the number of messages that wait in a stream.
-pub(super) fn lengths(counts: &StateCounts, lag: u64) -> Value {
+fn lengths(counts: &StateCounts, lag: u64) -> Value {
     let [ready, running] =
         [JobState::Ready, JobState::Running].map(|state| counts.get(&state).copied().unwrap_or(0));
     json!({"messages": ready + lag + running, "messages_ready": ready + lag, "messages_unacknowledged": running})
@@ -101,19 +103,38 @@ fn describe(queue: &QueueView, virtual_host: &str, lags: &HashMap<String, u64>) 
     fields
 }
 
-pub(crate) async fn overview(dashboard: Dashboard) -> HttpResult {
+/// Adds the numbers in `other` to those with the same path in `total`.
+fn add_numbers(total: &mut Value, other: &Value) {
+    if let Some(fields) = total.as_object_mut() {
+        fields.iter_mut().for_each(|(name, value)| add_numbers(value, &other[name]));
+    } else if let Some((own, other)) = total.as_u64().zip(other.as_u64()) {
+        *total = (own + other).into();
+    } else if let Some((own, other)) = total.as_f64().zip(other.as_f64()) {
+        *total = (own + other).into();
+    }
+}
+
+pub(crate) async fn overview(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let all = rabbitmq_hosts::answers(&dashboard, &req, own_overview).await?;
+    let total = all.into_iter().reduce(|mut total, other| {
+        add_numbers(&mut total, &other);
+        total
+    });
+    Ok(json(StatusCode::OK, &total))
+}
+
+pub(super) async fn own_overview(dashboard: &Dashboard) -> Result<Value, Problem> {
     let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
     let Overview { node, totals: [enqueued, succeeded, ..], .. } = &*overview;
-    let body = json!({
+    Ok(json!({
         "product_name": "Windlass",
         "product_version": node.version,
         "node": node.id,
         "cluster_name": dashboard.inner.namespace,
-        "queue_totals": lengths(&overview.counts, lags(&dashboard).await?.values().sum()),
+        "queue_totals": lengths(&overview.counts, lags(dashboard).await?.values().sum()),
         "object_totals": {"queues": overview.queues, "consumers": overview.workers, "connections": node.connections},
         "message_stats": message_stats((*enqueued, *succeeded), (overview.enqueue_rate, overview.done_rate)),
-    });
-    Ok(json(StatusCode::OK, &body))
+    }))
 }
 
 /// Other parameters, such as `columns`, are ignored.
@@ -127,19 +148,22 @@ struct ListQuery {
     page_size: Option<usize>,
 }
 
+async fn own_queues(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let all: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let (host, lags) = (host_name(&dashboard.inner.namespace), lags(dashboard).await?);
+    Ok(all.iter().map(|queue| describe(queue, &host, &lags)).collect())
+}
+
 pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = virtual_host(&dashboard, &req)?;
     let ListQuery { name, use_regex, page, page_size } = query(&req)?;
     let pattern = if use_regex { name } else { regex_lite::escape(&name) };
     let pattern = RegexBuilder::new(&pattern).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
     let pattern =
         pattern.map_err(|error| Problem::malformed(format!("name is not a usable pattern: {error}")))?;
-    let all: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    let found: Vec<_> = all.iter().filter(|queue| pattern.is_match(queue.name.as_str())).collect();
-    let lags = lags(&dashboard).await?;
-    let describe_all =
-        |queues: &[&QueueView]| queues.iter().map(|queue| describe(queue, &host, &lags)).collect::<Vec<_>>();
-    let Some(page) = page else { return Ok(json(StatusCode::OK, &describe_all(&found))) };
+    let all = rabbitmq_hosts::items(&dashboard, &req, own_queues).await?;
+    let is_wanted = |queue: &&Value| queue["name"].as_str().is_some_and(|name| pattern.is_match(name));
+    let found: Vec<_> = all.iter().filter(is_wanted).collect();
+    let Some(page) = page else { return Ok(json(StatusCode::OK, &found)) };
     let size = page_size.unwrap_or(PAGE_SIZES.0);
     if page == 0 || !(1..=PAGE_SIZES.1).contains(&size) {
         return Err(Problem::malformed(format!(
@@ -147,7 +171,7 @@ pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult
             PAGE_SIZES.1
         )));
     }
-    let items = describe_all(found.chunks(size).nth(page - 1).unwrap_or_default());
+    let items = found.chunks(size).nth(page - 1).unwrap_or_default();
     let body = json!({
         "item_count": items.len(), "items": items, "page": page, "page_size": size,
         "page_count": found.len().div_ceil(size), "filtered_count": found.len(), "total_count": all.len(),

@@ -5,13 +5,10 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde_json::{Value, json};
 use windlass_core::access::Role;
-use windlass_core::job::JobState;
-use windlass_core::requests::{
-    BindingView, ConnectionView, ExchangeView, NamespaceView, Overview, Request, WorkerView,
-};
+use windlass_core::requests::{BindingView, ConnectionView, ExchangeView, Overview, Request, WorkerView};
 
-use super::rabbitmq::{lengths, virtual_host};
-use super::{json, path};
+use super::rabbitmq::{host_name, own_overview};
+use super::{json, path, rabbitmq_hosts};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -19,30 +16,19 @@ fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
 }
 
-async fn own_virtual_host(dashboard: &Dashboard, req: &HttpRequest) -> Result<Value, Problem> {
-    let mut own = lengths(&dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.counts, 0);
-    own["name"] = virtual_host(dashboard, req)?.into();
-    Ok(own)
+/// Returns a list with the namespace as its only item.
+async fn own_virtual_host(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let mut own = own_overview(dashboard).await?["queue_totals"].take();
+    own["name"] = host_name(&dashboard.inner.namespace).into();
+    Ok(json!([own]))
 }
 
 pub(crate) async fn one_virtual_host(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    Ok(json(StatusCode::OK, &own_virtual_host(&dashboard, &req).await?))
+    Ok(json(StatusCode::OK, &rabbitmq_hosts::items(&dashboard, &req, own_virtual_host).await?.first()))
 }
 
-/// Lists all namespaces if the token may, and otherwise its own.
 pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let own = own_virtual_host(&dashboard, &req).await?;
-    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await.unwrap_or_default();
-    let others = all.iter().filter(|view| view.name != dashboard.inner.namespace);
-    let name =
-        |view: &NamespaceView| if view.name.is_default() { "/".to_owned() } else { view.name.to_string() };
-    let describe = |view: &NamespaceView| {
-        let counts = [(JobState::Ready, view.figures.ready), (JobState::Running, view.figures.running)];
-        let mut fields = lengths(&counts.into_iter().collect(), 0);
-        fields["name"] = name(view).into();
-        fields
-    };
-    list([own].into_iter().chain(others.map(describe)))
+    list(rabbitmq_hosts::items(&dashboard, &req, own_virtual_host).await?)
 }
 
 async fn own_node(dashboard: &Dashboard) -> Result<Value, Problem> {
@@ -68,19 +54,27 @@ pub(crate) async fn node(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 }
 
 pub(crate) async fn exchanges(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = virtual_host(&dashboard, &req)?;
-    let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
-    let describe = |it: &ExchangeView| json!({"name": it.name, "vhost": host, "type": it.kind});
+    let all = rabbitmq_hosts::items(&dashboard, &req, own_exchanges).await?;
     if req.match_info().get("exchange").is_none() {
-        return list(all.iter().map(describe));
+        return list(all);
     }
     let name: String = path(&req, "exchange")?;
-    let found = all.iter().find(|it| it.name == name).map(|it| json(StatusCode::OK, &describe(it)));
+    let found = all.iter().find(|it| it["name"] == name).map(|it| json(StatusCode::OK, it));
     found.ok_or_else(|| Problem::not_found(format!("there is no exchange {name:.100}")))
 }
 
+async fn own_exchanges(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let host = host_name(&dashboard.inner.namespace);
+    let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
+    Ok(all.iter().map(|it| json!({"name": it.name, "vhost": host, "type": it.kind})).collect())
+}
+
 pub(crate) async fn bindings(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = virtual_host(&dashboard, &req)?;
+    list(rabbitmq_hosts::items(&dashboard, &req, own_bindings).await?)
+}
+
+async fn own_bindings(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let host = host_name(&dashboard.inner.namespace);
     let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
     let describe = |binding: &BindingView| {
         let (kind, destination) = match &binding.queue {
@@ -92,44 +86,60 @@ pub(crate) async fn bindings(dashboard: Dashboard, req: HttpRequest) -> HttpResu
             "destination": destination, "destination_type": kind,
         })
     };
-    list(all.iter().flat_map(|exchange| &exchange.bindings).map(describe))
+    Ok(all.iter().flat_map(|exchange| &exchange.bindings).map(describe).collect())
 }
 
 pub(crate) async fn connections(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = virtual_host(&dashboard, &req)?;
+    list(rabbitmq_hosts::items(&dashboard, &req, own_connections).await?)
+}
+
+async fn own_connections(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let host = host_name(&dashboard.inner.namespace);
     let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
-    list(all.iter().map(|it| {
+    Ok(all.iter().map(|it| {
         json!({
             "name": it.address, "vhost": host, "user": it.token, "state": "running", "connected_at": it.connected_at,
             "protocol": if it.protocol == "amqp" { "AMQP 0-9-1" } else { &it.protocol },
             "client_properties": {"product": it.client},
             "recv_oct_details": {"rate": 0}, "send_oct_details": {"rate": 0},
         })
-    }))
+    }).collect())
+}
+
+pub(crate) async fn channels(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    list(rabbitmq_hosts::items(&dashboard, &req, own_channels).await?)
 }
 
 /// Lists one channel for each AMQP connection, because only a connection's own task knows its channels.
-pub(crate) async fn channels(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = virtual_host(&dashboard, &req)?;
+async fn own_channels(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let host = host_name(&dashboard.inner.namespace);
     let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
-    list(all.iter().filter(|it| it.protocol == "amqp").map(|it| {
-        json!({
-            "name": format!("{} (1)", it.address), "number": 1, "vhost": host, "user": it.token,
-            "state": "running", "connection_details": {"name": it.address},
+    Ok(all
+        .iter()
+        .filter(|it| it.protocol == "amqp")
+        .map(|it| {
+            json!({
+                "name": format!("{} (1)", it.address), "number": 1, "vhost": host, "user": it.token,
+                "state": "running", "connection_details": {"name": it.address},
+            })
         })
-    }))
+        .collect())
+}
+
+pub(crate) async fn consumers(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    list(rabbitmq_hosts::items(&dashboard, &req, own_consumers).await?)
 }
 
 /// Lists each worker once for each of its queues.
-pub(crate) async fn consumers(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let host = &virtual_host(&dashboard, &req)?;
+async fn own_consumers(dashboard: &Dashboard) -> Result<Value, Problem> {
+    let host = &host_name(&dashboard.inner.namespace);
     let all: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
-    list(all.iter().flat_map(|worker| {
+    Ok(all.iter().flat_map(|worker| {
         let describe = move |(queue, _): &(_, u32)| {
             json!({"consumer_tag": worker.name, "active": true, "queue": {"name": queue, "vhost": host}})
         };
         worker.queues.iter().map(describe)
-    }))
+    }).collect())
 }
 
 pub(crate) async fn whoami(dashboard: Dashboard) -> HttpResult {

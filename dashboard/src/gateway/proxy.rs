@@ -109,7 +109,7 @@ impl IdleConnections {
 }
 
 /// The body of a request to an owner.
-pub(crate) struct Upload(pub(crate) Payload);
+struct Upload(Payload);
 
 impl Body for Upload {
     type Data = Bytes;
@@ -125,7 +125,7 @@ impl Body for Upload {
 }
 
 /// The body of an owner's response. Its connection becomes idle once the body has been read to its end.
-pub(crate) struct Download {
+struct Download {
     body: Incoming,
     connection: Option<Connection>,
     idle: IdleConnections,
@@ -139,7 +139,7 @@ impl Download {
     }
 
     /// Returns the next part of the body, or `None` at its end.
-    pub(crate) async fn next(&mut self) -> io::Result<Option<Bytes>> {
+    async fn next(&mut self) -> io::Result<Option<Bytes>> {
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await {
             if let Ok(data) = frame.map_err(io::Error::other)?.into_data() {
                 return Ok(Some(data));
@@ -154,7 +154,7 @@ impl Download {
 ///
 /// # Errors
 /// Status 503 if the request was not sent, and 502 if it may have been executed.
-pub(crate) async fn send(
+async fn send(
     owner: &dyn Owner,
     req: &HttpRequest,
     mut request: hyper::Request<Upload>,
@@ -182,6 +182,25 @@ pub(crate) async fn send(
         Problem::new(StatusCode::BAD_GATEWAY, "no_response", "The owner did not respond", detail)
     })?;
     Ok(response.map(|body| Download { body, connection: Some(connection), idle }))
+}
+
+/// Sends a request without a body to `owner`, and returns the JSON of a successful response of at most
+/// `bytes_max` bytes.
+pub(crate) async fn ask<T: serde::de::DeserializeOwned>(
+    owner: &dyn Owner,
+    req: &HttpRequest,
+    request: hyper::http::request::Builder,
+    bytes_max: usize,
+) -> Option<T> {
+    let mut response = send(owner, req, request.body(Upload(Payload::None)).ok()?).await.ok()?;
+    let mut body = Vec::new();
+    while let Some(part) = response.body_mut().next().await.ok()? {
+        if body.len() + part.len() > bytes_max {
+            return None;
+        }
+        body.extend_from_slice(&part);
+    }
+    serde_json::from_slice(&body).ok().filter(|_| response.status().is_success())
 }
 
 /// Forwards a client's request, and returns the owner's response.

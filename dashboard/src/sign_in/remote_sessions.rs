@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::dev::Payload;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::time::Timestamp;
 
 use super::address;
-use crate::gateway::proxy::{self, Upload};
+use crate::gateway::proxy;
 use crate::{Gateway, Location};
 
 /// The path at which a node answers the others. `GET` returns a session's caller, and `DELETE` ends it.
@@ -99,15 +98,7 @@ async fn ask(gateway: &Gateway, req: &HttpRequest, method: hyper::Method, id: &s
     let asking = async {
         let Location::Remote(owner) = gateway.locate(&began_in).await else { return None };
         let request = hyper::Request::builder().method(method).uri(PATH).header(ID_HEADER, id);
-        let mut response = proxy::send(&*owner, req, request.body(Upload(Payload::None)).ok()?).await.ok()?;
-        let mut body = Vec::new();
-        while let Some(part) = response.body_mut().next().await.ok()? {
-            if body.len() + part.len() > ANSWER_BYTES_MAX {
-                return None;
-            }
-            body.extend_from_slice(&part);
-        }
-        serde_json::from_slice(&body).ok().filter(|_| response.status().is_success())
+        proxy::ask(&*owner, req, request, ANSWER_BYTES_MAX).await
     };
     tokio::time::timeout(ASK_TIME_MAX, asking).await.ok()?
 }

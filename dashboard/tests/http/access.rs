@@ -80,6 +80,7 @@ GET    /api/v1/route                         voa
 GET    /api/v1/workers                       voa
 GET    /api/v1/overview                      voa
 GET    /api/v1/outboxes                      voa
+GET    /api/v1/outboxes/databases            pwoa
 GET    /api/v1/cluster                       voa
 GET    /api/v1/schedules                     voa
 GET    /api/v1/schedules/{name}              voa
@@ -289,7 +290,8 @@ async fn protected_routes_require_a_valid_token() {
             let place = format!("{stranger:?} {} {}: {status}", route.verb.name(), route.path);
             assert_eq!(status == StatusCode::UNAUTHORIZED, !open, "{place}");
             let is_rabbitmq = route.path.starts_with("/api/") && !route.path.starts_with("/api/v1/");
-            let challenge = format!("{} realm=\"windlass\"", if is_rabbitmq { "Basic" } else { "Bearer" });
+            let challenge =
+                if is_rabbitmq { "Basic realm=\"RabbitMQ Management\"" } else { "Bearer realm=\"windlass\"" };
             assert!(open || headers.get("www-authenticate").is_some_and(|v| *v == challenge), "{place}");
             assert!(headers.contains_key("content-security-policy"), "{place}");
         }

@@ -235,8 +235,8 @@ impl AmqpSession {
             {
                 tracing::warn!(
                     queue = %name,
-                    "the policy was not applied, because it could remove jobs of this existing queue; to apply \
-                     it, import a file that lists the queue"
+                    "the limits of the policy were not applied, because they could remove jobs of this existing \
+                     queue; to apply them, import a file that lists the queue"
                 );
             }
             self.note_ignored(&arguments, known);

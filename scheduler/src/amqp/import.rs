@@ -24,10 +24,15 @@ use super::policy_changes::{affected_by, after_import};
 use super::streams::stream_limits;
 
 /// The jobs in a queue, from which a dry run counts those that it would lose.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Contents {
     pub(crate) jobs: u64,
-    pub(crate) ready: Length,
+    /// The jobs that are ready or will be.
+    pub(crate) waiting: Length,
+    /// The messages of a stream that its subscription has not read.
+    pub(crate) lag: u64,
+    /// Whether the queue has had jobs or limits.
+    pub(crate) is_stored: bool,
 }
 
 /// Joins encoded tables. If several have the same name, the first counts.
@@ -149,7 +154,7 @@ pub(crate) fn rehearse(
                    declaration: &Declaration|
      -> Result<(Declared, String), String> {
         let (change, note) = noted_change_of(topology, declaration)?;
-        let is_stored = change.queue().and_then(&contents).is_some();
+        let is_stored = change.queue().and_then(&contents).is_some_and(|it| it.is_stored);
         let queue = QueueFacts { is_stored, ..QueueFacts::default() };
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;

@@ -88,21 +88,34 @@ pub(super) fn deletions(
     [old, new]: [&QueueSettings; 2],
     contents: Contents,
 ) -> Vec<String> {
-    let Contents { jobs, ready } = contents;
+    let Contents { jobs, waiting, lag, .. } = contents;
     let counted = |count: u64| format!("{count} job{}", if count == 1 { "" } else { "s" });
     let excess = |settings: &QueueSettings| {
         let max = settings.ready_max().unwrap_or(Length::MAX);
-        let mean_bytes = ready.bytes.div_ceil(ready.jobs.max(1)).max(1);
-        ready.jobs.saturating_sub(max.jobs).max(ready.bytes.saturating_sub(max.bytes).div_ceil(mean_bytes))
+        let mean_bytes = waiting.bytes.div_ceil(waiting.jobs.max(1)).max(1);
+        waiting
+            .jobs
+            .saturating_sub(max.jobs)
+            .max(waiting.bytes.saturating_sub(max.bytes).div_ceil(mean_bytes))
     };
-    let dropped = (excess(new) > excess(old))
-        .then(|| format!("this drops about {} of queue {name} at the next publish", counted(excess(new))));
-    let expiry = new.expires_ms.filter(|ms| old.expires_ms.is_none_or(|old| *ms < old));
-    let ending = expiry
+    let dropped = (excess(new) > excess(old)).then(|| {
+        format!("this drops about {} of queue {name} at a publish once they are ready", counted(excess(new)))
+    });
+    let lowered =
+        |of: fn(&QueueSettings) -> Option<u64>| of(new).filter(|ms| of(old).is_none_or(|old| *ms < old));
+    let ending = lowered(|it| it.expires_ms)
         .map(|ms| format!("it is unused for {}", duration_text(ms)))
         .or_else(|| (new.auto_delete && !old.auto_delete).then(|| "its last consumer leaves".to_owned()));
+    let with_lag =
+        if lag > 0 { format!(" and its subscription, which has a lag of {lag},") } else { String::new() };
     let deleted = ending
-        .filter(|_| jobs > 0)
-        .map(|when| format!("this deletes queue {name} with its {} when {when}", counted(jobs)));
-    dropped.into_iter().chain(deleted).collect()
+        .filter(|_| jobs > 0 || lag > 0)
+        .map(|when| format!("this deletes queue {name} with its {}{with_lag} when {when}", counted(jobs)));
+    let expired = lowered(|it| it.message_ttl_ms).filter(|_| lag > 0).map(|ms| {
+        format!(
+            "this lets the lag of {lag} of queue {name} expire unless it is consumed within {}",
+            duration_text(ms)
+        )
+    });
+    dropped.into_iter().chain(deleted).chain(expired).collect()
 }

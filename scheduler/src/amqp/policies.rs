@@ -236,7 +236,7 @@ impl Policies {
         for key in
             DEFAULTS.into_iter().chain(DELAYS).filter(|key| !arguments.contains_key(&format!("x-{key}")))
         {
-            changed.extend(values(key).next().map(|value| (format!("x-{key}"), value.clone())));
+            changed.extend(values(key).next_back().map(|value| (format!("x-{key}"), value.clone())));
         }
         if kind == "quorum" {
             // As in RabbitMQ, the policy goes before this argument of a quorum queue.
@@ -409,6 +409,15 @@ mod tests {
             let definitions = json!({list: [{"pattern": "", "definition": {"overflow": "reject-publish"}}]});
             let of = |kind| applied(&definitions, "q", kind, json!({"x-overflow": "drop-head"}));
             assert_eq!([of("quorum"), of("classic")], [json!({"x-overflow": "reject-publish"}), json!({})]);
+        }
+    }
+
+    #[test]
+    fn overflow_of_an_operator_policy_goes_before_that_of_a_policy() {
+        let list = |overflow| json!([{"pattern": "", "definition": {"overflow": overflow}}]);
+        let definitions = json!({"policies": list("drop-head"), "operator_policies": list("reject-publish")});
+        for kind in ["classic", "quorum"] {
+            assert_eq!(applied(&definitions, "q", kind, json!({})), json!({"x-overflow": "reject-publish"}));
         }
     }
 

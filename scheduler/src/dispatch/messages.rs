@@ -1,14 +1,18 @@
 //! Handles the requests about messages, exchanges and bindings, and the deletion of queues.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
+use windlass_core::quantity::duration_text;
 use windlass_core::requests::{
     ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany,
     Response, TOPIC_EXCHANGE,
 };
-use windlass_core::routing::{Change, DeleteConditions, ExchangeRecord, RoutingError, Topology};
+use windlass_core::routing::{
+    Binding, Change, DeleteConditions, Destination, ExchangeRecord, Feed, RoutingError, Topology,
+};
 
 use super::{DispatcherParts, accept_jobs};
 use crate::access::rights::refused;
@@ -94,10 +98,13 @@ impl DispatcherParts {
             let table = (self.router.with_table(Topology::clone), self.router.limits());
             let mut contents = BTreeMap::new();
             for name in import::queues_of(&table.0, objects) {
+                let mut found =
+                    import::Contents { lag: self.router.lag_of(&name), ..import::Contents::default() };
                 if let Some(queue) = self.registry.find(&name).filter(|queue| !queue.is_vacant()) {
-                    let (jobs, ready) = (queue.facts().await?.jobs, queue.read(|it, _| it.length()).await?);
-                    contents.insert(name, import::Contents { jobs, ready });
+                    found.waiting = queue.read(|it, _| it.length_view().waiting()).await?;
+                    (found.jobs, found.is_stored) = (queue.facts().await?.jobs, true);
                 }
+                contents.insert(name, found);
             }
             let contents = |name: &QueueName| contents.get(name).copied();
             return Ok(Response::Declared(import::rehearse(table, caller, objects, contents)));
@@ -145,31 +152,44 @@ impl DispatcherParts {
                 refused(&self.access, caller, *operation, on, &error.clone().into());
             }
         })?;
-        if let Some((operation, name)) = changed.audit.zip(queue) {
-            let limits = || self.router.with_table(|table| table.stream(&name).map(|stream| stream.limits));
-            let target = match operation {
-                Operation::RestrictQueue => Some(format!("queue {name}")),
-                Operation::LimitStream => limits().map(|limits| format!("stream {name}: {limits}")),
-                Operation::PutStream => {
-                    let view = self.router.describe_stream(&caller.grant, &name).ok();
-                    view.map(|view| format!("stream {name}: topics {:.500}", view.topics.join(" ")))
-                }
-                Operation::SubscribeToStream => {
-                    Some(match self.router.with_table(|table| table.feed(&name).cloned()) {
-                        Some(feed) => format!(
-                            "queue {name}: from offset {}, topics {:.500}",
-                            feed.start,
-                            feed.topics.join(" ")
-                        ),
-                        None => format!("queue {name}: unsubscribed with a lag of {lag}"),
-                    })
-                }
-                _ => None,
-            };
-            if let Some(target) = target {
-                self.audit.note_change(caller, operation, target).await;
-            }
+        if let Some((operation, name)) = changed.audit.zip(queue)
+            && let Some(target) = self.router.with_table(|table| audit_target(table, operation, &name, lag))
+        {
+            self.audit.note_change(caller, operation, target).await;
         }
         Ok(Response::Done { count: changed.count })
     }
+}
+
+/// Describes a queue or stream after a change, for the audit log. `lag` is that of the queue before it.
+fn audit_target(table: &Topology, operation: Operation, name: &QueueName, lag: u64) -> Option<String> {
+    Some(match operation {
+        Operation::RestrictQueue => format!("queue {name}"),
+        Operation::LimitStream => {
+            let expiry = table.options(name).consumer_expiry_ms.map(duration_text);
+            let limits = table.stream(name)?.limits;
+            format!("stream {name}: {limits}, consumer expiry {}", expiry.as_deref().unwrap_or("none"))
+        }
+        Operation::PutStream => {
+            let source = |binding: &Arc<Binding>| match binding.exchange.as_str() {
+                TOPIC_EXCHANGE => binding.routing_key.clone(),
+                exchange => format!("{exchange}:{}", binding.routing_key),
+            };
+            let sources: Vec<_> = table.bindings_to(Destination::Queue(name.clone())).map(source).collect();
+            format!("stream {name}: topics {:.500}", sources.join(" "))
+        }
+        Operation::SubscribeToStream => match table.feed(name) {
+            Some(Feed { start, topics, filter, .. }) => {
+                let filter =
+                    Some(filter.text()).filter(|it| !it.is_empty()).map(|it| format!(" if {it:.500}"));
+                format!(
+                    "queue {name}: from offset {start}, topics {:.500}{}",
+                    topics.join(" "),
+                    filter.unwrap_or_default()
+                )
+            }
+            None => format!("queue {name}: unsubscribed with a lag of {lag}"),
+        },
+        _ => return None,
+    })
 }

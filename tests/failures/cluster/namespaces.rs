@@ -62,6 +62,22 @@ pub(super) async fn through(node: SocketAddr, namespace: &str) -> Result<Client,
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn management_api_of_rabbitmq_covers_the_namespaces_of_other_nodes() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    for node in ["a", "b"] {
+        put(&admin, node, json!({"pin": node})).await?;
+        wait_for_owner(&admin, node, node).await?;
+        enqueue(&through(fleet.nodes[node].native, node).await?, "mail").await?;
+    }
+    let get = |path| anyhow::Ok(serde_json::from_str::<Value>(&fleet.get("a", path)?.1)?);
+    let queues = get("/api/queues")?;
+    assert_eq!([&queues[0]["vhost"], &queues[1]["vhost"]], ["a", "b"], "{queues}");
+    assert_eq!(get("/api/overview")?["queue_totals"]["messages"], 2);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn any_node_serves_any_namespace_over_every_protocol() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     // The first namespace is created through the standby's proxy, which must still deliver the reply.

@@ -236,6 +236,10 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
         assert!(basic(at, text(&admin["secret"]), path)?.1.is_array(), "{path}");
     }
     assert_eq!(basic(at, text(&admin["secret"]), "/api/exchanges/shop/amq.topic")?.1["type"], "topic");
+    let of_all = |path: &str| basic(at, text(&admin["secret"]), path).map(|answer| answer.1);
+    assert_eq!(of_all("/api/overview")?["queue_totals"]["messages"], 3);
+    assert_eq!(of_all("/api/queues?page=1&name=pay")?["items"][0]["vhost"], "shop");
+    assert_eq!([of_all("/api/queues/%2F")?, of_all("/n/default/api/queues")?], [json!([]), json!([])]);
     assert_eq!(get("/api/whoami")?.1["tags"], json!(["monitoring"]));
     assert_eq!(get("/api/queues?page=1&name=pay")?.1["items"], json!([]));
     for (path, status) in [
@@ -375,6 +379,63 @@ fn dry_run_counts_the_jobs_that_existing_queues_would_lose() -> Result<()> {
     {
         assert_eq!(report["notes"].to_string().matches(note).count(), 1, "{note}: {report}");
     }
+    Ok(())
+}
+
+#[test]
+fn dry_run_counts_delayed_jobs_and_the_lag_of_a_subscription() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let api = Api::new(server.http);
+    api.ok("PUT /streams/log", &json!({"topics": ["a"]}));
+    api.ok("PUT /queues/behind/length", &json!({"max_length": 0}));
+    api.ok("PUT /subscriptions/behind", &json!({"topics": ["a"], "stream": "log"}));
+    for _ in 0..4 {
+        api.ok("POST /jobs", &json!({"kind": "k", "queue": "later", "delay_ms": 3_600_000}));
+        api.ok("POST /publish", &json!({"topic": "a"}));
+    }
+    let limits = json!({"expires": 60_000, "message-ttl": 1_000});
+    let policies = [policy("later", &json!({"max-length": 1})), policy("behind", &limits)];
+    let definitions = json!({"queues": [{"name": "later"}, {"name": "behind"}], "policies": policies});
+    let notes = import_with(&server, &definitions, &["--dry-run"])?.1["notes"].to_string();
+    for note in ["3 jobs of queue later", "which has a lag of 4", "the lag of 4 of queue behind expire"] {
+        assert!(notes.contains(note), "{note}: {notes}");
+    }
+    Ok(())
+}
+
+#[test]
+fn import_changes_nothing_if_its_token_cannot_create_a_namespace() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let admin = Api::new(server.http).ok("POST /cluster/tokens", &json!({"name": "me", "role": "admin"}));
+    let api = Api::new(server.http).with_token(text(&admin["secret"]));
+    let operator = api.ok("POST /cluster/tokens", &json!({"name": "ops", "role": "operator"}));
+    let definitions = data.path().join("definitions.json");
+    let queues = json!([{"name": "a", "vhost": "/"}, {"name": "b", "vhost": "shop"}]);
+    std::fs::write(&definitions, json!({"queues": queues}).to_string())?;
+    let mut command = Command::new(binary());
+    command.args(["import", "rabbitmq", "--server", &server.address()]).arg(definitions);
+    let error = run(command.env("WINDLASS_ACCESS_TOKEN", text(&operator["secret"]))).unwrap_err().to_string();
+    assert!(
+        error.contains("its namespace cannot be created") && error.contains("nothing has changed"),
+        "{error}"
+    );
+    assert_eq!(api.get("/queues"), json!([]));
+    Ok(())
+}
+
+#[test]
+fn existing_queue_gets_the_dead_letter_exchange_of_its_policy_when_a_client_declares_it() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let (server, port) = server_in(Setting::default(), data.path())?;
+    let definition = json!({"dead-letter-exchange": "amq.fanout", "max-length": 1});
+    import_json(&server, &json!({"vhosts": [{"name": "/"}], "policies": [policy("work", &definition)]}))?;
+    let api = Api::new(server.http);
+    api.ok("POST /jobs", &json!({"kind": "k", "queue": "work"}));
+    windlass_tests::amqp::declare_queue(([127, 0, 0, 1], port).into(), "/", "guest", "work")?;
+    let declared = api.get("/queues/work/settings")["declared"].take();
+    assert!(declared.to_string().contains("amq.fanout") && declared["max_length"].is_null(), "{declared}");
     Ok(())
 }
 

@@ -21,6 +21,8 @@ use crate::cli::stream::{count_deleted, describe_deleted};
 
 /// The number of declarations per request. Each waits for a commit of its own.
 const DECLARATIONS_PER_REQUEST: usize = 200;
+/// The number of deletions that the question lists.
+const DELETIONS_SHOWN: usize = 20;
 
 /// The import of one virtual host.
 pub(super) struct Import {
@@ -55,7 +57,7 @@ pub(super) async fn run(
         deletions.extend(counted.map_err(|error| stopped(&import.host, "nothing has changed", error))?);
     }
     let asks = !dry_run && !deletions.is_empty() && std::io::stdin().is_terminal();
-    if asks && !crate::cli::output::confirmed(format!("{}; go on?", deletions.join("; ")))? {
+    if asks && !crate::cli::output::confirmed(question(&deletions))? {
         return Ok(false);
     }
     notes.append(&mut deletions);
@@ -66,6 +68,12 @@ pub(super) async fn run(
         })?;
     }
     Ok(true)
+}
+
+fn question(deletions: &[String]) -> String {
+    let (shown, others) = deletions.split_at(deletions.len().min(DELETIONS_SHOWN));
+    let more = (!others.is_empty()).then(|| format!("\nand {} more, which --dry-run lists", others.len()));
+    format!("{}{}; go on?", shown.join("\n"), more.unwrap_or_default())
 }
 
 /// Returns the stored policies, or `None` if the server is too old to store any.
@@ -120,6 +128,13 @@ impl Import {
                     );
                     return Err(CliError::failure(text));
                 }
+                // This request changes nothing, and needs the same rights as the creation of a namespace.
+                self.connect_to_cluster(client).await?.call(Request::ListClusterTokens).await.map_err(
+                    |error| CliError {
+                        text: format!("its namespace cannot be created: {}", error.text),
+                        ..error
+                    },
+                )?;
                 self.objects = declarations(&self.host, PolicyLists::default())?;
                 let empty = (Topology::default(), TopologyLimits::default());
                 (self.is_new, self.outcomes) =
