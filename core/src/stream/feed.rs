@@ -42,6 +42,8 @@ pub enum Hold {
     Length,
     /// The namespace is near its quota, or the disk is low.
     Space,
+    /// Space is short, and jobs that cannot run yet use the queue's share of it.
+    BlockedInSpace,
 }
 
 impl fmt::Display for Hold {
@@ -51,6 +53,10 @@ impl fmt::Display for Hold {
             Hold::Budget => "its queue has too many jobs that are delayed or blocked; run or delete them",
             Hold::Length => "its queue is at a length limit; start workers or raise the limit",
             Hold::Space => "space is short; start workers, or raise the quota or free the disk",
+            Hold::BlockedInSpace => {
+                "space is short, and its queue has many jobs that are delayed or blocked; run or delete them, or \
+                 raise the quota or free the disk"
+            }
         })
     }
 }
@@ -103,9 +109,11 @@ impl FeedRoom {
         // The stream's own messages may fill the quota, and no worker could free that space. So an empty
         // queue gets a page, unless many such queues are about to stop the producers.
         let is_empty = self.load.ready.jobs == 0 && (self.room == Room::Low || used <= max - max / 8);
-        let has_room =
-            self.room != Room::Exhausted && self.load.waiting.bytes < SCARCE_BYTES_MIN.max(max / 16);
-        if has_room && (is_empty || self.load.is_starved) { Ok(SCARCE_PAGE) } else { Err(Hold::Space) }
+        if self.room == Room::Exhausted || !is_empty && !self.load.is_starved {
+            return Err(Hold::Space);
+        }
+        let has_room = self.load.waiting.bytes < SCARCE_BYTES_MIN.max(max / 16);
+        if has_room { Ok(SCARCE_PAGE) } else { Err(Hold::BlockedInSpace) }
     }
 
     /// Returns whether these messages would exceed a limit in bytes. A message that alone exceeds it goes

@@ -5,7 +5,7 @@ mod subscription;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::id::QueueName;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
     BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
@@ -84,6 +84,9 @@ pub(crate) struct PublishArgs {
     /// Expire the message if no worker has started it within this time
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     expires_in: Option<Duration>,
+    /// Id of the message, a UUID; queues and streams do not store the same id again [default: a new UUID]
+    #[arg(long)]
+    id: Option<JobId>,
     /// Add a header; may be repeated
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = value::header)]
     headers: Vec<(String, String)>,
@@ -147,7 +150,7 @@ impl PublishArgs {
     fn message(self) -> Result<Publish, CliError> {
         let payload = value::payload(&self.payload, self.content_type.as_deref())?;
         let mut job = JobSpec::new(self.kind.as_deref().unwrap_or(&self.topic), payload);
-        job.id = Some(new_id());
+        job.id = Some(self.id.unwrap_or_else(new_id));
         job.priority = self.priority;
         if let Some(expiry) = self.expires_in {
             let most = windlass_core::limits::DELAY_MS_MAX;

@@ -116,17 +116,18 @@ impl DispatcherParts {
                 self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)
             }
             Request::StorePosition { stream, consumer, position, incarnation } => {
-                self.set_stream_consumer((stream, consumer), position, (false, Some(incarnation))).await
+                self.set_stream_consumer(caller, (stream, consumer), position, (false, Some(incarnation)))
+                    .await
             }
             Request::PutStreamWith { stream, change, consumer_expiry_ms } => {
                 let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
                 self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
             }
             Request::SetStreamConsumer { stream, consumer, position, if_new } => {
-                self.set_stream_consumer((stream, consumer), position, (if_new, None)).await
+                self.set_stream_consumer(caller, (stream, consumer), position, (if_new, None)).await
             }
             Request::DeleteStreamConsumer { stream, consumer } => {
-                self.delete_stream_consumer(&stream, &consumer).await
+                self.delete_stream_consumer(caller, &stream, &consumer).await
             }
             Request::SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
             Request::Subscribe(topics) => self.change_routing(caller, Change::Subscribe(topics)).await,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use windlass_core::access::{Caller, Grant};
+use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::quantity::{grouped, size_text};
@@ -111,17 +111,35 @@ impl DispatcherParts {
 
     pub(super) async fn set_stream_consumer(
         &self,
-        (stream, consumer): (QueueName, String),
+        caller: &Caller,
+        (name, consumer): (QueueName, String),
         position: StreamStart,
         (if_new, incarnation): (bool, Option<u64>),
     ) -> Reply {
-        let (stream, _) = self.incarnation(&stream, incarnation).await?;
+        let (stream, _) = self.incarnation(&name, incarnation).await?;
+        let before = self.router.consumer_offset(stream, &consumer)?;
         let view = self.router.set_consumer((stream, &consumer), position, if_new).await?;
+        // Readers store a later offset every second, which would fill the audit log.
+        let is_seek = |old: &u64| {
+            view.offset < *old || view.offset > *old && !matches!(position, StreamStart::Offset(_))
+        };
+        if let Some(old) = before.filter(is_seek) {
+            let target =
+                format!("stream {name}, consumer {consumer:?}: from offset {old} to {}", view.offset);
+            self.audit.note_change(caller, Operation::SetStreamConsumer, target).await;
+        }
         Ok(Response::StreamConsumer(Box::new(view)))
     }
 
-    pub(super) async fn delete_stream_consumer(&self, stream: &QueueName, consumer: &str) -> Reply {
+    pub(super) async fn delete_stream_consumer(
+        &self,
+        caller: &Caller,
+        stream: &QueueName,
+        consumer: &str,
+    ) -> Reply {
         self.router.delete_consumer(self.router.stream_no(stream)?, consumer).await?;
+        let target = format!("stream {stream}, consumer {consumer:?}");
+        self.audit.note_change(caller, Operation::DeleteStreamConsumer, target).await;
         Ok(Response::Done { count: 1 })
     }
 
@@ -145,6 +163,10 @@ impl DispatcherParts {
             let describe = |reader: &StreamConsumer| {
                 let (stream, name, missed) = (&stream.name, &reader.name, grouped(reader.missed));
                 let text = match reader.problem() {
+                    // The deleted messages cannot show whether the queue wanted them or already had them.
+                    _ if reader.is_queue && reader.missed_at.is_some_and(is_recent) => format!(
+                        "stream {stream} deleted messages before '{name}' had read them; missed at most: {missed}"
+                    ),
                     _ if reader.missed_at.is_some_and(is_recent) => {
                         format!(
                             "stream {stream} deleted messages before '{name}' had read them; missed: {missed}"

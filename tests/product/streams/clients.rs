@@ -39,7 +39,9 @@ fn command_line_creates_reads_moves_and_deletes() {
         "stream log: topics a b, max age none, max size 1GiB\n"
     );
     publish(&site, "a", 0..3);
-    run("message publish b --payload {\"n\":3}");
+    for _ in 0..2 {
+        run("message publish b --payload {\"n\":3} --id 5d2f0f3c-6d0b-4c7e-9a53-0c6f1d0e7b11");
+    }
     assert_eq!(offsets("stream read log --topic a --where args.n>0"), [1, 2]);
     assert_eq!(offsets("stream read log --consumer audit --count 3"), [0, 1, 2]);
     assert_eq!(offsets("stream read log --consumer audit"), [3]);

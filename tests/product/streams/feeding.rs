@@ -44,8 +44,10 @@ fn subscription_that_does_not_advance_says_why_and_raises_an_alert() {
     assert_eq!(until_held(&site)["offset"], 10);
     site.advance(6 * 60_000);
     until_alert(&site, "has not advanced");
-    let answer = windlass_tests::http::send(site.server.http, "GET", "/api/queues/%2F/default", &[], b"");
-    assert_eq!(answer.expect("a response").json()["messages"], 1_000);
+    for path in ["/api/queues/%2F/default", "/api/vhosts/%2F"] {
+        let answer = windlass_tests::http::send(site.server.http, "GET", path, &[], b"");
+        assert_eq!(answer.expect("a response").json()["messages"], 1_000, "{path}");
+    }
 }
 
 #[test]
@@ -56,6 +58,16 @@ fn replay_leaves_a_part_of_the_quota_to_the_producers() {
     subscribe(&site);
     assert_mentions(&until_held(&site).to_string(), &["space is short"]);
     site.ok("POST /jobs", &json!({"kind": "k", "queue": "other"}));
+}
+
+#[test]
+fn subscription_that_waits_behind_delayed_jobs_near_the_quota_names_them() {
+    let site = site();
+    site.ok("PUT /namespaces/default", &json!({"max_bytes": 20 << 20}));
+    let message = json!({"topic": "a", "payload": "x".repeat(100_000), "delay_ms": 3_600_000});
+    site.ok("POST /publish", &json!(vec![message; 120]));
+    subscribe(&site);
+    assert_mentions(&until_held(&site).to_string(), &["space is short", "delayed or blocked"]);
 }
 
 #[test]
@@ -97,6 +109,24 @@ fn unbinding_a_stream_is_audited() {
     let site = site();
     site.ok("DELETE /exchanges/amq.topic/bindings?queue=log&routing_key=%23", &Value::Null);
     assert_mentions(&site.get("/audit").to_string(), &["stream log: topics"]);
+}
+
+#[test]
+fn audit_log_has_filters_exchanges_and_seeks_but_not_the_progress_of_readers() {
+    let site = site();
+    publish(&site, "a", 0..5);
+    site.ok("PUT /subscriptions/default", &json!({"stream": "log", "topics": ["a"], "filter": "tag:vip"}));
+    site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": 3_600_000}));
+    site.ok("POST /exchanges/amq.fanout/bindings", &json!({"queue": "log"}));
+    for offset in [1, 4, 2] {
+        site.ok("PUT /streams/log/consumers/c", &json!({"offset": offset}));
+    }
+    site.ok("DELETE /streams/log/consumers/c", &Value::Null);
+    let audit = site.get("/audit").to_string();
+    let changes =
+        ["topics a if tag:vip", "consumer expiry 1h", "amq.fanout:", "offset 4 to 2", "consumer.delete"];
+    assert_mentions(&audit, &changes);
+    assert!(!audit.contains("offset 1 to 4"), "{audit}");
 }
 
 #[test]
