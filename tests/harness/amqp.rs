@@ -75,13 +75,25 @@ impl Session {
     /// # Errors
     /// Fails like [`declare_queue`].
     pub fn open(at: SocketAddr, virtual_host: &str, password: &str) -> Result<Session> {
+        Session::with_heartbeat(at, (virtual_host, password), 0)
+    }
+
+    /// Like [`open`](Session::open), but promises a heartbeat every `seconds`. It sends none.
+    ///
+    /// # Errors
+    /// Fails like [`declare_queue`].
+    pub fn with_heartbeat(
+        at: SocketAddr,
+        (virtual_host, password): (&str, &str),
+        seconds: u8,
+    ) -> Result<Session> {
         let mut session = Session(TcpStream::connect(at)?);
         session.0.set_read_timeout(Some(Duration::from_secs(60)))?;
         let login = long(&[b"\0any\0", password.as_bytes()].concat());
         session.call(b"AMQP\0\0\x09\x01", [10, 10])?;
         session
             .call(&method(0, (10, 11), &[&table(&[]), &short("PLAIN"), &login, &short("en_US")]), [10, 30])?;
-        let tune = method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, 0]]);
+        let tune = method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, seconds]]);
         session.call(&[tune, method(0, (10, 40), &[&short(virtual_host), b"\0\0"])].concat(), [10, 41])?;
         session.call(&method(1, (20, 10), &[b"\0"]), [20, 11])?;
         Ok(session)

@@ -18,7 +18,7 @@ use super::purge::purged;
 use super::service::AmqpParts;
 use super::session::{AmqpSession, Flow};
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
-use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
+use crate::listener::{AMQP_HALF_OPEN_MAX, ConnectionPermit, PeerOrigin, Rejection, Serve};
 use crate::namespaces::Login;
 
 /// The number of bytes to read from the socket at a time.
@@ -74,7 +74,7 @@ impl Serve for AmqpParts {
         };
         pass.greeted();
         let (mut session, events) = AmqpSession::new(&self, (caller, origin.peer().to_string()), negotiated);
-        let mut wire = Wire { reader, writer, buffer, is_reset: false };
+        let mut wire = Wire { reader, writer, buffer, is_reset: false, is_silent: false };
         let end = tokio::select! {
             biased;
             () = self.phases.closing.cancelled() => forced("the server is stopping, or the virtual host is moving to another node; reconnect"),
@@ -83,7 +83,7 @@ impl Serve for AmqpParts {
         tracing::debug!(peer = %origin.peer(), error = end.as_ref().map(ToString::to_string), "AMQP connection ended");
         if self.phases.closing.is_cancelled() {
             self.state.consumers().table().keep_leases();
-        } else if wire.is_reset && origin.is_forwarded() {
+        } else if origin.is_forwarded() && wire.has_lost_forwarder().await {
             // The forwarding node has stopped, which is not the client's failure.
             session.interrupt();
         }
@@ -167,6 +167,8 @@ struct Wire<R, W> {
     buffer: BytesMut,
     /// Whether the peer has reset the connection instead of closing it.
     is_reset: bool,
+    /// Whether the peer has missed its heartbeats.
+    is_silent: bool,
 }
 
 fn is_reset(result: &std::io::Result<usize>) -> bool {
@@ -243,10 +245,24 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 }
                 () = tokio::time::sleep_until(last_read + interval * MISSED_HEARTBEATS_MAX), if !interval.is_zero() => {
                     tracing::info!(connection = session.connection, "closing an AMQP connection that missed its heartbeats");
+                    self.is_silent = true;
                     return None;
                 }
             }
         }
+    }
+
+    /// Returns whether a forwarded connection has ended because of the forwarding node. A node that works
+    /// follows a close at once, even if its client is silent.
+    async fn has_lost_forwarder(&mut self) -> bool {
+        if !self.is_silent {
+            return self.is_reset;
+        }
+        let closed = async {
+            self.writer.shutdown().await?;
+            self.reader.read(&mut [0]).await
+        };
+        timeout(3 * AMQP_HALF_OPEN_MAX, closed).await.is_err()
     }
 
     fn prepare_buffer(&mut self, read_bytes: usize, may_read: bool) {

@@ -157,7 +157,16 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
             let (client, dir) =
                 (args.client.in_namespace(Some(record.name.clone())), namespaces::directory(staging, record));
             let copied = copy_from(&client, &dir).await;
-            all.push(copied.map_err(|error| explain(error, &record.name))?);
+            all.push(copied.map_err(|error| {
+                match error.text.contains(&windlass_core::namespace::no_namespace(&record.name).message) {
+                    // The copy of `default` still lists it, so the backup would not be complete without it.
+                    true => CliError::failure(format!(
+                        "namespace {} was deleted during the backup; repeat it",
+                        record.name
+                    )),
+                    false => explain(error, &record.name),
+                }
+            })?);
         }
     }
     destination.finish().map_err(refusal)?;
@@ -272,7 +281,9 @@ impl<'a> Source<'a> {
     ) -> Result<Source<'a>, CliError> {
         let address = &client.server;
         let Some(path) = from else {
-            let server = Server::connect(client).await?;
+            let mut client = client.clone();
+            client.retry_for = client.retry_for.min(limit);
+            let server = Server::connect(&client).await?;
             return Ok(Source::Server {
                 backup: within(limit, address, server.client().backup()).await?,
                 address,

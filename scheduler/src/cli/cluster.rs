@@ -155,6 +155,9 @@ fn table_by_shard(
 fn print(Status { view, names, maintenance }: &Status, out: Output) -> Result<(), CliError> {
     if out.json {
         let mut value = serde_json::json!(view);
+        for (index, shard) in view.shards.iter().enumerate() {
+            value["shards"][index]["has_figures"] = has_figures(shard, names).into();
+        }
         value["maintenance"] = serde_json::json!(maintenance);
         return out.json_value(&value);
     }
@@ -169,7 +172,8 @@ fn print(Status { view, names, maintenance }: &Status, out: Output) -> Result<()
         out.line(out.paint(31, &cell(trouble)))?;
     }
     out.line("")?;
-    table_by_shard(&SHARDS, view.shards.iter().map(|it| (it.shard, shard_row(view, it, now))), names, out)?;
+    let row = |shard: &ShardView| (shard.shard, shard_row(view, (shard, has_figures(shard, names)), now));
+    table_by_shard(&SHARDS, view.shards.iter().map(row), names, out)?;
     out.line("")?;
     out.table(&NODES, view.nodes.iter().map(|node| node_row(view, node)).collect())?;
     if !maintenance.is_empty() {
@@ -213,20 +217,26 @@ const NODES: [&str; 9] =
     ["NODE", "STATE", "EPOCH", "HEARTBEAT", "CLOCK", "DONE/S", "CONNECTIONS", "HTTP", "VERSION"];
 const MOVES: [&str; 5] = ["MOVED", "EPOCH", "FROM", "TO", "REASON"];
 
-fn shard_row(view: &ClusterView, shard: &ShardView, now: Timestamp) -> Vec<TableCell> {
+/// The server sends zeros for a shard whose figures it does not know.
+fn has_figures(shard: &ShardView, names: &[NamespaceView]) -> bool {
+    !names.iter().any(|it| it.shard == shard.shard && (it.is_unknown() || it.owner.is_none()))
+}
+
+fn shard_row(view: &ClusterView, (shard, has_figures): (&ShardView, bool), now: Timestamp) -> Vec<TableCell> {
     let owner = match &shard.owner {
         None => TableCell::coloured(31, "none"),
         Some(owner) if is_owned(view, shard) => cell(owner).into(),
         Some(owner) => TableCell::coloured(31, format!("{} (gone)", cell(owner))),
     };
+    let known = |figure: String| if has_figures { figure.into() } else { "?".into() };
     vec![
         owner,
         shard.epoch.to_string().into(),
         relative(shard.since, now).into(),
-        shard.queues.to_string().into(),
-        count(shard.ready).into(),
-        count(shard.running).into(),
-        format!("{:.1}", shard.rate).into(),
+        known(shard.queues.to_string()),
+        known(count(shard.ready)),
+        known(count(shard.running)),
+        known(format!("{:.1}", shard.rate)),
     ]
 }
 

@@ -298,7 +298,9 @@ fn list(all: &[NamespaceView], out: Output) -> Result<(), CliError> {
     let row = |view: &NamespaceView| -> Vec<TableCell> {
         let owner = view.owner.as_deref().unwrap_or("-");
         let owner = view.pin.as_ref().map_or_else(|| owner.to_owned(), |pin| format!("{owner} (pin: {pin})"));
-        let known = |figure: String| if view.is_unknown() { "?".into() } else { figure.into() };
+        let known = |figure: String| {
+            if view.is_unknown() || view.owner.is_none() { "?".into() } else { figure.into() }
+        };
         vec![
             view.name.as_str().into(),
             state(view),

@@ -300,7 +300,7 @@ impl Serve for RelayService {
             biased;
             // Poll the copying future first, so that bytes already received are still delivered. They may be
             // the last responses of an owner that is shutting down gracefully.
-            () = copy_bidirectional((reader, writer), owner.split(), received, load) => {}
+            () = copy_bidirectional((reader, writer), owner.split(), received, (self.config.protocol, load)) => {}
             () = self.closing.cancelled() => return,
             () = self.replaced(&target) => load.cut(),
         }

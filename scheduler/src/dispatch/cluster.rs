@@ -57,6 +57,9 @@ impl DispatcherParts {
 
     /// Drains a node, so that another node takes over its shards.
     pub(super) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<Response, ApiError> {
+        if let Some(trouble) = self.writer.store().trouble().filter(|_| !self.seats.is_alone()) {
+            return Err(ApiError::new(ErrorCode::Conflict, format!("no node can take over now: {trouble}")));
+        }
         let nodes = self.nodes(&self.seats.view()).await?;
         if let Some(wanted) = &node {
             let known = nodes.iter().find(|known| known.name == *wanted);

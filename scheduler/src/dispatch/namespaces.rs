@@ -20,6 +20,8 @@ use super::{Dispatcher, DispatcherParts, wrong_response};
 use crate::queue::stopping;
 use crate::workflows::Workflows;
 
+/// How long the end of a backup may stay in the buffers of a forwarding node, which a move would discard.
+const BACKUP_ARRIVAL_MS: u64 = 60_000;
 /// How long a request waits until a namespace is served or removed. The work continues after that.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval at which such a request checks the namespace.
@@ -64,7 +66,10 @@ impl Dispatcher {
     /// Returns whether a move would interrupt a backup, or make AMQP consumers get messages again.
     pub(crate) fn is_costly_to_move(&self) -> bool {
         self.parts.upgrade().is_some_and(|parts| {
-            parts.writer.backups().is_running() || parts.registry.consumers().table().has_unacknowledged()
+            let (backups, now) = (parts.writer.backups(), parts.clock.now().wall);
+            let is_arriving =
+                backups.last_completed_at().is_some_and(|at| now.since_ms(at) < BACKUP_ARRIVAL_MS);
+            backups.is_running() || is_arriving || parts.registry.consumers().table().has_unacknowledged()
         })
     }
 }

@@ -44,6 +44,7 @@ impl Table {
     /// Stores the beginning or end of a maintenance, and waits until this node has read it.
     pub(super) async fn store_maintenance(&self, name: &str, is_on: bool) -> Result<(), ApiError> {
         let watch = self.watch.get().ok_or_else(no_other_node)?;
+        let _turn = self.maintenance.lock().await;
         let mut views = watch.view();
         let is_possible = |view: &ClusterView| {
             find(view, name)

@@ -105,6 +105,8 @@ pub(super) struct TableParts {
     pub(super) tls: Option<Tls>,
     pub(super) clock: Clock,
     pub(super) restores: Restores,
+    /// Lets each maintenance see the previous one, so that concurrent requests cannot take all nodes.
+    pub(super) maintenance: tokio::sync::Mutex<()>,
     /// The settings of the main store.
     pub(super) store: StoreConfig,
 }
@@ -130,6 +132,7 @@ impl Table {
             tls,
             clock: config.clock.clone(),
             restores: Restores::default(),
+            maintenance: tokio::sync::Mutex::default(),
             store: config.store.clone(),
         }))
     }

@@ -3,7 +3,9 @@
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use rustix::process::Signal;
 use serde_json::json;
+use windlass_core::requests::Request;
 use windlass_tests::amqp::{Session, long, method, short, table};
 use windlass_tests::api::Api;
 use windlass_tests::clients::run;
@@ -143,6 +145,38 @@ async fn loss_of_a_forwarding_node_is_not_taken_for_a_failure_of_the_client() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn missed_heartbeats_count_against_a_client_only_if_its_forwarding_node_works() -> Result<()> {
+    let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
+    let owner = fleet.owner()?.0;
+    let other = if owner == "a" { "b" } else { "a" };
+    let (api, port) = (Api::new(fleet.nodes[&*owner].http), fleet.nodes[other].amqp.context("no AMQP port")?);
+    declare_queues(&mut Session::open(port, "/", "guest")?, &api)?;
+    let mut session = Session::with_heartbeat(port, ("/", "guest"), 1)?;
+    receive_messages(&mut session, false)?;
+    fleet.node(other).process().signal(Signal::STOP)?;
+    wait_for_messages(&api);
+    fleet.node(other).process().signal(Signal::CONT)?;
+    let mut session = Session::with_heartbeat(port, ("/", "guest"), 1)?;
+    receive_messages(&mut session, true)?;
+    api.until("/queues", |view| !view.to_string().contains("transient"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_of_concurrent_maintenances_is_refused() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b", "c"], &[])? else { return Ok(()) };
+    let owner = fleet.owner()?.0;
+    let (api, admin) =
+        (Api::new(fleet.nodes[&*owner].http), through(fleet.nodes[&*owner].native, "default").await?);
+    put(&admin, "shop", json!({})).await?;
+    let begin = |node: &str| admin.call(Request::SetMaintenance { node: node.to_owned(), is_on: true });
+    let _ = futures_util::future::join_all(["a", "b", "c"].map(begin)).await;
+    api.until("/maintenance", |names| names.as_array().is_some_and(|all| all.len() == 2));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn drained_node_is_not_ready_while_the_only_owner_is_dead() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     put(&through(fleet.nodes["a"].native, "default").await?, "shop", json!({})).await?;
@@ -165,6 +199,10 @@ async fn status_says_what_is_unknown_during_an_outage() -> Result<()> {
     fleet.postgres.kill()?;
     until("shop is unknown", TIMEOUT, async || views(&admin).await.is_ok_and(|all| all[1].is_unknown()))
         .await?;
+    let status = windlass(&fleet, "cluster status").unwrap_or_else(|error| error.to_string());
+    assert!(status.lines().any(|line| line.starts_with("shop") && line.contains('?')), "{status}");
+    let refusal = windlass(&fleet, "node drain a").unwrap_err().to_string();
+    assert!(refusal.contains("no node can take over"), "{refusal}");
     fleet.node("a").kill()?;
     let status = windlass(&fleet, "cluster status").unwrap_err().to_string();
     assert!(status.contains("are unknown") && status.contains("the owner a cannot be reached"), "{status}");

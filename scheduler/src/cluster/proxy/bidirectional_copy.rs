@@ -94,7 +94,7 @@ pub(super) async fn copy_bidirectional<R, W>(
     (reader, writer): (R, W),
     (from_owner, to_owner): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
     received: Bytes,
-    load: &PortTraffic,
+    (protocol, load): (super::Protocol, &PortTraffic),
 ) where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -104,18 +104,20 @@ pub(super) async fn copy_bidirectional<R, W>(
     let down = Direction { passed: &passed, total: &load.down_bytes, large: &load.large };
     let mut up = pin!(up.go(reader, to_owner, received));
     let mut down = pin!(down.go(from_owner, writer, Bytes::new()));
+    let after_owner =
+        if protocol == super::Protocol::Amqp { crate::listener::AMQP_HALF_OPEN_MAX } else { HALF_OPEN_MAX };
     // After an error in one direction, the remaining bytes in the other direction are still delivered.
     tokio::select! {
-        ended = &mut up => if ended.is_ok() { linger(down, &passed).await },
-        ended = &mut down => if ended.is_ok() { linger(up, &passed).await },
+        ended = &mut up => if ended.is_ok() { linger(down, &passed, HALF_OPEN_MAX).await },
+        ended = &mut down => if ended.is_ok() { linger(up, &passed, after_owner).await },
     }
 }
 
 /// After one direction has closed, waits for the other direction to finish, for as long as it keeps
 /// transferring data.
-async fn linger(mut rest: impl Future<Output = io::Result<()>> + Unpin, passed: &Cell<u64>) {
+async fn linger(mut rest: impl Future<Output = io::Result<()>> + Unpin, passed: &Cell<u64>, idle: Duration) {
     let mut before = passed.get();
-    while timeout(HALF_OPEN_MAX, &mut rest).await.is_err() {
+    while timeout(idle, &mut rest).await.is_err() {
         let now = passed.get();
         if now == before {
             return;

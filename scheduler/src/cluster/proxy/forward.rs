@@ -91,7 +91,7 @@ impl Traffic {
         tokio::select! {
             biased;
             // Copy first, so that the last responses of an owner that stops gracefully are still delivered.
-            () = copy_bidirectional(client, tokio::io::split(&mut owner), received, load) => {}
+            () = copy_bidirectional(client, tokio::io::split(&mut owner), received, (protocol, load)) => {}
             () = replaced => load.cut(),
         }
         set_reset_on_close(socket(&owner), protocol, false);
