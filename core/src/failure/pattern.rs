@@ -16,6 +16,8 @@ const BEFORE_VALUES: [&str; 3] = ["invalid literal", "could not convert", "Unexp
 const MESSAGE_KEYS: [&str; 4] = ["error", "message", "detail", "reason"];
 /// A port from this number on is probably that of a client, and differs for each connection.
 const CLIENT_PORT_MIN: u16 = 32_768;
+/// The maximum length of a code that is added to a pattern.
+const CODE_BYTES_MAX: usize = 32;
 /// Follows the cause in the traceback of `raise … from`.
 const PYTHON_CAUSE: &str = "The above exception was the direct cause";
 /// Replaces a word that contains a digit, `@` or a path separator.
@@ -38,7 +40,21 @@ pub(super) fn pattern(error: &str) -> String {
         above.rsplit_once(PYTHON_CAUSE).map(|(cause, _)| split_type(headline(cause)).0.trim_end_matches(':'));
     let cause =
         cause.filter(|name| !name.is_empty()).map(|name| format!(" (from {name})")).unwrap_or_default();
-    pattern.trim_end().chars().chain(cause.chars()).take(PATTERN_CHARS_MAX).collect()
+    let code =
+        nested_code(line, below).filter(|code| !pattern.contains(code)).map(|code| format!(" ({code})"));
+    let end = code.unwrap_or_default() + &cause;
+    let room = PATTERN_CHARS_MAX.saturating_sub(end.chars().count());
+    pattern.trim_end().chars().take(room).chain(end.chars()).take(PATTERN_CHARS_MAX).collect()
+}
+
+/// Returns a code that the pattern would hide, because it is quoted, in a tuple or on the next line: an errno
+/// of `requests`, a reply code of `smtplib` or a status of gRPC.
+fn nested_code<'a>(line: &'a str, below: &'a str) -> Option<&'a str> {
+    let word = |text: &'a str| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next();
+    let errno = || line.get(line.rfind("[Errno ")? + 1..)?.split(']').next();
+    let reply = || word(line.split_once("SMTP")?.1.split_once('(')?.1).filter(|it| it.parse::<u16>().is_ok());
+    let status = || word(below.split_once("status = StatusCode.")?.1);
+    errno().or_else(reply).or_else(status).filter(|code| code.len() <= CODE_BYTES_MAX)
 }
 
 fn of_line(line: &str) -> String {

@@ -9,6 +9,10 @@ use windlass_core::text::is_blank;
 use super::records::{Record, Records};
 use crate::cli::output;
 
+/// The usual functions of an aggregation in pandas.
+const AGGREGATES: [&str; 12] =
+    ["sum", "count", "size", "mean", "median", "min", "max", "std", "var", "first", "last", "nunique"];
+
 /// The delimiters that are recognised without `--delimiter`.
 pub(super) const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 /// The delimiter of a table with one column. Decoded text never contains this byte.
@@ -120,7 +124,10 @@ impl Sample {
     /// Whether the next row has no index although later ones do, as for pandas' columns with several levels.
     fn has_second_header(&self, header: usize) -> bool {
         let [second, later @ ..] = &self.rows[header + 1..] else { return false };
+        // After `reset_index()`, pandas names the first column, so only the functions show the second row.
+        let is_aggregate = |value: &str| AGGREGATES.contains(&value);
         second.cells[0].is_empty()
+            && (self.rows[header].cells[0].is_empty() || second.values().all(is_aggregate))
             && !second.values().any(is_like_data)
             && later.iter().any(|row| !row.cells[0].is_empty())
     }
@@ -163,7 +170,7 @@ impl Sample {
                 next.line
             ));
         }
-        if header.cells[0].is_empty() && self.has_second_header(index) {
+        if self.has_second_header(index) {
             return Err(format!(
                 "line {line} and the next one both seem to name the columns; write a single header row, or pass \
                  --header-line {line} and --from-line with the first line of the data"

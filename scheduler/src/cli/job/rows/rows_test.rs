@@ -85,6 +85,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
         (b",index,level_0\n0,a,b\n", "line 2 has \"0\" in column 1"),
         (b"id,price\n1,2,50\n", "col.names = NA"),
+        (b"email,amt,name\n,sum,count\na@example.org,1,3\n", "both seem to name the columns"),
         (b",n,m\n,sum,max\nc,,\na,1,3\n", "both seem to name the columns"),
         (b"\"name\" \"at\"\n\"Ada\" 2026-01-02 03:04:05\n", "in column 3, which has no name"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
