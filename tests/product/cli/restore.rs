@@ -98,3 +98,18 @@ fn listed_jobs_are_enqueued_once_with_their_options() {
         json!(["scheduled", 3])
     );
 }
+
+#[test]
+fn copy_can_be_restored_with_paused_queues_and_schedules() {
+    let server = server_with_shop();
+    let backup = server.dir.path().join("all").display().to_string();
+    with(&server, "", "schedule add daily --kind report --every 1d --namespace shop").ok();
+    with(&server, "", &format!("backup {backup}")).ok();
+    for (name, flag) in [("active", ""), ("inert", " --paused")] {
+        with(&server, "", &format!("namespace restore {name} {backup} --from shop{flag}")).ok();
+        for noun in ["queue", "schedule"] {
+            let list = with(&server, "", &format!("--json {noun} list --namespace {name}")).ok().json();
+            assert_eq!(list[0]["paused"], !flag.is_empty(), "{list}");
+        }
+    }
+}

@@ -4,15 +4,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde_json::json;
 use tokio::sync::mpsc;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
+use windlass_core::queue::QueueRecord;
 use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec, Usage};
+use windlass_core::schedule::{decode_schedule, encode_schedule};
 use windlass_core::store::keys::region;
 use windlass_core::store::{ReadError, Store};
 use windlass_core::text;
+use windlass_core::time::Timestamp;
 
 use super::Quotas;
 use crate::cli::connect::Server;
@@ -48,6 +52,9 @@ pub(crate) struct RestoreArgs {
     /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
+    /// Pause all queues and schedules, for a copy that is only inspected
+    #[arg(long)]
+    paused: bool,
     #[command(flatten)]
     quotas: Quotas,
 }
@@ -122,10 +129,34 @@ impl Source {
     }
 }
 
+/// How the records of the backup are changed.
+#[derive(Clone, Copy)]
+struct Changes {
+    omitted_regions: &'static [u8],
+    /// The time at which all queues and schedules are paused.
+    paused_at: Option<Timestamp>,
+}
+
+/// Returns the record of a queue or schedule as paused, or `None` for any other record.
+fn paused(key: &[u8], value: &[u8], now: Timestamp) -> Option<Bytes> {
+    match *key.first()? {
+        region::QUEUE => {
+            let record = QueueRecord::from_bytes(value).ok()?;
+            Some(QueueRecord { paused_at: record.paused_at.or(Some(now)), ..record }.to_bytes())
+        }
+        region::SCHEDULE => {
+            let mut record = decode_schedule(value).ok()?;
+            record.paused_at.get_or_insert(now);
+            Some(encode_schedule(&record))
+        }
+        _ => None,
+    }
+}
+
 /// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
 fn read_parts(
     store: &dyn Store,
-    omitted_regions: &[u8],
+    Changes { omitted_regions, paused_at }: Changes,
     parts: &mpsc::Sender<RestoreRecords>,
 ) -> Result<(), ReadError> {
     let (mut part, mut size) = (RestoreRecords::default(), 0);
@@ -133,6 +164,7 @@ fn read_parts(
         if !is_restored(key) || key.first().is_some_and(|it| omitted_regions.contains(it)) {
             return true;
         }
+        let value = paused_at.and_then(|now| paused(key, &value, now)).unwrap_or(value);
         size += key.len() + value.len();
         part.0.push((key.to_vec(), value.to_vec()));
         if size < BACKUP_PART_BYTES_MAX {
@@ -150,11 +182,11 @@ fn read_parts(
 async fn upload(
     server: &Server,
     id: NamespaceId,
-    (store, omitted_regions): (Arc<dyn Store>, &'static [u8]),
+    (store, changes): (Arc<dyn Store>, Changes),
     out: Output,
 ) -> Result<(u64, u64), CliError> {
     let (sender, mut parts) = mpsc::channel(1);
-    let reading = tokio::task::spawn_blocking(move || read_parts(&*store, omitted_regions, &sender));
+    let reading = tokio::task::spawn_blocking(move || read_parts(&*store, changes, &sender));
     let (bar, mut records, mut size) = (out.bar(None, "{spinner} {bytes} [{elapsed}]"), 0, 0);
     while let Some(part) = parts.recv().await {
         records += part.0.len() as u64;
@@ -214,9 +246,10 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         _ if keeps_tokens => &[],
         _ => &[region::TOKEN],
     };
+    let changes = Changes { omitted_regions, paused_at: args.paused.then(value::now) };
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
-        uploaded = upload(server, id, (Arc::clone(&source.store), omitted_regions), out) => uploaded,
+        uploaded = upload(server, id, (Arc::clone(&source.store), changes), out) => uploaded,
         _ = signals.next() => Err(CliError::failure("interrupted; the server removes the incomplete copy")),
     };
     if uploaded.is_err() {
@@ -239,8 +272,9 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
             "windlass: the backup is from an older version and does not name its namespace, so its tokens and quotas were left out",
         ),
         Some(original) if !keeps_tokens => output::note(format!(
-            "windlass: the tokens of {} were left out; its schedules fire in {name} too",
-            original.name
+            "windlass: the tokens of {} were left out{}",
+            original.name,
+            if args.paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
         )),
         Some(_) => {}
     }
