@@ -18,13 +18,16 @@ use windlass_core::requests::json::syntax;
 use windlass_core::{limits, text};
 
 use crate::Dashboard;
-use crate::api::{queues, read_body};
+use crate::api::{percent_decode, queues, read_body};
 use crate::layout::{self, pairs};
 use crate::problem::Problem;
 
 /// The maximum size of a form in bytes. Percent-encoding could triple the size of a payload, but typed text
 /// needs far less.
 const FORM_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + 256 * 1024;
+
+/// The end of the name of a [hidden field](crate::ui::hidden) whose value is percent-encoded.
+pub(crate) const ENCODED_SUFFIX: &str = ":encoded";
 
 /// The fields of a form, in order.
 pub(crate) struct Fields(Vec<(String, String)>);
@@ -50,7 +53,13 @@ impl Fields {
         if let Some(name) = layout::broken_pair(text) {
             return Err(Problem::malformed(format!("the field {name} is not UTF-8")));
         }
-        Ok(Fields(pairs(text).collect()))
+        let decoded = |(name, value): (String, String)| match name.strip_suffix(ENCODED_SUFFIX) {
+            Some(name) => percent_decode(&value)
+                .map(|value| (name.to_owned(), value))
+                .ok_or_else(|| Problem::malformed(format!("the field {name:.100} is not UTF-8"))),
+            None => Ok((name, value)),
+        };
+        pairs(text).map(decoded).collect::<Result<_, _>>().map(Fields)
     }
 
     /// Creates the initial values of a form.

@@ -290,7 +290,7 @@ impl Ask {
         Ask {
             question: lang.fill(&format!("ask.{key}"), values),
             yes: lang.fill(&format!("yes.{key}"), values),
-            is_loss: key.contains("delete") || key.contains("purge"),
+            is_loss: ["delete", "purge", "cancel_job"].iter().any(|word| key.contains(word)),
         }
     }
 
@@ -306,6 +306,16 @@ impl Ask {
         let loss = if self.is_loss { " data-loss" } else { "" };
         format!(" data-ask=\"{}\" data-yes=\"{}\"{loss}", esc(&question), esc(&yes))
     }
+}
+
+/// Renders a hidden field. Browsers change NUL and line breaks in a value, so such a value is
+/// percent-encoded, and the field's name says so.
+pub(crate) fn hidden(name: &str, value: &str) -> Html {
+    let (suffix, value) = match value.contains(char::is_control) {
+        true => (crate::forms::ENCODED_SUFFIX, crate::format::encode(value)),
+        false => ("", esc(value)),
+    };
+    Html(format!("<input type=\"hidden\" name=\"{}{suffix}\" value=\"{value}\">", esc(name)))
 }
 
 /// A button that is rendered as a form, so that it also works without scripts.
@@ -334,15 +344,12 @@ impl Button<'_> {
         if shell.read_only {
             return Html(String::new());
         }
-        let hidden = |name: &str, value: &str| {
-            format!("<input type=\"hidden\" name=\"{}\" value=\"{}\">", esc(name), esc(value))
-        };
-        let mut fields = hidden("do", self.action);
+        let mut fields = hidden("do", self.action).0;
         for (name, value) in self.fields {
-            fields.push_str(&hidden(name, value));
+            fields.push_str(&hidden(name, value).0);
         }
         let back = if self.back.is_empty() { &shell.here } else { self.back };
-        fields.push_str(&hidden("back", back));
+        fields.push_str(&hidden("back", back).0);
         let ask = self.confirm.as_ref().map_or(String::new(), Ask::attributes);
         let text = esc(self.text);
         let (class, label, body) = if self.slim {

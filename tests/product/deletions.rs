@@ -147,3 +147,27 @@ fn bulk_deletion_says_that_it_cancels_workflows() {
         &["cancels the workflow of 1 job"],
     );
 }
+
+#[test]
+fn end_of_a_parent_counts_the_workflow_of_its_children() {
+    let site = Site::new();
+    let (parent, _) = crate::workflows::parents::suspended_parent(&site, "success");
+    let id = parent.job["id"].as_str().unwrap();
+    for action in ["job:delete", "job:cancel"] {
+        assert_eq!(details(&site, &format!("do={action}&queue=default&id={id}")), "This cancels 1 workflow.");
+    }
+    site.ok("POST /bulk", &json!({"act": "delete", "filter": "kind:parent", "dry_run": true}));
+    site.until("/bulk/1", |view| view["state"] == "done");
+    assert_mentions(&http::get(site.server.http, "/bulk/1").expect("a page").1, &["any children that 1 job"]);
+}
+
+#[test]
+fn purge_counts_the_children_that_its_jobs_have_in_other_queues() {
+    let site = Site::new();
+    let parent = site.running_job("parent", json!({}));
+    let body = crate::workflows::parents::children(&parent, "success");
+    let name = windlass_tests::api::text(&site.ok("POST /workflows", &body)["id"]).to_owned();
+    site.ok(&format!("POST /workflows/{name}/nodes/jobs/jobs"), &json!([{"kind": "k", "queue": "photos"}]));
+    parent.wait("thumbs", None);
+    assert_mentions(&details(&site, "do=queue:purge&queue=default"), &["This cancels 1 workflow."]);
+}

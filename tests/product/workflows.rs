@@ -8,7 +8,7 @@ mod descendants;
 mod failures;
 mod features;
 mod graphs;
-mod parents;
+pub(crate) mod parents;
 mod progress;
 mod races;
 mod signals;

@@ -21,7 +21,7 @@ impl Queue {
     /// Returns the counts and settings of the queue. The caller fills in the rates and the number of workers.
     #[must_use]
     pub fn snapshot(&self, now: Now) -> QueueView {
-        let mut counts = self.ended.finished.counts.clone();
+        let mut counts = self.ended.finished.counts().clone();
         counts.entry(JobState::Succeeded).or_default();
         for (state, kept) in self.ended.kept.by_state() {
             *counts.entry(*state).or_default() += kept;
@@ -50,6 +50,12 @@ impl Queue {
             workers: 0,
             finished_max: self.record.finished_max,
         }
+    }
+
+    /// Whether any job has steps or signals.
+    #[must_use]
+    pub fn has_steps(&self) -> bool {
+        self.steps.sizes.bytes() > 0
     }
 
     /// Whether this lease is still active. A lease can end while its delivery waits for a commit, and the job

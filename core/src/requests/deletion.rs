@@ -29,12 +29,12 @@ pub enum Deletion {
     },
     /// [`Request::ChangeRetention`].
     Retention(Box<RetentionChange>),
-    /// [`JobAct::Delete`] for each of these jobs.
+    /// [`JobAct::Delete`] or [`JobAct::Cancel`] for each of these jobs.
     Jobs(Vec<JobId>),
 }
 
 impl Deletion {
-    /// Returns the queue and the deletion of a request, if it deletes jobs of a queue that it names.
+    /// Returns the queue and the deletion of a request, if it deletes or cancels jobs of a queue that it names.
     #[must_use]
     pub fn of(request: &Request) -> Option<(&QueueName, Deletion)> {
         Some(match request {
@@ -42,7 +42,9 @@ impl Deletion {
             Request::PurgeQueue { queue, all } => (queue, Deletion::Purge { all: *all }),
             Request::DeleteDead { queue, kind } => (queue, Deletion::Dead { kind: kind.clone() }),
             Request::ChangeRetention { queue, change } => (queue, Deletion::Retention(change.clone())),
-            Request::JobOf { queue, id, act: JobAct::Delete } => (queue, Deletion::Jobs(vec![*id])),
+            Request::JobOf { queue, id, act: JobAct::Delete | JobAct::Cancel } => {
+                (queue, Deletion::Jobs(vec![*id]))
+            }
             _ => return None,
         })
     }
@@ -64,7 +66,7 @@ pub struct DeletionCount {
     pub dead: u64,
     /// The succeeded, cancelled and expired jobs that are stored on disk.
     pub stored: u64,
-    /// The unfinished workflows in which a job would count as cancelled.
+    /// The unfinished workflows in which a job would count as cancelled, or which a job has started.
     pub workflows: u64,
     /// Whether the numbers may be higher, because the queue has too many jobs to look at all.
     pub is_partial: bool,

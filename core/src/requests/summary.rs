@@ -26,8 +26,18 @@ impl SummaryQuery {
     /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
     #[must_use]
     pub fn needed_by_workflows(filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+        SummaryQuery::unfinished_with(crate::job::WORKFLOW, filter, act)
+    }
+
+    /// Returns the query for the jobs of `filter` that `act` takes and that may have started children.
+    #[must_use]
+    pub fn with_steps(filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+        SummaryQuery::unfinished_with(crate::job::STEPS, filter, act)
+    }
+
+    fn unfinished_with(header: &str, filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
         let dead = if act.touches(crate::job::JobState::Dead) { "" } else { ",dead" };
-        let filter = format!("{filter} header.windlass-workflow:* -state:succeeded,cancelled,expired{dead}");
+        let filter = format!("{filter} header.{header}:* -state:succeeded,cancelled,expired{dead}");
         Box::new(SummaryQuery { filter, ..SummaryQuery::default() })
     }
 }

@@ -297,10 +297,10 @@ pub enum LiveChildren {
 /// Looks for children that keep a woken job from beginning its compensation.
 pub fn live_children(
     store: &(impl Reads + ?Sized),
-    (queue, job, enqueued_at): (&QueueName, JobId, Timestamp),
+    parent: (&QueueName, JobId, Timestamp),
 ) -> Result<LiveChildren, ReadError> {
     let mut found = LiveChildren::None;
-    for id in ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))? {
+    for id in children(store, parent)? {
         let Some(child) = by_id(store, id)? else { continue };
         match child.extension.end_signal {
             Some(ParentSignal::Held) => return Ok(LiveChildren::Ending(id)),
@@ -311,15 +311,23 @@ pub fn live_children(
     Ok(found)
 }
 
+/// Returns the ids of the workflows that a job has started.
+pub fn children(
+    store: &(impl Reads + ?Sized),
+    (queue, job, enqueued_at): (&QueueName, JobId, Timestamp),
+) -> Result<Vec<WorkflowId>, ReadError> {
+    ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))
+}
+
 /// Returns the workflows that a job has started in the turns of a loop. The libraries name their waits
 /// `NAME@LOOP:TURN`.
 pub fn children_in_loop(
     store: &(impl Reads + ?Sized),
-    (queue, job, enqueued_at): (&QueueName, JobId, Timestamp),
+    parent: (&QueueName, JobId, Timestamp),
     name: &str,
 ) -> Result<Vec<Workflow>, ReadError> {
     let (mark, mut found) = (format!("@{name}:"), Vec::new());
-    for id in ids_named(store, &keys::name(&children_prefix(queue, job, enqueued_at)))? {
+    for id in children(store, parent)? {
         found.extend(
             by_id(store, id)?.filter(|it| it.parent().is_some_and(|parent| parent.step.contains(&mark))),
         );

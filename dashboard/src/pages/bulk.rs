@@ -81,6 +81,8 @@ pub(crate) struct Page {
     died_since: Option<(u64, String)>,
     /// Before the confirmation: the number of matching jobs whose workflows would be cancelled.
     of_workflows: u64,
+    /// The number of jobs that may have started children.
+    with_steps: u64,
 }
 
 super::fragments!(Page:
@@ -178,6 +180,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
         sample: Vec::new(),
         died_since: None,
         of_workflows: 0,
+        with_steps: 0,
     };
     page.died_since = died_since(dashboard, &page.op.view).await;
     if page.is_counted() {
@@ -188,10 +191,13 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
         let touched = found.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();
         if act != BulkAct::Retry {
-            let mut query = SummaryQuery::needed_by_workflows(&page.op.view.filter, page.op.view.act);
-            query.within_ms = within_ms;
-            let counts = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(query)).await?.counts;
-            page.of_workflows = counts.values().sum();
+            let count = async |mut query: Box<SummaryQuery>| {
+                query.within_ms = within_ms;
+                let summary = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(query)).await;
+                summary.map(|it| it.counts.values().sum())
+            };
+            page.of_workflows = count(SummaryQuery::needed_by_workflows(&page.op.view.filter, act)).await?;
+            page.with_steps = count(SummaryQuery::with_steps(&page.op.view.filter, act)).await?;
         }
     }
     Ok(page)

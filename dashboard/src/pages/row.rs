@@ -1,9 +1,13 @@
 //! Renders a job as a table row, with its state, error and available actions.
 
+use std::borrow::Cow;
+
 use windlass_core::attempt_log::without_log;
 use windlass_core::failure::headline;
 use windlass_core::job::{AttemptOutcome, JobState, OnCancel, amqp};
+use windlass_core::quantity::instant;
 use windlass_core::requests::{AttemptView, JobView};
+use windlass_core::time::Timestamp;
 
 use crate::format::encode;
 use crate::layout::PageLayout;
@@ -141,13 +145,28 @@ pub(crate) fn celery_call(view: &JobView) -> Option<String> {
 /// Whether the job is a Celery task that an AMQP consumer has acknowledged. Celery does so before it runs the
 /// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
 pub(crate) fn is_only_acknowledged(view: &JobView) -> bool {
+    view.state == JobState::Succeeded && celery_headers(view).is_some()
+}
+
+/// Returns the headers of a job if it is a Celery task.
+fn celery_headers(view: &JobView) -> Option<Cow<'_, [(String, String)]>> {
     let headers = view.readable_headers();
     let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
-    view.state == JobState::Succeeded && [amqp::PROPERTIES, "task", "id"].into_iter().all(has)
+    [amqp::PROPERTIES, "task", "id"].into_iter().all(has).then_some(headers)
+}
+
+/// Whether the job is a Celery task that its worker holds until its `eta`.
+fn waits_in_worker(view: &JobView, now: Timestamp) -> bool {
+    let is_ahead = |eta: &str| instant(eta).or_else(|_| instant(&format!("{eta}Z"))).is_ok_and(|at| at > now);
+    view.state == JobState::Running
+        && celery_headers(view).is_some_and(|all| all.iter().any(|(name, it)| name == "eta" && is_ahead(it)))
 }
 
 /// The job's state as a label.
 pub(crate) fn state_label(shell: &PageLayout, view: &JobView) -> Html {
+    if waits_in_worker(view, shell.now) {
+        return ui::label("scheduled", shell.lang.t("state.in_worker"));
+    }
     if is_only_acknowledged(view) {
         return ui::label("acknowledged", shell.lang.t("state.acknowledged"));
     }

@@ -165,14 +165,18 @@ pub(super) async fn act(
 }
 
 async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
-    let request =
-        Request::SummarizeJobs(windlass_core::requests::SummaryQuery::needed_by_workflows(filter, act));
-    // Older servers cannot count them.
-    let Ok(summary) = server.get::<Box<windlass_core::requests::JobSummary>>(request).await else { return };
-    let (jobs, at_least) =
-        (summary.counts.values().sum(), if summary.scan.complete { "" } else { "at least " });
-    if jobs > 0 {
-        output::note(format!("this cancels the workflows of {at_least}{}", output::jobs(jobs)));
+    use windlass_core::requests::{JobSummary, SummaryQuery};
+    for (query, effect) in [
+        (SummaryQuery::needed_by_workflows(filter, act), "the workflows of"),
+        (SummaryQuery::with_steps(filter, act), "any children that were started by"),
+    ] {
+        // Older servers cannot count them.
+        let Ok(summary) = server.get::<Box<JobSummary>>(Request::SummarizeJobs(query)).await else { return };
+        let (jobs, at_least) =
+            (summary.counts.values().sum(), if summary.scan.complete { "" } else { "at least " });
+        if jobs > 0 {
+            output::note(format!("this cancels {effect} {at_least}{}", output::jobs(jobs)));
+        }
     }
 }
 

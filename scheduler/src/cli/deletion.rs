@@ -29,12 +29,22 @@ pub(super) fn describe(counted: &DeletionCount) -> String {
         parts.iter().filter(|it| it.0 > 0).map(|(n, what)| format!("{} {what}", count(*n))).collect();
     let parts = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
     let workflows = match counted.workflows {
+        0 if counted.is_partial => ", and may cancel workflows".to_owned(),
         0 => String::new(),
-        1 => " and cancels 1 workflow".to_owned(),
-        many => format!(" and cancels {} workflows", count(many)),
+        _ => format!(" and {}", cancelled_workflows(counted)),
     };
     let at_least = if counted.is_partial { "at least " } else { "" };
     format!("this deletes {at_least}{}{parts}{workflows}", jobs(counted.jobs()))
+}
+
+/// Returns a text such as `cancels 2 workflows`.
+pub(super) fn cancelled_workflows(counted: &DeletionCount) -> String {
+    let at_least = if counted.is_partial { "at least " } else { "" };
+    format!(
+        "cancels {at_least}{} workflow{}",
+        count(counted.workflows),
+        if counted.workflows == 1 { "" } else { "s" }
+    )
 }
 
 /// Checks that a request would not delete much more than the user has just agreed to.

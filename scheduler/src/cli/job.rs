@@ -101,6 +101,9 @@ pub(crate) struct IdsArgs {
     queue: Option<QueueName>,
     #[command(flatten)]
     key: by_key::KeyFlags,
+    /// Do not ask on a terminal if this cancels a workflow
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -176,12 +179,15 @@ async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) ->
 
 async fn cancel(
     server: &Server,
-    IdsArgs { ids, queue, key }: IdsArgs,
+    IdsArgs { ids, queue, key, yes }: IdsArgs,
     request: fn(JobId, Option<QueueName>) -> Request,
     out: Output,
 ) -> Result<(), CliError> {
     let (first, queue) = key.select(server, ids.first().copied(), queue).await?;
     let ids = if ids.is_empty() { vec![first] } else { ids };
+    if !yes && !actions::may_cancel_workflows(server, &ids, queue.as_ref()).await? {
+        return Ok(());
+    }
     actions::each(server, &ids, |id| request(id, queue.clone()), out).await
 }
 

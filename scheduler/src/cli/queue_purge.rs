@@ -43,7 +43,7 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
     let request = Request::PurgeQueue { queue: queue.clone(), all };
     if !yes {
         let counted = deletion::count_for(&server, &request).await?;
-        let more = counted.filter(|it| it.jobs() > before || it.workflows > 0);
+        let more = counted.filter(|it| it.jobs() > before || it.workflows > 0 || it.is_partial);
         let more = more.map(|it| format!("; {}", deletion::describe(&it))).unwrap_or_default();
         if !may_delete(&format!("queue {queue} has {} waiting{more}", jobs(before)), what)? {
             note(format!("queue {queue} was not purged"));

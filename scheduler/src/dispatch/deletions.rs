@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobState, Membership};
+use windlass_core::job::{JobState, Membership, steps_in};
 use windlass_core::limits::PAGE_MAX;
 use windlass_core::queue::Queue;
 use windlass_core::queue::read::load;
 use windlass_core::requests::{
     ApiError, Deletion, DeletionCount, ErrorCode, JobQuery, JobView, RetentionChange,
 };
-use windlass_core::time::Now;
+use windlass_core::time::{Now, Timestamp};
 use windlass_core::workflow::read;
 
 use super::DispatcherParts;
@@ -30,6 +30,8 @@ struct Counter<'a> {
     queue: &'a QueueName,
     count: DeletionCount,
     workflows: BTreeSet<WorkflowId>,
+    /// The jobs that may have started workflows, which end with them.
+    parents: Vec<(JobId, Timestamp)>,
 }
 
 /// Returns the jobs of each state that a deletion of all of them removes.
@@ -52,8 +54,13 @@ impl DispatcherParts {
         deletion: Deletion,
     ) -> Result<DeletionCount, ApiError> {
         let queue = self.queue(name)?;
-        let mut counter =
-            Counter { parts: self, queue: name, count: DeletionCount::default(), workflows: BTreeSet::new() };
+        let mut counter = Counter {
+            parts: self,
+            queue: name,
+            count: DeletionCount::default(),
+            workflows: BTreeSet::new(),
+            parents: Vec::new(),
+        };
         match deletion {
             Deletion::Queue => {
                 counter.all(&queue, |_| true).await?;
@@ -73,6 +80,7 @@ impl DispatcherParts {
             Deletion::Jobs(ids) => counter.jobs(&queue, ids).await?,
             _ => return Err(ApiError::new(ErrorCode::Unsupported, "this deletion cannot be counted")),
         }
+        counter.note_children().await?;
         for id in counter.workflows {
             counter.count.workflows +=
                 u64::from(self.workflows().get(id).await?.is_some_and(|it| it.is_unfinished()));
@@ -87,13 +95,25 @@ impl Counter<'_> {
         Ok(self.parts.workflows().read(move |store| read::using(store, &name)).await?.map(|it| it.id()))
     }
 
+    async fn note_children(&mut self) -> Result<(), ApiError> {
+        let (queue, parents) = (self.queue.clone(), std::mem::take(&mut self.parents));
+        let workflows = self.parts.workflows();
+        let children = workflows.read(move |store| {
+            let of_parent = |(id, enqueued_at)| read::children(store, (&queue, id, enqueued_at));
+            parents.into_iter().map(of_parent).collect::<Result<Vec<_>, _>>()
+        });
+        children.await?.into_iter().flatten().for_each(|id| self.add_workflow(id));
+        Ok(())
+    }
+
     /// Counts all jobs in the states that are deleted.
     async fn all(
         &mut self,
         queue: &QueueHandle,
         is_deleted: impl Fn(JobState) -> bool,
     ) -> Result<(), ApiError> {
-        let has_workflows = self.using_workflow().await?.is_some();
+        let has_workflows =
+            self.using_workflow().await?.is_some() || queue.read(|it, _| it.has_steps()).await?;
         for (state, jobs) in queue.read(totals).await?.into_iter().filter(|it| it.1 > 0 && is_deleted(it.0)) {
             self.count.add_jobs(state, jobs);
             if has_workflows && state != JobState::Succeeded {
@@ -167,11 +187,23 @@ impl Counter<'_> {
     }
 
     fn note_workflow(&mut self, job: &JobView) {
-        let may_run = !job.state.is_final() || job.state == JobState::Dead;
-        match Membership::of(&job.headers).filter(|_| may_run) {
-            Some(of) if self.workflows.len() < WORKFLOWS_MAX => _ = self.workflows.insert(of.workflow),
+        if job.state.is_final() && job.state != JobState::Dead {
+            return;
+        }
+        if let Some(of) = Membership::of(&job.headers) {
+            self.add_workflow(of.workflow);
+        }
+        match steps_in(&job.headers) {
+            Some(_) if self.parents.len() < WORKFLOWS_MAX => self.parents.push((job.id, job.enqueued_at)),
             Some(_) => self.count.is_partial = true,
             None => {}
+        }
+    }
+
+    fn add_workflow(&mut self, id: WorkflowId) {
+        match self.workflows.len() < WORKFLOWS_MAX {
+            true => _ = self.workflows.insert(id),
+            false => self.count.is_partial = true,
         }
     }
 }

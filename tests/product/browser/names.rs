@@ -172,6 +172,19 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
     site.stop().await
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_with_a_nul_or_line_break_in_its_name_can_be_paused() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = site_with(&["a\0b", "a\nb"]).await?;
+    for path in ["/queues/a%00b", "/queues/a%0Ab"] {
+        browser.goto(&site.page(path)).await?;
+        browser.click("#queue-head form.act button").await?;
+        browser.until("document.querySelector('#queue-head').innerText.includes('Paused')").await?;
+    }
+    browser.close().await?;
+    site.stop().await
+}
+
 /// Users' scripts paste a lease token into JSON, and a cursor into a URL or a command line, without escaping
 /// either.
 #[tokio::test(flavor = "multi_thread")]

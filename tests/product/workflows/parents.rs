@@ -5,14 +5,14 @@ use windlass_tests::api::{Leased, text};
 
 use super::{Site, assert_mentions, counts};
 
-pub(super) fn children(parent: &Leased, on: &str) -> Value {
+pub(crate) fn children(parent: &Leased, on: &str) -> Value {
     let parent =
         parent.with_lease(json!({"job": parent.job["id"], "step": "thumbs", "node": "jobs", "on": on}));
     json!({"parent": parent, "nodes": {"jobs": {"batch": {"results": true}}}})
 }
 
 /// Runs a job until it waits for two children. Returns the job and the name of their workflow.
-pub(super) fn suspended_parent(site: &Site, on: &str) -> (Leased, String) {
+pub(crate) fn suspended_parent(site: &Site, on: &str) -> (Leased, String) {
     let parent = site.running_job("parent", json!({}));
     let name = text(&site.ok("POST /workflows", &children(&parent, on))["id"]).to_owned();
     site.add(&name, "jobs", 0..2);

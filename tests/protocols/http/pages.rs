@@ -114,6 +114,21 @@ fn celery_task_is_shown_as_acknowledged_and_can_be_found_by_its_task_id() {
 }
 
 #[test]
+fn celery_task_that_its_worker_holds_until_its_eta_is_not_shown_as_running() {
+    let site = Site::open();
+    let shown =
+        ["2999-01-01T00:00:00.5+00:00", "2999-01-01T00:00:00", "2001-01-01T00:00:00+00:00"].map(|eta| {
+            let table =
+                amqp::FieldTableBuilder::default().text("task", "t").text("id", "1").text("eta", eta).build();
+            let properties = base64(&amqp::with_headers(&[0, 0], &table, &[]));
+            let task = site.enqueue(json!({"kind": "t", "headers": {amqp::PROPERTIES: properties}}));
+            site.take(now());
+            site.page(&format!("/jobs/{task}")).contains("Not due yet")
+        });
+    assert_eq!(shown, [true, true, false]);
+}
+
+#[test]
 fn queue_page_shows_its_subscriptions_and_settings() {
     let site = Site::open();
     let topics = json!({"topics": ["orders.*.created"], "filter": "tag:vip", "expires_ms": 7_200_000});

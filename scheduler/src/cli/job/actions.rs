@@ -69,7 +69,7 @@ pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Resu
 /// Runs `windlass job delete`.
 pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Result<(), CliError> {
     let Some(queue) = args.queue.as_ref().filter(|_| args.dead) else {
-        if !args.yes && std::io::stdin().is_terminal() && !may_cancel_workflows(server, &args).await? {
+        if !args.yes && !may_cancel_workflows(server, &args.ids, args.queue.as_ref()).await? {
             return Ok(());
         }
         return each(server, &args.ids, |id| JobAct::Delete.on(id, args.queue.clone()), out).await;
@@ -92,15 +92,20 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         .await
 }
 
-/// Asks for each job whose deletion would cancel a workflow.
-async fn may_cancel_workflows(server: &Server, args: &ManyArgs) -> Result<bool, CliError> {
-    for id in &args.ids {
-        // The deletion itself reports a job that cannot be found.
-        let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(*id, args.queue.clone())).await else {
-            continue;
-        };
-        let request = JobAct::Delete.on(*id, Some(job.queue));
-        if !deletion::may_go_on(server, &request, |it| it.workflows > 0).await? {
+/// Asks on a terminal for each job whose end would cancel a workflow.
+pub(super) async fn may_cancel_workflows(
+    server: &Server,
+    ids: &[JobId],
+    queue: Option<&QueueName>,
+) -> Result<bool, CliError> {
+    for id in ids.iter().filter(|_| std::io::stdin().is_terminal()) {
+        // The action itself reports a job that cannot be found. A producer may cancel, but not count.
+        let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(*id, queue.cloned())).await else { continue };
+        let counted = deletion::count_for(server, &JobAct::Delete.on(*id, Some(job.queue))).await;
+        let Some(counted) = counted.ok().flatten().filter(|it| it.workflows > 0) else { continue };
+        let effect = deletion::cancelled_workflows(&counted);
+        if !output::confirmed(format!("the end of job {id} {effect}, which cannot be undone; go on?"))? {
+            output::note("nothing was changed");
             return Ok(false);
         }
     }
