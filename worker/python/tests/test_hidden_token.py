@@ -3,8 +3,6 @@
 import copy
 import pickle
 
-import pytest
-
 from windlass_queue import Windlass
 
 TOKEN = "a-secret-admin-token-0123456789abcdef"
@@ -32,11 +30,7 @@ def test_dumps_do_not_show_the_token(start_server):
     assert TOKEN not in dump(objects, {})
 
 
-def test_pickled_client_lacks_the_token_and_says_so():
+def test_copies_of_a_client_keep_its_token():
     jobs = Windlass(token=TOKEN)
-    data = pickle.dumps(jobs)
-    assert TOKEN.encode() not in data
-    with pytest.raises(ValueError, match="is not pickled"):
-        _ = pickle.loads(data).server
-    assert copy.deepcopy(jobs).server.settings.token == TOKEN
-    assert pickle.loads(pickle.dumps(Windlass())).server.settings.token is None
+    for copied in (pickle.loads(pickle.dumps(jobs)), copy.deepcopy(jobs)):
+        assert copied.server.settings.token == TOKEN

@@ -13,27 +13,21 @@ _OF_NAMESPACE = re.compile(r"wl_[0-9A-Fa-f]{16}_[0-9A-Fa-f]{64}\.([A-Za-z0-9][A-
 
 
 class Secret:
-    """Holds text with a token, so that `repr`, `vars` and `pickle` of its owner do not show it."""
+    """Holds text with a token, so that `repr` and `vars` of its owner do not show it."""
 
-    __slots__ = ("_is_lost", "_text")
+    __slots__ = ("_text",)
 
-    def __init__(self, text: str | None, is_lost: bool = False) -> None:
-        self._text, self._is_lost = text, is_lost
+    def __init__(self, text: str | None) -> None:
+        self._text = text
 
     def __repr__(self) -> str:
         return "<secret>"
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return (Secret, (None, True)) if self._text else (Secret, (self._text, self._is_lost))
-
-    def __deepcopy__(self, memo: object) -> Secret:
-        return self
+        # Programs pass their client to other processes, where it needs its token.
+        return Secret, (self._text,)
 
     def reveal(self) -> str | None:
-        # The token in the environment could belong to another namespace, so it is no substitute.
-        if self._is_lost:
-            advice = "create the Windlass in this process, or pass the token in WINDLASS_ACCESS_TOKEN"
-            raise ValueError(f"the argument token of a Windlass is not pickled; {advice}")
         return self._text
 
 
