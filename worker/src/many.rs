@@ -49,8 +49,8 @@ impl Many {
     /// Sets how long a call waits for more jobs after its first job has arrived, at most one hour. Defaults
     /// to 100 ms.
     ///
-    /// The wait does not count towards a job's [timeout](crate::Job::timeout). The call starts earlier if a job
-    /// would otherwise wait for more than half of its timeout.
+    /// The wait does not count towards a job's [timeout](crate::Job::timeout). The call starts earlier if a
+    /// job would otherwise wait for more than half of its timeout.
     pub const fn max_wait(mut self, wait: Duration) -> Many {
         self.max_wait = wait;
         self

@@ -218,8 +218,8 @@ impl StartPermit {
         !self.is_taken.swap(true, Ordering::AcqRel)
     }
 
-    /// Like [`claim`](StartPermit::claim), but the wait does not count towards the job's timeout. After a long
-    /// wait, a stopping worker releases the job instead, because it might have to interrupt it.
+    /// Like [`claim`](StartPermit::claim), but the wait does not count towards the job's timeout. After a
+    /// long wait, a stopping worker releases the job instead, because it might have to interrupt it.
     pub(crate) fn claim_after_wait(&self) -> bool {
         let (stop, waited) = (&self.job.running().stop, self.since.elapsed());
         if waited >= LONG_WAIT && stop.is_draining.load(Ordering::Acquire) {

@@ -34,7 +34,7 @@ pub enum Deletion {
 }
 
 impl Deletion {
-    /// Returns the queue and the deletion of a request, if it deletes or cancels jobs of a queue that it names.
+    /// Returns the queue and the deletion of a request, if it deletes or cancels jobs of a named queue.
     #[must_use]
     pub fn of(request: &Request) -> Option<(&QueueName, Deletion)> {
         Some(match request {

@@ -143,8 +143,8 @@ impl Planner<'_> {
             if !self.context.queue.is_stored {
                 queue.settings = settings.clone();
             } else {
-                // The limits of a policy could remove the jobs of an existing queue, so only an import applies
-                // them there. Its dead-letter exchange saves the messages that consumers reject.
+                // The limits of a policy could remove the jobs of an existing queue, so only an import
+                // applies them there. Its dead-letter exchange saves the messages that consumers reject.
                 queue.settings.dead_letter.clone_from(&settings.dead_letter);
                 if self.may_limit_deliveries(name) {
                     queue.settings.queue_type = settings.queue_type;

@@ -244,12 +244,19 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     put_frame(&mut session.out, HEARTBEAT, 0, |_| {});
                 }
                 () = tokio::time::sleep_until(last_read + interval * MISSED_HEARTBEATS_MAX), if !interval.is_zero() => {
-                    tracing::info!(connection = session.connection, "closing an AMQP connection that missed its heartbeats");
-                    self.is_silent = true;
+                    self.note_silence(session);
                     return None;
                 }
             }
         }
+    }
+
+    fn note_silence(&mut self, session: &AmqpSession) {
+        tracing::info!(
+            connection = session.connection,
+            "closing an AMQP connection that missed its heartbeats"
+        );
+        self.is_silent = true;
     }
 
     /// Returns whether a forwarded connection has ended because of the forwarding node. A node that works

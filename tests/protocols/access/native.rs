@@ -58,6 +58,7 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (windlass_core::requests::Deletion::Queue.count_in(queue), "voa"),
         (Request::SetMaintenance { node: "n".to_owned(), is_on: true }, "oa"),
         (Request::ListMaintenance, "voa"),
+        (Request::ListOutboxDatabases, "pwoa"),
         (Request::StartRestore(Box::default()), "a"),
         (
             Request::WriteRestore {
@@ -131,7 +132,6 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::AddTopics(subscribe(queue())), "pwoa"),
         (Request::ListExchanges, "voa"),
         (Request::ListOutboxes, "voa"),
-        (Request::ListOutboxDatabases, "pwoa"),
         (Request::GetQueueRouting { queue: queue() }, "voa"),
         (Request::RouteMessage { exchange: None, routing_key: String::new() }, "voa"),
         (Request::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }, "pwoa"),

@@ -392,7 +392,7 @@ fn dry_run_counts_delayed_jobs_and_the_lag_of_a_subscription() -> Result<()> {
     api.ok("PUT /subscriptions/behind", &json!({"topics": ["a"], "stream": "log"}));
     for _ in 0..4 {
         api.ok("POST /jobs", &json!({"kind": "k", "queue": "later", "delay_ms": 3_600_000}));
-        api.ok("POST /publish", &json!({"topic": "a"}));
+        api.ok("POST /publish/a", &json!(1));
     }
     let limits = json!({"expires": 60_000, "message-ttl": 1_000});
     let policies = [policy("later", &json!({"max-length": 1})), policy("behind", &limits)];
@@ -430,11 +430,11 @@ fn existing_queue_gets_the_dead_letter_exchange_of_its_policy_when_a_client_decl
     let data = tempfile::tempdir()?;
     let (server, port) = server_in(Setting::default(), data.path())?;
     let definition = json!({"dead-letter-exchange": "amq.fanout", "max-length": 1});
-    import_json(&server, &json!({"vhosts": [{"name": "/"}], "policies": [policy("work", &definition)]}))?;
+    import_json(&server, &json!({"vhosts": [{"name": "/"}], "policies": [policy("mail", &definition)]}))?;
     let api = Api::new(server.http);
-    api.ok("POST /jobs", &json!({"kind": "k", "queue": "work"}));
-    windlass_tests::amqp::declare_queue(([127, 0, 0, 1], port).into(), "/", "guest", "work")?;
-    let declared = api.get("/queues/work/settings")["declared"].take();
+    api.ok("POST /jobs", &json!({"kind": "k", "queue": "mail"}));
+    windlass_tests::amqp::declare_queue(([127, 0, 0, 1], port).into(), "/", "guest", "mail")?;
+    let declared = api.get("/queues/mail/settings")["declared"].take();
     assert!(declared.to_string().contains("amq.fanout") && declared["max_length"].is_null(), "{declared}");
     Ok(())
 }
