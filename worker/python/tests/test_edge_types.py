@@ -54,6 +54,8 @@ CHANGED = [
     (TaxedInvoice, Invoice),
     (list[TaxedInvoice], Sequence[Invoice] | None),
     (dict[str, datetime], dict),
+    (dict[int, str], dict),
+    (dict[UUID, str], Any),
     (list[date], Any),
     (tuple[int, int], Any),
     (Point, Any),
@@ -62,6 +64,7 @@ CHANGED = [
 ACCEPTED = [
     *((it, it) for it in (Decimal, bytes, Invoice, Total, tuple[int, Decimal], str | bytes, dict[UUID, list[date]])),
     *((it, Any) for it in (Any, None, int, Size, Literal["a"], list[str], dict[str, Any], list)),
+    (dict[int, str], dict[int, Any]),
     (Any, Invoice),
     (dict, Invoice),
     (Invoice, dict),

@@ -97,6 +97,8 @@ def _changes(result: Any, parameter: Any, restores: bool, depth: int) -> Iterato
         elif len(targets) == len(fitting) == 1 and (lost := _lost_fields(cls, _class_of(fitting[0]))):
             yield f"{cls.__name__} would arrive as {_class_of(fitting[0]).__name__}, without {', '.join(lost)}"
         if len(fitting) == len(targets) == 1:
+            if key := _changed_key(source, fitting[0] if restores else Any):
+                yield f"keys of the type {key.__name__} would arrive as strings"
             for pair in _item_pairs(source, fitting[0]):
                 yield from _changes(*pair, restores, depth + 1)
 
@@ -188,6 +190,15 @@ def _lost_fields(cls: type, base: Any) -> list[str]:
         return []
     kept = _fields_of(base)
     return [name for name in _fields_of(cls) if name not in kept] if kept else []
+
+
+def _changed_key(source: Any, target: Any) -> type | None:
+    """Returns the type of a mapping's keys if they are not strings, and the parameter does not restore them."""
+    items, others = typing.get_args(source), typing.get_args(target)
+    if not _is_subclass(_class_of(source), Mapping) or len(items) != 2 or others[:1] not in ((), (Any,), (object,)):
+        return None
+    key: type = items[0]
+    return key if key in (int, float, *_SAMPLES) and key is not str else None
 
 
 def _item_pairs(source: Any, target: Any) -> list[tuple[Any, Any]]:
