@@ -26,8 +26,10 @@ pub(super) struct FinishedJobs {
     /// jobs can end before their producer has asked for the first result.
     results: Ring,
     jobs_max: u32,
-    /// Whether a client has waited for a job of the queue. Jobs without a result then go to `results` too.
+    /// Whether a client has waited for a job of the queue. Until then, jobs without a result only fill
+    /// `results` once, because replacing its jobs would slow down the busiest queues for nothing.
     pub(super) is_awaited: bool,
+    has_dropped_results: bool,
 }
 
 impl Queue {
@@ -47,7 +49,8 @@ impl Queue {
     /// Drops the oldest finished jobs from memory until at most `bytes` are left. Their ids are still checked
     /// for duplicates.
     pub fn trim_finished(&mut self, bytes: usize) {
-        let FinishedJobs { listed, results, .. } = &mut self.ended.finished;
+        let FinishedJobs { listed, results, has_dropped_results, .. } = &mut self.ended.finished;
+        *has_dropped_results |= listed.bytes + results.bytes > bytes;
         results.trim(bytes.saturating_sub(listed.bytes));
         listed.trim(bytes);
     }
@@ -55,7 +58,13 @@ impl Queue {
 
 impl FinishedJobs {
     pub(super) fn new(seed: u64, jobs_max: u32) -> FinishedJobs {
-        FinishedJobs { listed: Ring::new(seed), results: Ring::new(seed), jobs_max, is_awaited: false }
+        FinishedJobs {
+            listed: Ring::new(seed),
+            results: Ring::new(seed),
+            jobs_max,
+            is_awaited: false,
+            has_dropped_results: false,
+        }
     }
 
     pub(super) fn push(&mut self, job: Arc<Job>) {
@@ -116,10 +125,13 @@ impl FinishedJobs {
             || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1
         {
             let Some(mut job) = self.listed.pop() else { continue };
-            let is_wanted = self.is_awaited || job.past.as_ref().is_some_and(|past| past.result.is_some());
+            let is_wanted = self.is_awaited
+                || !self.has_dropped_results
+                || job.past.as_ref().is_some_and(|past| past.result.is_some());
             if is_wanted && self.keeps_results() && state_of(&job) == JobState::Succeeded {
                 Arc::make_mut(&mut job).payload = Payload::note("the payload is no longer kept");
                 self.results.push(job);
+                self.has_dropped_results |= self.results.bytes > RESULTS_BYTES_MAX;
                 self.results.trim(RESULTS_BYTES_MAX);
             }
         }

@@ -298,9 +298,8 @@ async fn job_without_a_result_can_be_awaited_after_many_others_have_ended() {
     let server = TestServer::start();
     let client = client(&server).await;
     let ids = client.enqueue_many((0..2_000).map(|_| Job::of_kind("k"))).ids().await.unwrap();
-    let first_wait = windlass_core::requests::Request::WaitJobs { jobs: vec![(ids[0], None)], timeout_ms: 0 };
-    client.call(first_wait).await.unwrap();
     let _running = start(worker(&server).concurrency(1).handle("k", async || Ok::<_, String>(())));
-    client.wait_end(ids[1_999], TIMEOUT).await.unwrap();
-    client.wait::<()>(ids[0], TIMEOUT).await.unwrap();
+    let is_unlisted = async || !client.status(ids[0]).await.unwrap().unwrap().has_details();
+    windlass_tests::wait::until("the first job is no longer listed", TIMEOUT, is_unlisted).await.unwrap();
+    assert!(client.wait_end(ids[0], TIMEOUT).await.unwrap().has_details());
 }
