@@ -295,10 +295,10 @@ impl SharedNode {
             };
             let hold = Duration::from_millis(hold_ms);
             // A send fails only if the requester has disconnected, which does not stop the drain.
-            if let Some(other) = node.filter(|node| node != self.name.as_str()) {
-                let _ = taken.send(self.drain_other(&other, hold).await);
-            } else if self.is_alone() {
+            if self.is_last(node.as_deref().unwrap_or(self.name.as_str())).await {
                 let _ = taken.send(Err(no_other_node()));
+            } else if let Some(other) = node.filter(|node| node != self.name.as_str()) {
+                let _ = taken.send(self.drain_other(&other, hold).await);
             } else {
                 // Each term waits until the requester has been sent the response.
                 let _ = taken.send(Ok(()));
@@ -310,18 +310,20 @@ impl SharedNode {
         }
     }
 
-    /// Returns whether it is known that no other node could take over.
-    fn is_alone(&self) -> bool {
+    /// Returns whether it is known that no node could take over from the one with this name.
+    async fn is_last(&self, name: &str) -> bool {
         if self.roles.is_routing() {
+            // The view must include a drain that has only just been ordered.
+            self.watch.refresh().await;
             let view = Arc::clone(&self.watch.view().borrow());
             return !view
                 .nodes
                 .iter()
-                .any(|node| node.status.name != self.name && node.status.is_candidate());
+                .any(|node| node.status.name.as_str() != name && node.status.is_candidate());
         }
         let cluster = &self.host.joined.cluster;
         let mut servers = cluster.members().into_iter().filter(|member| member.role == facts::SERVER);
-        cluster.addr().is_some() && !servers.any(|member| member.id != self.name.as_str())
+        cluster.addr().is_some() && !servers.any(|member| member.id != name)
     }
 
     async fn drain_other(&self, node: &str, hold: Duration) -> Result<(), ApiError> {

@@ -177,6 +177,26 @@ async fn last_of_concurrent_maintenances_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn last_of_quick_drains_is_refused() -> Result<()> {
+    let Some(fleet) = fleet(&["a", "b", "c"], &[])? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    Api::new(fleet.nodes["a"].http).ok("PUT /namespaces/default", &json!({"pin": "a"}));
+    for node in ["b", "c"] {
+        put(&admin, node, json!({"pin": node})).await?;
+        wait_for_owner(&admin, node, node).await?;
+    }
+    wait_for_owner(&admin, "default", "a").await?;
+    let mut accepted = Vec::new();
+    for node in ["c", "b", "a"] {
+        accepted.push(
+            admin.call(Request::DrainNode { node: Some(node.to_owned()), hold_ms: 600_000 }).await.is_ok(),
+        );
+    }
+    assert_eq!(accepted, [true, true, false]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn drained_node_is_not_ready_while_the_only_owner_is_dead() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     put(&through(fleet.nodes["a"].native, "default").await?, "shop", json!({})).await?;

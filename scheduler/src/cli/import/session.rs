@@ -129,12 +129,13 @@ impl Import {
                     return Err(CliError::failure(text));
                 }
                 // This request changes nothing, and needs the same rights as the creation of a namespace.
-                self.connect_to_cluster(client).await?.call(Request::ListClusterTokens).await.map_err(
-                    |error| CliError {
-                        text: format!("its namespace cannot be created: {}", error.text),
-                        ..error
-                    },
-                )?;
+                let allowed = self.connect_to_cluster(client).await?.call(Request::ListClusterTokens).await;
+                allowed.map_err(|mut error| {
+                    if error.code == ErrorCode::Denied.name() {
+                        error.text = "its namespace cannot be created without the role admin".to_owned();
+                    }
+                    error
+                })?;
                 self.objects = declarations(&self.host, PolicyLists::default())?;
                 let empty = (Topology::default(), TopologyLimits::default());
                 (self.is_new, self.outcomes) =
