@@ -163,6 +163,18 @@ impl ShardWatch {
         tokio::time::timeout(DATABASE_WAIT, fresh).await.unwrap_or(false)
     }
 
+    /// Reads the nodes now, because the view may lack a drain that has only just been ordered. Returns those
+    /// of the view if the main database does not answer.
+    pub(crate) async fn current_nodes(&self) -> Arc<[NodeRow]> {
+        let database = self.shared.settings.databases.main();
+        let mut session = DbConnection::new(database.clone());
+        let read = database.run(async move { nodes::read(&mut session).await });
+        match tokio::time::timeout(DATABASE_WAIT, read).await {
+            Ok(Ok(nodes)) => nodes.into(),
+            _ => Arc::clone(&self.shared.view().nodes),
+        }
+    }
+
     /// Reports that this node has begun to serve the shard.
     pub fn serving(&self, shard: ShardNo) {
         lock(&self.shared.planner).serving(shard);

@@ -313,13 +313,8 @@ impl SharedNode {
     /// Returns whether it is known that no node could take over from the one with this name.
     async fn is_last(&self, name: &str) -> bool {
         if self.roles.is_routing() {
-            // The view must include a drain that has only just been ordered.
-            self.watch.refresh().await;
-            let view = Arc::clone(&self.watch.view().borrow());
-            return !view
-                .nodes
-                .iter()
-                .any(|node| node.status.name.as_str() != name && node.status.is_candidate());
+            let nodes = self.watch.current_nodes().await;
+            return !nodes.iter().any(|node| node.status.name.as_str() != name && node.status.is_candidate());
         }
         let cluster = &self.host.joined.cluster;
         let mut servers = cluster.members().into_iter().filter(|member| member.role == facts::SERVER);
