@@ -35,8 +35,8 @@ export interface TransactionOption {
    *
    * If a client of `pg` reports that it has no open transaction, the row is inserted, and a warning is logged once.
    *
-   * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. That needs a
-   * token that may read all queues. The row is written in any case.
+   * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. The row is
+   * written in any case.
    *
    * If the client's URL or token names a namespace, so does the row, and an outbox that feeds another namespace refuses it.
    *

@@ -64,7 +64,7 @@ def find_unread(entry: Entry, *, reads_table: bool) -> str | None:
 
 
 def _find_old_row(alias: str) -> str | None:
-    """It needs no token that may list outboxes, and also finds a server that reads the table of another schema."""
+    """It needs no request, and also finds a server that reads the table of another schema."""
     statement = (
         "SELECT nspname FROM (SELECT at, tableoid AS id FROM windlass_outbox WHERE refused IS NULL ORDER BY seq LIMIT 1) "
         "AS oldest JOIN pg_class ON pg_class.oid = id JOIN pg_namespace ON pg_namespace.oid = relnamespace "
