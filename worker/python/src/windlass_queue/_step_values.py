@@ -8,6 +8,7 @@ import functools
 import inspect
 import re
 import typing
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal
 
@@ -23,6 +24,9 @@ NAME_BYTES_MAX = 128
 _SERIES_BYTES_MAX = 100
 #: The number of types whose codecs are kept. Building one takes about as long as saving a step.
 _CODECS_MAX = 512
+
+#: Evaluating the annotation for each call would take a tenth of the time of a step.
+_return_types: weakref.WeakKeyDictionary[Callable[..., Any], Any] = weakref.WeakKeyDictionary()
 
 
 class TimedOut(enum.Enum):
@@ -133,6 +137,14 @@ def result_codec(function: Callable[..., Any], strict: bool = False) -> Codec:
 
 
 def _return_type(function: Callable[..., Any]) -> Any:
+    if not inspect.isfunction(function):
+        return _evaluate_return_type(function)
+    if function not in _return_types:
+        _return_types[function] = _evaluate_return_type(function)
+    return _return_types[function]
+
+
+def _evaluate_return_type(function: Callable[..., Any]) -> Any:
     def only_result() -> None: ...
 
     if not inspect.isroutine(function):
