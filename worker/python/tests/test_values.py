@@ -14,6 +14,7 @@ from dataclasses import InitVar, dataclass, field
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -575,3 +576,18 @@ class Order:
     handle = module["ship"].enqueue(module["Order"](1))
     windlass_fake.run_all(module["jobs"])
     assert handle.result() == "(Order(id=1), Decimal('3.00'))"
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_expired_row_of_sqlmodel_is_refused(strict, windlass_fake):
+    class Patient(BaseModel):
+        phone: str | None = None
+
+    @Windlass(strict_values=strict).job
+    def remind(patient: Patient) -> None: ...
+
+    row = Patient(phone="555")
+    vars(row)["_sa_instance_state"] = SimpleNamespace(has_identity=True)
+    del vars(row)["phone"]
+    with pytest.raises(TypeError, match=r"patient\.phone: the attribute is not loaded"):
+        remind.enqueue(row)

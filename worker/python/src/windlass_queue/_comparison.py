@@ -119,6 +119,8 @@ class Comparison:
     def check(self, sent: Any, arrived: Any, position: Position, path: Path = ()) -> None:
         if type(sent) is type(arrived) and (plain := fingerprint(sent)) is not None and plain == fingerprint(arrived):
             return
+        if isinstance(sent, pydantic.BaseModel):
+            _refuse_unloaded(sent, path)
         if isinstance(sent, Mapping) and isinstance(arrived, Mapping):
             self._check_mapping(sent, arrived, position, path)
         elif isinstance(sent, _LISTS) and isinstance(arrived, _LISTS):
@@ -247,6 +249,15 @@ class Comparison:
             return bool(equal.all() if hasattr(equal, "all") else equal)
         except (TypeError, ValueError, ArithmeticError):
             return type(sent) is type(arrived)
+
+
+def _refuse_unloaded(model: pydantic.BaseModel, path: Path) -> None:
+    """A commit expires the attributes of a SQLModel row, and pydantic leaves them out instead of loading them."""
+    if getattr(vars(model).get("_sa_instance_state"), "has_identity", False):
+        for name, field in type(model).model_fields.items():
+            if name not in vars(model) and not field.exclude:
+                advice = "pass the row's id, or call session.refresh first"
+                raise ValueError(at((*path, name), f"the attribute is not loaded, so it would be lost; {advice}"))
 
 
 def _repeated_keys(mapping: Any) -> list[Any]:
