@@ -4,6 +4,7 @@ import asyncio
 import queue
 from dataclasses import dataclass
 from datetime import datetime, timezone
+from zoneinfo import ZoneInfo
 
 import pytest
 from support import DEADLINE, running_worker, until
@@ -181,3 +182,9 @@ def test_put_schedule_stores_one_schedule_that_apply_leaves_alone(server):
     assert jobs.delete_schedule("acme")
     jobs.apply()
     assert not jobs.delete_schedule("acme")
+
+
+def test_zone_of_a_schedule_may_be_a_zoneinfo(jobs, server):
+    report = jobs.job(kind="report")(lambda: None)
+    jobs.put_schedule("morning", report.job(), cron="0 8 * * *", zone=ZoneInfo("Europe/Berlin"))
+    assert server.request("GET", "/schedules/morning")["zone"] == "Europe/Berlin"

@@ -11,6 +11,7 @@ from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from functools import partial
 from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
+from zoneinfo import ZoneInfo
 
 from typing_extensions import Unpack
 
@@ -505,7 +506,7 @@ class Windlass(CeleryHints):
         *,
         cron: str | None = None,
         every: Duration | None = None,
-        zone: str | None = None,
+        zone: str | ZoneInfo | None = None,
         catch_up: Literal["latest", "skip", "all"] | None = None,
         catch_up_max: int | None = None,
         overlap: Literal["allow", "skip", "queue", "cancel"] | None = None,

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, NamedTuple, TypedDict
+from zoneinfo import ZoneInfo
 
 from ._errors import WindlassError
 from ._foreign import ForeignTask, is_task, job_of
@@ -38,7 +39,7 @@ class Timing(TypedDict, total=False):
 
     cron: str | None
     every: Duration | None
-    zone: str | None
+    zone: str | ZoneInfo | None
     catch_up: Literal["latest", "skip", "all"] | None
     catch_up_max: int | None
     overlap: Literal["allow", "skip", "queue", "cancel"] | None
@@ -50,7 +51,7 @@ class Timing(TypedDict, total=False):
 def timing_body(
     cron: str | None = None,
     every: Duration | None = None,
-    zone: str | None = None,
+    zone: str | ZoneInfo | None = None,
     catch_up: str | None = None,
     catch_up_max: int | None = None,
     overlap: str | None = None,
@@ -61,7 +62,7 @@ def timing_body(
     return {
         "cron": cron,
         "every_ms": None if every is None else milliseconds(every, "every"),
-        "zone": zone,
+        "zone": None if zone is None else str(zone),
         "catch_up": catch_up,
         "catch_up_max": catch_up_max,
         "overlap": overlap,
