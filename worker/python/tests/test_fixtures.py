@@ -299,3 +299,13 @@ def test_result_asks_for_run_all_unless_a_worker_serves_the_queue(windlass_serve
         assert handle.result(DEADLINE) == 1
         with pytest.raises(TimeoutError, match=r"has not ended within 0.1 s; it is scheduled$"):
             one.using(delay="1h").enqueue().result(0.1)
+
+
+def test_expired_job_runs_only_after_a_retry(runner):
+    late = Windlass().job(kind="late", expires_in="1h")(lambda: None)
+    handle = late.enqueue()
+    runner.advance("2h")
+    assert runner.run_all() == 0
+    assert handle.status().state == "expired"
+    handle.retry()
+    assert runner.run_all() == 1

@@ -105,6 +105,8 @@ class StoredJob:
     on_cancel: str | None = None
     #: Whether the job was cancelled while it ran.
     is_cancelling: bool = False
+    #: The value of `advanced_ms` from which the job no longer starts for the first time.
+    expiry_ms: float | None = None
 
     def start(self, flows: FakeFlows) -> Job:
         body = json.loads(self.data)
@@ -165,6 +167,8 @@ class Store:
         view.update(reason="", result=None, ended_at=None)
         view.update(run_at=max(body.get("run_at", 0), now_ms), headers=[*map(list, body.get("headers", {}).items())])
         self._jobs[job.queue, id] = stored = StoredJob(view, data, self._due_ms(body), self.recorded[-1])
+        if "expires_in_ms" in body:
+            stored.expiry_ms = self.advanced_ms + body["expires_in_ms"]
         if job.topic is None:
             self._waiting.append(stored)
         elif job.exchange in (None, DEFAULT_EXCHANGE):
@@ -185,10 +189,18 @@ class Store:
             self._jobs[queue, copy.view["id"]] = copy
             self._waiting.append(copy)
 
+    def _expire(self) -> None:
+        for stored in [it for it in self._waiting if it.expiry_ms is not None and it.expiry_ms <= self.advanced_ms]:
+            self._waiting.remove(stored)
+            stored.expiry_ms = None
+            state = "dead" if "windlass-workflow" in dict(stored.view["headers"]) else "expired"
+            stored.view.update(state=state, reason="the job expired before it started", ended_at=_now_ms())
+
     def take(self, handlers: Handlers) -> Call | None:
         with self.lock:
             while self._unrouted:
                 self._route(self._unrouted.pop(0), handlers)
+            self._expire()
             due = (it for it in self._waiting if it.due_ms <= self.advanced_ms and it.view["queue"] not in self._paused)
             for first in due:
                 queue, kind = first.view["queue"], first.view["kind"]
@@ -199,6 +211,7 @@ class Store:
                 taken = [first, *itertools.islice(same, handler.many.max_jobs - 1 if handler.many else 0)]
                 for stored in taken:
                     self._waiting.remove(stored)
+                    stored.expiry_ms = None
                 return Call(app, handler, [stored.start(self._flows) for stored in taken])
             return self.take(handlers) if self._flows.settle() else None
 
@@ -346,7 +359,7 @@ class Store:
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         with self.lock:
-            stored = self._find_in_state(id, queue, "ready", "dead", "cancelled")
+            stored = self._find_in_state(id, queue, "ready", "dead", "cancelled", "expired")
             is_durable = stored.steps.entries or "windlass-workflow" in json.loads(stored.data).get("headers", {})
             if is_durable and stored.view["state"] == "cancelled":
                 raise WindlassError(f"job {id} had steps or a workflow, and was cancelled", "conflict", 409)
