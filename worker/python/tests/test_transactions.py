@@ -24,6 +24,7 @@ from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
 from windlass_queue import Unique, Windlass, WindlassError, current_job
+from windlass_queue._outboxes import find_problem
 from windlass_queue._statements import Statement
 from windlass_queue.testing import windlass_server
 
@@ -95,7 +96,17 @@ def session_with_binds(engine):
     return Session(binds={sqlalchemy.Table("orders", sqlalchemy.MetaData()): engine})
 
 
+def session_with_replica(engine):
+    class Session(orm.Session):
+        def get_bind(self, mapper=None, clause=None):
+            is_write = isinstance(clause, (sqlalchemy.Update, sqlalchemy.Delete, sqlalchemy.TextClause))
+            return engine if is_write else engine.execution_options(postgresql_readonly=True)
+
+    return Session()
+
+
 SYNC_DRIVERS = {
+    "SQLAlchemy session with a replica": lambda url: open_sqlalchemy(url, "psycopg", session_with_replica),
     "SQLAlchemy session with binds": lambda url: open_sqlalchemy(url, "psycopg", session_with_binds),
     "psycopg": lambda url: open_dbapi(psycopg.connect, url),
     "psycopg cursor": lambda url: open_dbapi(psycopg.connect, url, as_cursor=True),
@@ -800,3 +811,11 @@ def test_outbox_of_another_namespace_refuses_the_rows_of_a_token(database, start
     with psycopg.connect(database, autocommit=True) as connection:
         until(lambda: connection.execute("SELECT count(refused) FROM windlass_outbox").fetchone() == (4,))
     until(lambda: "the namespace acme of the server" in caplog.text)
+
+
+def test_denied_list_of_outboxes_is_requested_once(proxy):
+    proxy.fault = lambda path, body: (403, {"code": "denied", "detail": "no right"}) if path == "/outboxes" else None
+    server = Windlass(proxy.url).server
+    for _ in range(3):
+        until(lambda: find_problem(server))
+    assert len(proxy.bodies("/outboxes")) == 1

@@ -17,6 +17,8 @@ _CHECKED_MAX = 100
 ADVICE = "start the server with --outbox and the URL of that database"
 
 _checked: weakref.WeakKeyDictionary[Connection, set[Destination]] = weakref.WeakKeyDictionary()
+#: The server logs each denied request, and Django's worker checks once a minute.
+_denied: weakref.WeakSet[Connection] = weakref.WeakSet()
 
 log = logging.getLogger("windlass")
 
@@ -24,10 +26,12 @@ log = logging.getLogger("windlass")
 def _list_outboxes(server: Connection) -> list[tuple[str, str | None]]:
     """Returns the database and the error of each outbox. Producers and workers get only the databases' names."""
     try:
-        return [(it["database"], it["error"]) for it in server.send("GET", "/outboxes", timeout=_TIMEOUT)]
+        if server not in _denied:
+            return [(it["database"], it["error"]) for it in server.send("GET", "/outboxes", timeout=_TIMEOUT)]
     except WindlassError as error:
         if error.code != "denied":
             raise
+        _denied.add(server)
     return [(name, None) for name in server.send("GET", "/outboxes/databases", timeout=_TIMEOUT)]
 
 

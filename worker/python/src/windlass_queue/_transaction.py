@@ -190,11 +190,13 @@ def _sqlalchemy(connection: Any, columns: _Columns) -> Destination:
 
 
 def _session(session: Any, columns: _Columns) -> Destination:
+    from sqlalchemy import table
     from sqlalchemy.exc import UnboundExecutionError
 
     session = session() if callable(session) else session  # A scoped session returns the current one.
     try:
-        connection = session.connection()
+        # A session with replicas chooses by the statement. SQLAlchemy's recipe recognises an UPDATE, but no INSERT.
+        connection = session.connection(bind_arguments={"clause": table("windlass_outbox").update()})
     except UnboundExecutionError:
         # The attribute is public only from SQLAlchemy 2.1.
         binds = set((getattr(session, "binds", None) or getattr(session, "_Session__binds", {})).values())
