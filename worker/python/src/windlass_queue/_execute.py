@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import decimal
 import inspect
 import logging
 import time
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import _sentry, _transaction
 from ._codec import Arguments
-from ._errors import Suspended
+from ._errors import Dead, Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
@@ -179,9 +180,14 @@ class _Call:
         token = running.set((self.jobs, self._handler.many is not None))
         with _sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
             try:
-                yield
+                # The copies of the context variables share one mutable decimal context.
+                with decimal.localcontext():
+                    yield
                 if self._error is not None:
                     raise self._error
+                if (unsent := self.jobs[0]._unsent) is not None:
+                    # An automatic retry would repeat the committed transaction.
+                    raise Dead(f"the handler has committed its transaction, but {unsent}")
                 self._record_results()
                 self._outcomes.update({job: STOPPED for job in self.jobs if self._has_stopped_early(job)})
             except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
