@@ -22,7 +22,7 @@ from .gil import waiting_threads
 from .guard import Guard
 from .leases import TICK
 from .options import DEFAULT_LEASE_MS
-from .process import Plan, processes
+from .process import Plan, processes, tolerate_unwritable_output
 from .stalls import GilWatch
 from .status import SharedLease, SharedStatus
 from .subprocesses import kill_marked, marking, stat
@@ -61,6 +61,7 @@ class ChildHandle:
         # An orphan that cannot send heartbeats must be gone before its jobs start elsewhere.
         silence_max = (plan.options.lease_ms or DEFAULT_LEASE_MS) / 2000
         self._guard = Guard(self._mark, silence_max) if Guard.is_supported() else None
+        tolerate_unwritable_output()
         with marking(self._mark):
             arguments = plan, declare, self.status, self._mark, other_end, self._guard and self._guard.pipes
             self.process = processes.Process(target=main, args=arguments, name="windlass")

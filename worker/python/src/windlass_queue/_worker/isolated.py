@@ -114,8 +114,10 @@ class _Process:
     def run(self) -> None:
         # A service manager may signal every process of the worker, which then decides when the job stops.
         on_stop_signals(self._raise_if_due)
+        # A new thread lacks the context variables that the application has set at import, such as decimal's rounding.
+        context = contextvars.copy_context()
         # It is no daemon, because the threads that coroutines start would inherit that.
-        loop_thread = threading.Thread(target=run_loop, args=(self._keep_lifespan(),), name="windlass")
+        loop_thread = threading.Thread(target=context.run, args=(run_loop, self._keep_lifespan()), name="windlass")
         loop_thread.start()
         try:
             self._serve()

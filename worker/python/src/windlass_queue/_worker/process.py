@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import multiprocessing
+import multiprocessing.util
 import os
 import signal
 import sys
@@ -32,12 +33,25 @@ class Plan:
     log_level: str | None
 
 
+def tolerate_unwritable_output() -> None:
+    """`multiprocessing` flushes the output before it starts a process, so a full log disk would stop all work."""
+    vars(multiprocessing.util)["_flush_std_streams"] = _flush_output
+
+
+def _flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        # A stream may also be `None` or closed.
+        with contextlib.suppress(OSError, AttributeError, ValueError):
+            stream.flush()
+
+
 def load_application(plan: Plan) -> list[Windlass]:
     """Exits with a message if a target is wrong."""
     # Until the application has started, Ctrl-C ends this process without a traceback.
     _reset_signals()
     # A spawned process has `spawn` as its default, but handlers expect that of the platform.
     multiprocessing.set_start_method(None, force=True)
+    tolerate_unwritable_output()
     observe_drivers()
     try:
         apps = load(plan.targets)
