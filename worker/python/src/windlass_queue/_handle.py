@@ -27,6 +27,8 @@ from ._unawaited import must_be_awaited
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
 
+#: How long a change waits for a job of a transaction to reach the server, in seconds.
+_ARRIVAL_WAIT = 1.0
 #: The start of the note that is stored in place of a result.
 RESULT_NOT_KEPT = "the result was not kept"
 #: The longest idempotency key of a signal that is sent as it is.
@@ -276,12 +278,23 @@ class Handle(CeleryHints, Generic[R_co]):
         try:
             # The server could not refuse an idempotency key of another kind, because it never saw the enqueue.
             is_unchecked = self._deferred and not self.duplicate and method != self._backend.get
-            if is_unchecked and (stored := self._backend.get(self.id, self.queue)):
+            if is_unchecked and (stored := self._get_once_arrived()):
                 self._check_kind(stored)
             return method(self.id, self.queue, *args)
         except WindlassError as error:
             self._relocate(error)
         return method(self.id, self.queue, *args)
+
+    def _get_once_arrived(self) -> dict[str, Any] | None:
+        """The server polls the outbox, so a change right after the commit would miss the job."""
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        while True:
+            try:
+                return self._backend.get(self.id, self.queue)
+            except WindlassError as error:
+                if error.code != "not_found" or time.monotonic() >= deadline:
+                    raise
+            time.sleep(_ARRIVAL_WAIT / 10)
 
     def _relocate(self, error: WindlassError) -> None:
         """Finds the job in another queue after `not_found`, or else raises. It sends a request only with `_any_queue`."""
