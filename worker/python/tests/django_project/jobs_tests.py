@@ -13,11 +13,12 @@ from django.contrib.auth.models import Group
 from django.core import checks
 from django.core.management import CommandError, call_command
 from django.db import connection, connections, transaction
+from shop import tasks
 from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
 from support import DEADLINE, ServerProcess, until
 
-from windlass_queue import QueueFull, Unique, Windlass, WindlassError, current_job
+from windlass_queue import JobFailed, QueueFull, Unique, Windlass, WindlassError, current_job
 from windlass_queue.django._checks import check_outbox
 from windlass_queue.django._outbox import watching_outboxes
 
@@ -334,3 +335,25 @@ def test_handle_follows_the_job_that_holds_its_unique_key_at_the_commit():
     with transaction.atomic():
         handle = unique.enqueue("second")
     assert (handle.id, handle.duplicate, handle.status().state) == (holder.id, True, "ready")
+
+
+@pytest.mark.parametrize("worker", [{"CONN_MAX_AGE": "0"}, {"CONN_MAX_AGE": "600"}], indirect=True)
+def test_other_threads_of_a_job_replace_broken_connections(worker):
+    for job in [tasks.database_process_under_run, tasks.database_process_in_thread] * 3:
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT pg_terminate_backend(%s, 5000)", [job.enqueue().result(DEADLINE)])
+
+
+def test_job_is_dead_if_a_job_of_its_commit_is_refused(worker, server):
+    echo.using(queue="no-room").enqueue("first")
+    server.request("PUT", "/queues/no-room/length", {"max_length": 1})
+    with pytest.raises(JobFailed, match=r"has committed .* could not be sent: .* is full"):
+        tasks.enqueue_on_commit.enqueue("no-room").result(DEADLINE)
+
+
+def test_job_can_be_cancelled_right_after_its_commit(outbox):
+    for _ in range(3):
+        with transaction.atomic():
+            handle = echo.using(delay="1d").enqueue("reminder")
+        handle.cancel()
+        assert handle.status().state == "cancelled"

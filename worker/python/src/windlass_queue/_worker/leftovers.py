@@ -57,6 +57,8 @@ class Leftovers:
 
 
 current: ContextVar[Leftovers] = ContextVar("windlass_leftovers")
+#: Wraps each function that a handler runs in the loop's default executor. Django's worker sets it.
+around_executor_call: Callable[[], contextlib.AbstractContextManager[object]] = contextlib.nullcontext
 
 
 def track_subprocesses() -> None:
@@ -106,6 +108,7 @@ def _run_unless_cancelled(work: Future[None], function: Callable[[], Any]) -> An
     if not work.set_running_or_notify_cancel():
         return None
     try:
-        return function()
+        with around_executor_call():
+            return function()
     finally:
         work.set_result(None)

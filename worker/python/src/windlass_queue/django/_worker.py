@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import multiprocessing
 import os
 import runpy
 import sys
+from collections.abc import Iterator
 
 import django
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
@@ -17,6 +19,7 @@ from django.db import close_old_connections, connections, reset_queries
 from django.utils.module_loading import module_has_submodule
 
 from .._app import Windlass, instances
+from .._worker import leftovers
 from ._open_transactions import close_open_transactions
 from ._settings import BACKEND, HAS_TASKS, entries
 
@@ -109,6 +112,7 @@ def load() -> list[Windlass]:
     for jobs in found:
         # It comes first, so that the application's own `around` functions can use the database.
         jobs.around.insert(0, _Connections)
+    leftovers.around_executor_call = _connections_of_executor
     # A connection from the imports may have been opened without the health checks.
     connections.close_all()
     return found
@@ -136,18 +140,42 @@ def _close_all(*, has_returned: bool) -> None:
         connections.close_all()
 
 
+def _close_old_idle_connections() -> None:
+    for connection in connections.all(initialized_only=True):
+        if not connection.in_atomic_block:
+            connection.close_if_unusable_or_obsolete()
+
+
+@contextlib.contextmanager
+def _connections_of_executor() -> Iterator[None]:
+    """The threads of `asyncio.to_thread` outlive a job, and would keep a broken or pooled connection for ever."""
+    _close_old_idle_connections()
+    try:
+        yield
+    finally:
+        _close_old_idle_connections()
+
+
 class _Connections:
     """Treats a job as Django treats a request."""
 
     def __enter__(self) -> None:
         reset_queries()
         close_old_connections()
+        # Under `asyncio.run`, queries would use asgiref's global thread, whose connection is never closed. The context
+        # has no synchronous `with`, and starts its thread only at the first query.
+        self._thread = ThreadSensitiveContext()
+        self._token = SyncToAsync.thread_sensitive_context.set(self._thread)
 
     def __exit__(self, error_type: object, *_: object) -> None:
+        SyncToAsync.thread_sensitive_context.reset(self._token)
         try:
             close_open_transactions(has_returned=error_type is None)
         finally:
             close_old_connections()
+            if (executor := SyncToAsync.context_to_thread_executor.pop(self._thread, None)) is not None:
+                with executor:
+                    executor.submit(_close_all, has_returned=error_type is None).result()
 
     async def __aenter__(self) -> None:
         # Without this, the queries of all async handlers would wait for one thread and share its connection.

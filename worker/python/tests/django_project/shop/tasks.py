@@ -1,7 +1,9 @@
+import asyncio
+
 import django
 from asgiref.sync import sync_to_async
 from django.contrib.auth.models import Group
-from django.db import connection
+from django.db import connection, transaction
 
 from .jobs import jobs
 
@@ -34,3 +36,19 @@ async def async_database_process() -> int:
 
 @jobs.subscribe("orders.*", queue="billing")
 def bill(order: int) -> None: ...
+
+
+@jobs.job(max_attempts=1)
+def database_process_under_run() -> int:
+    return asyncio.run(sync_to_async(database_process)())
+
+
+@jobs.job(max_attempts=1)
+async def database_process_in_thread() -> int:
+    return await asyncio.to_thread(database_process)
+
+
+@jobs.job
+def enqueue_on_commit(queue: str) -> None:
+    with transaction.atomic():
+        echo.using(queue=queue).enqueue("child")
