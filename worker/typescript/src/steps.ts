@@ -63,7 +63,7 @@ export interface WaitOptions<Value = unknown> {
 export interface TryStepOptions {
   /** How often the function is called before `tryStep` throws. Defaults to 1. */
   attempts?: number | undefined;
-  /** How long the job is suspended after the first failure. It doubles after each further one, up to an hour. Defaults to 1 s. */
+  /** How long the job is suspended after the first failure. It doubles after each further one, up to an hour; a longer backoff stays the same. Defaults to 1 s. */
   backoff?: Duration | undefined;
 }
 
@@ -149,7 +149,7 @@ export interface StepMethods {
   save(name: string, value: unknown): Promise<void>;
   /** Returns the value that is saved under `name`, or undefined. */
   saved<Value = unknown>(name: string): Promise<Value | undefined>;
-  /** Suspends the job for this time, counted from the first call for this name. */
+  /** Suspends the job for this time, counted from the first call for this name. A negative number counts as 0. */
   sleep(name: string, duration: Duration): Promise<void>;
   /**
    * Suspends the job until it has the signal `name`, which {@link JobHandle.signal} sends. Returns the signal's value, or
@@ -188,10 +188,10 @@ export interface FlowMethods {
    * Like `step`, but retries the function without using the job's attempts, and saves its last error. This run and every later
    * one then throw {@link StepFailed}, which makes the job dead unless it is caught.
    *
-   * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff, up to an
-   * hour. A {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
-   * that snoozes the job. A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when
-   * they have ended.
+   * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff.
+   * A {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
+   * that snoozes the job. The job snoozes even if the handler catches such an error, and later steps and waits throw it again.
+   * A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when they have ended.
    */
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
   /**

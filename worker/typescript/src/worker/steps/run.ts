@@ -68,6 +68,8 @@ export class StepRun {
   #isCancelled = false;
   #settledAt = 0;
   #misuse: Dead | undefined;
+  /** The error with which a `tryStep` has snoozed the job. Later steps and waits throw it, and it is the outcome of the run. */
+  #snooze: unknown;
   #hasWarnedOfDelay = false;
   /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
   #isReleasing = false;
@@ -140,6 +142,7 @@ export class StepRun {
   /** Throws if a wait must not begin. */
   checkMayWait(operation: Operation): void {
     if (this.#isOver(operation) || this.#isReleasing) throw RUN_HAS_ENDED;
+    if (this.#snooze) throw this.#snooze;
     this.#checkNotCancelled(operation);
     this.job.throwIfStopped();
   }
@@ -166,6 +169,7 @@ export class StepRun {
   async exclusiveOfWaits<Value>(operation: Operation, run: () => Promise<Value>): Promise<Value> {
     while (this.#gates.size > 0) await Promise.all(this.#gates);
     if (this.#isOver(operation)) throw RUN_HAS_ENDED;
+    if (this.#snooze && !operation.inside) throw this.#snooze;
     return this.track(operation, run());
   }
 
@@ -239,6 +243,11 @@ export class StepRun {
     this.#wait = undefined;
   }
 
+  /** The step has no outcome yet, so a handler that catches the error must neither go on without it nor undo its work. */
+  keepSnooze({ inside }: Operation, error: unknown): void {
+    if (!inside && !this.#hasHandlerEnded) this.#snooze ??= error;
+  }
+
   /** From now on, only the calls in the function of `onCancel` run. */
   beginCompensation(): void {
     this.#isCompensating = true;
@@ -257,6 +266,7 @@ export class StepRun {
     while (this.#running.size > 0) await Promise.all(this.#running.values());
     if (this.#misuse) throw this.#misuse;
     if (this.#isCancelled) this.job.release();
+    if (this.#snooze) throw this.#snooze;
     if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
 
@@ -290,8 +300,7 @@ export class StepRun {
 
   /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
   async fail(error: unknown): Promise<never> {
-    await this.finish(false);
-    this.job.interrupt(error);
+    this.job.interrupt(await this.finish(false).then(() => error, (earlier: unknown) => earlier));
     throw RUN_HAS_ENDED;
   }
 

@@ -3,7 +3,7 @@
 import { inspect } from "node:util";
 import { checkKeys, wholeNumber } from "../../check.js";
 import { hasCode, isError } from "../../errors.js";
-import { boundedDuration } from "../../limits.js";
+import { boundedDuration, DELAY_MS_MAX } from "../../limits.js";
 import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
 import type { TryStepOptions } from "../../steps.js";
 import { describe } from "../describe.js";
@@ -14,6 +14,7 @@ import { claimStep, runStep, savedJson } from "./saving.js";
 import { outcomeOf } from "./waits.js";
 
 const ATTEMPTS_MAX = 1_000_000;
+/** Doubling stops here. A longer delay that the handler has asked for is kept. */
 const BACKOFF_MS_MAX = 3_600_000;
 /** The number of characters of an error that are saved. */
 const ERROR_LENGTH_MAX = 2_000;
@@ -28,14 +29,18 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     if (attempts > 1 && operation.inside) {
       run.refuse(`${operation.label} is inside ${operation.inside.label}, but waits between its attempts, and a step cannot be suspended; move it out of the step`);
     }
-    const backoffAfter = (failures: number): number => backoffMs * 2 ** Math.min(failures - 1, 32);
+    const backoffAfter = (failures: number): number => Math.max(backoffMs, Math.min(backoffMs * 2 ** Math.min(failures - 1, 32), BACKOFF_MS_MAX));
     /** The delay after the last failure, if that was in this run. */
     let delayMs: number | undefined;
     const record = (failures: number, error: unknown): string => {
       // These end the run, and say nothing about the step.
-      if (run.job.stopReason || error instanceof Snooze || waitsForRoom(run.job, error) || hasCode(error, "stale_lease")) throw error;
+      if (run.job.stopReason || hasCode(error, "stale_lease")) throw error;
+      if (error instanceof Snooze || waitsForRoom(run.job, error)) {
+        run.keepSnooze(operation, error);
+        throw error;
+      }
       run.warn(`${operation.label} failed in attempt ${failures} of ${attempts}: ${describe(error)}`);
-      delayMs = Math.min((error instanceof Retry ? error.afterMs : undefined) ?? backoffAfter(failures), BACKOFF_MS_MAX);
+      delayMs = Math.min((error instanceof Retry ? error.afterMs : undefined) ?? backoffAfter(failures), DELAY_MS_MAX);
       const isLast = failures >= attempts || error instanceof Dead;
       const next = isLast ? { wait: null } : { wait: `retry-${crypto.randomUUID().slice(0, 8)}`, due: Date.now() + delayMs };
       return encodeFailure({ failures, error: textOf(error), ...next });
@@ -52,7 +57,7 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
         // Another step may have suspended the job first, and that time counts for this step too.
         const leftMs = failure.due === undefined ? backoffAfter(failure.failures) : Math.max(failure.due - Date.now(), 0);
         // The job cannot be suspended while steps run, and they may be waiting for this one.
-        const timeoutMs = await run.restAfterSteps(delayMs ?? Math.min(leftMs, BACKOFF_MS_MAX));
+        const timeoutMs = await run.restAfterSteps(delayMs ?? Math.min(leftMs, DELAY_MS_MAX));
         if (timeoutMs !== undefined) await outcomeOf(run, operation, failure.wait, { timeoutMs });
         run.names.free("steps", operation.inner ?? []);
       }

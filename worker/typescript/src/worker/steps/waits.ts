@@ -31,7 +31,7 @@ export function sleep(run: StepRun, name: string, duration: Duration): Promise<v
   return run.beginWait("sleep", name, async (operation) => {
     run.claim(operation, "waits", name);
     if (duration === undefined) run.refuse('sleep() takes a name and a duration, as in sleep("grace", "4d")');
-    await outcomeOf(run, operation, name, { timeoutMs: run.checked(() => boundedDuration("the duration", duration)) });
+    await outcomeOf(run, operation, name, { timeoutMs: run.checked(() => timeLeft("the duration", duration)) });
   });
 }
 
@@ -133,8 +133,13 @@ function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): n
   return run.checked(() => {
     checkKeys(`${method}()`, options, ["timeout", "schema"]);
     checkSchema("schema", options.schema);
-    return options.timeout === undefined ? undefined : boundedDuration("timeout", options.timeout);
+    return options.timeout === undefined ? undefined : timeLeft("timeout", options.timeout);
   });
+}
+
+/** A duration such as `due - Date.now()` is negative in the runs after the wait. */
+function timeLeft(name: string, duration: Duration): number {
+  return boundedDuration(name, typeof duration === "number" && Number.isFinite(duration) ? Math.max(duration, 0) : duration);
 }
 
 function checkedValue(name: string, value: unknown, { schema }: WaitOptions): unknown {
