@@ -154,10 +154,14 @@ class _Call:
         try:
             yield
         except BaseException as error:
+            if job._steps is not None and isinstance(error, Exception):
+                job._steps.check_not_snoozed()
             if job._steps is None or job._steps.ending is None or not _is_suspension(error):
                 raise
             self._has_unwound = True
         else:
+            if job._steps is not None:
+                job._steps.check_not_snoozed()
             check_none_dropped(job)
 
     def _record_suspension(self, job: Job, ending: Ending) -> None:

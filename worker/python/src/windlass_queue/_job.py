@@ -246,9 +246,11 @@ class Job:
         """Like `step`, but saves an error too, and raises `StepFailed` for it in this run and all later ones.
 
         It calls the function up to `attempts` times. In between it suspends the job, first for `backoff` (1 s by
-        default) and then twice as long each time, up to an hour. This uses none of the job's attempts. `Dead` from the
-        function ends the tries, and `Retry(after=...)` replaces the backoff. An error that snoozes the job, such as
-        `Snooze` or `StoreFull`, is not saved and passes through.
+        default) and then twice as long each time, up to an hour; a longer `backoff` stays the same. This uses none of
+        the job's attempts. `Dead` from the function ends the tries, and `Retry(after=...)` replaces the backoff.
+
+        An error that snoozes the job, such as `Snooze` or `StoreFull`, is not saved. The job snoozes even if the
+        handler catches it, and later steps and waits raise it again.
 
         To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
         """

@@ -49,8 +49,13 @@ class StepCall:
     async def arun(self, call: Callable[[], Any]) -> None:
         is_async = inspect.iscoroutinefunction(unwrap(self._function))
         if is_async or not await asyncio.to_thread(self._run_plain, call):
-            with self._calling():
-                self._value = await (call() if is_async else self._value)
+            try:
+                with self._calling():
+                    self._value = await (call() if is_async else self._value)
+            except asyncio.CancelledError:
+                if self._is_outermost:
+                    self._steps.cancelled.add(self._name)
+                raise
             await in_thread(self._save)
 
     def _run_plain(self, call: Callable[[], Any]) -> bool:
@@ -69,6 +74,7 @@ class StepCall:
     @contextlib.contextmanager
     def _calling(self) -> Iterator[None]:
         self._steps.raised.discard(self._name)
+        self._steps.cancelled.discard(self._name)
         try:
             with self._scope.entered(), ending_forks(), watching_writes() as writes:
                 yield

@@ -47,6 +47,7 @@ class Waits:
     def __init__(self) -> None:
         self._open: set[str] = set()
         self.aside: set[str] = set()
+        self._timed: set[str] = set()
         self._active_at = 0.0
 
     @contextlib.contextmanager
@@ -57,6 +58,15 @@ class Waits:
         finally:
             self._open.discard(name)
             self.aside.discard(name)
+            self._timed.discard(name)
+
+    def note_timeout(self, name: str, timeout_ms: int | None) -> None:
+        if timeout_ms is not None and name in self._open:
+            self._timed.add(name)
+
+    def delayed_by(self, name: str) -> set[str]:
+        """Returns the waits whose time does not run while the job is suspended at this one. A backoff has none."""
+        return self._timed - self.aside - {name} if name in self._open else set()
 
     def set_aside(self) -> None:
         """Precedes the error of a step, so that no suspension keeps the handler from undoing its work."""

@@ -20,7 +20,7 @@ from ._step_table import FAILED, Key
 from ._step_values import check_function, check_not_async
 from ._steps import TURN_POLL, Steps
 
-#: The longest wait between two tries.
+#: Doubling stops here. A longer delay that the handler has asked for is kept.
 _BACKOFF_MS_MAX = 3_600_000
 _ERROR_CHARACTERS_MAX = 2_000
 #: How long one run holds back `StepFailed` for other steps, in seconds. One of them may wait for that error.
@@ -55,7 +55,7 @@ class TriedStep:
                     if (wait := self._next_wait()) is not None:
                         steps.wait(*wait, is_backoff=True)
                     with steps.turn(name):
-                        StepCall(steps, name, self._function, self._failure_of).run(self._function)
+                        self._try()
             for pause in self._pauses_for_siblings(number):
                 time.sleep(pause)
         return self._outcome()
@@ -71,10 +71,25 @@ class TriedStep:
                     if (wait := self._next_wait()) is not None:
                         await steps.await_(*wait, is_backoff=True)
                     async with steps.aturn(name):
-                        await StepCall(steps, name, self._function, self._failure_of).arun(self._function)
+                        await self._atry()
             for pause in self._pauses_for_siblings(number):
                 await asyncio.sleep(pause)
         return self._outcome()
+
+    def _try(self) -> None:
+        try:
+            StepCall(self._steps, self._name, self._function, self._failure_of).run(self._function)
+        except Exception as error:
+            self._steps.keep_if_snooze(error)
+            raise
+
+    async def _atry(self) -> None:
+        try:
+            await StepCall(self._steps, self._name, self._function, self._failure_of).arun(self._function)
+        except Exception as error:
+            await asyncio.sleep(0)  # The steps that were gathered with this one begin first.
+            self._steps.keep_if_snooze(error)
+            raise
 
     def _pauses_beside_steps(self) -> Iterator[float]:
         """The job cannot be suspended while steps run, and they may be waiting for this one."""
@@ -123,7 +138,7 @@ class TriedStep:
         return failure.wait, max(failure.due - int(time.time() * 1000), 0)
 
     def _backoff_after(self, failures: int) -> int:
-        return min(self._backoff_ms << min(failures - 1, 32), _BACKOFF_MS_MAX)
+        return max(self._backoff_ms, min(self._backoff_ms << min(failures - 1, 32), _BACKOFF_MS_MAX))
 
     def _failure_of(self, raised: Exception) -> tuple[Any, bytes]:
         """Returns the value to save for an error of the function, or raises the error if it is no failure."""

@@ -17,6 +17,7 @@ from . import _transaction, _writes
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError
 from ._flows import Flows
+from ._handler_errors import is_snooze
 from ._http import in_thread
 from ._members import Addition, ContentKeys
 from ._running import running
@@ -57,8 +58,8 @@ _BRANCH_WAIT = 60.0
 
 log = logging.getLogger("windlass")
 
-#: The kinds for which a caught error of a step has been logged.
-_warned_kinds: set[str] = set()
+#: Each warning about a suspension is logged once for a kind.
+_warned_kinds: set[tuple[str, str]] = set()
 
 
 class Ending(NamedTuple):
@@ -98,6 +99,10 @@ class Steps:
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
         self.raised: set[str] = set()
+        #: The steps whose last call was cancelled, as by `asyncio.timeout` or a task group.
+        self.cancelled: set[str] = set()
+        #: The error with which a `try_step` has snoozed the job.
+        self._snooze: Exception | None = None
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
         self.has_compensation = False
@@ -229,6 +234,16 @@ class Steps:
         if self.ending is not None and (self.ending.cause != "released" or self.scope().step is None):
             raise Suspended(self.ending.name)
 
+    def keep_if_snooze(self, error: Exception) -> None:
+        """Follows an error that `try_step` has not saved."""
+        if self._snooze is None and not self._has_ended and self.scope().step is None and is_snooze(self.job, error):
+            self._snooze = error
+
+    def check_not_snoozed(self) -> None:
+        """The step has no outcome yet, so a handler that catches its error must neither go on nor undo its work."""
+        if self._snooze is not None and self.ending is None and self.scope().step is None:
+            raise self._snooze
+
     def check_alive(self) -> None:
         self._check_not_ended()
         if self.job._stop.is_set() or self.job._has_returned or (self._has_ended and self.scope().step is None):
@@ -307,6 +322,7 @@ class Steps:
         """Steps may run side by side. A wait runs alone, because a step cannot be saved after a suspension."""
         with self._lock:
             self.check_alive()
+            self.check_not_snoozed()
             # A stopping worker might have to interrupt the step, which would then run twice.
             release_at = step if self.job._is_worker_stopping and self.scope().step is None else None
             if self._is_waiting or ((wait or release_at is not None) and self._running):
@@ -461,6 +477,7 @@ class Steps:
         self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
     ) -> dict[str, Any]:
         """Returns the outcome of a wait, or ends the run. The caller has the name."""
+        self.waits.note_timeout(name, timeout_ms)
         self.load()
         while (answer := self._answer(name)) is None:
             while not self._try_begin_wait(name, is_backoff):
@@ -472,6 +489,7 @@ class Steps:
     async def await_(
         self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
     ) -> dict[str, Any]:
+        self.waits.note_timeout(name, timeout_ms)
         await self.aload()
         while (answer := self._answer(name)) is None:
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
@@ -496,13 +514,24 @@ class Steps:
             if wait["state"] in ("signalled", "timed_out"):
                 self.table.put(Key("waits", name), {"state": wait["state"], "value": wait["value"]})
             else:
+                delayed = self.waits.delayed_by(name)  # They unwind as soon as the run has an ending.
                 self.ending = Ending("suspended", name, time.monotonic())
-                self._warn_of_caught_error()
+                self._warn_at_suspension(name, delayed)
         finally:
             self._is_waiting = False
 
-    def _warn_of_caught_error(self) -> None:
-        if self.raised and not self._has_ended and self.job.kind not in _warned_kinds:
-            _warned_kinds.add(self.job.kind)
+    def _warn_at_suspension(self, name: str, delayed: set[str]) -> None:
+        if self.raised:
             advice = "the step runs again after the wait; to save the error instead, use try_step"
-            log.warning("%s has caught an error of the step %r, so %s", self.job.kind, min(self.raised), advice)
+            self._warn_once("%s has caught an error of the step %r, so %s", min(self.raised), advice)
+        if self.cancelled:
+            advice = "put a timeout inside the function of try_step, and use gather instead of a task group"
+            self._warn_once("%s has cancelled the step %r, which later runs repeat; %s", min(self.cancelled), advice)
+        if delayed:
+            advice = "a job has one wait at a time, so use wait_for_first with a timeout"
+            self._warn_once("%s: the time of the wait %r begins only after %r; %s", min(delayed), name, advice)
+
+    def _warn_once(self, message: str, *details: str) -> None:
+        if not self._has_ended and (self.job.kind, message) not in _warned_kinds:
+            _warned_kinds.add((self.job.kind, message))
+            log.warning(message, self.job.kind, *details)
