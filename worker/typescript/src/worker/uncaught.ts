@@ -14,6 +14,7 @@ const IS_BUN = "bun" in process.versions;
 
 let watchers = 0;
 let isJobProcess = false;
+let hasLostOutput = false;
 let hasWrappedMicrotasks = false;
 /** Node has left the context of a microtask by the time that it reports its error. */
 let failedMicrotask: { thrown: unknown; call: CallContext } | undefined;
@@ -55,7 +56,15 @@ function setListeners(method: "on" | "off"): void {
   events[method]("uncaughtExceptionMonitor", onFatalError);
   events[method]("newListener", onListenerChange);
   events[method]("removeListener", onListenerChange);
+  for (const stream of [process.stdout, process.stderr] as NodeJS.EventEmitter[]) stream[method]("error", onOutputError);
   followApplication();
+}
+
+/** Without a listener, each write to a closed pipe would be an uncaught exception of the job that logs. */
+function onOutputError(error: Error): void {
+  if (hasLostOutput) return;
+  hasLostOutput = true;
+  console.error(`windlass: cannot write the output of this process (${error.message}); the jobs continue, and their output is lost`);
 }
 
 function onFatalError(error: unknown, origin: string): void {
