@@ -339,11 +339,11 @@ export class ServerBackend implements Backend {
   }
 
   read(path: string): Promise<unknown> {
-    return this.call("GET", path);
+    return this.call("GET", path, undefined, memberOfSetting(path));
   }
 
   async put(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<void> {
-    await this.#call({ method: "PUT", path, body, ...options });
+    await this.#call({ method: "PUT", path, body, expects: memberOfSetting(path), ...options });
   }
 
   async addTopics(path: string, body: string, options?: Pick<Request, "failsIfFull">): Promise<number> {
@@ -356,4 +356,10 @@ export class ServerBackend implements Backend {
       return 0;
     }
   }
+}
+
+/** Returns a member of the server's response about a setting, so that the JSON page of a proxy is not taken for it. */
+function memberOfSetting(path: string): string | undefined {
+  const [, collection, , route = collection] = path.split("/");
+  return { schedules: "name", subscriptions: "count", queues: "queue", limits: "at_once", groups: "limits", kinds: "kinds", length: "max_length", retention: "dead_ms" }[route];
 }

@@ -167,7 +167,7 @@ export class Reader<Payload> {
 
   /** Sends a position of the consumer, and returns the one that the server has stored. */
   async #put(body: object, signal: AbortSignal | undefined): Promise<number> {
-    const request = { method: "PUT", path: this.#settings.consumer?.path as string, body: JSON.stringify(body), signal };
+    const request = { method: "PUT", path: this.#settings.consumer?.path as string, body: JSON.stringify(body), expects: "offset", signal };
     this.#stored = (await this.#backend.callStreams<{ offset: number }>(request)).offset;
     this.#storedAt = performance.now();
     return this.#stored;

@@ -146,7 +146,7 @@ export class Stream<Payload = unknown> {
       max_bytes: maxBytes === undefined || maxBytes === null ? maxBytes : bytes("maxBytes", maxBytes),
       consumer_expiry_ms: consumerExpiry === undefined || consumerExpiry === null ? consumerExpiry : milliseconds("consumerExpiry", consumerExpiry),
     });
-    const stored = this.#call<StreamJson>({ method: "PUT", path: this.#path, body });
+    const stored = this.#call<StreamJson>({ method: "PUT", path: this.#path, body, expects: "end" });
     return statusOf(await (consumerExpiry === undefined ? stored : stored.catch(explainOldServer("consumerExpiry"))));
   }
 
@@ -154,7 +154,7 @@ export class Stream<Payload = unknown> {
   get(): Promise<StreamStatus>;
   async get(extra?: unknown): Promise<StreamStatus> {
     noOptions("get()", extra);
-    return statusOf(await this.#call({ method: "GET", path: this.#path }));
+    return statusOf(await this.#call({ method: "GET", path: this.#path, expects: "end" }));
   }
 
   /**
@@ -172,14 +172,14 @@ export class Stream<Payload = unknown> {
   async seek(consumer: string, from: StreamStart, extra?: unknown): Promise<StreamConsumer> {
     noOptions("seek()", extra);
     const body = JSON.stringify({ offset: positionOf(from) });
-    return consumerOf(await this.#call({ method: "PUT", path: this.#consumerPath(consumer), body }));
+    return consumerOf(await this.#call({ method: "PUT", path: this.#consumerPath(consumer), body, expects: "offset" }));
   }
 
   /** Deletes the position of a consumer. After {@link Unreachable}, it may or may not have been deleted. */
   deleteConsumer(consumer: string): Promise<void>;
   async deleteConsumer(consumer: string, extra?: unknown): Promise<void> {
     noOptions("deleteConsumer()", extra);
-    await this.#call({ method: "DELETE", path: this.#consumerPath(consumer), isOnceOnly: true });
+    await this.#call({ method: "DELETE", path: this.#consumerPath(consumer), expects: "count", isOnceOnly: true });
   }
 
   /**
@@ -191,7 +191,7 @@ export class Stream<Payload = unknown> {
     checkKeys("subscribe()", options, ["topics", "filter", "from"]);
     const { topics = [], filter = "", from = "next" } = options;
     const body = JSON.stringify({ stream: this.name, topics: topicList(topics), filter: text("filter", filter), from: positionOf(from) });
-    await this.#call({ method: "PUT", path: `/subscriptions/${segment(trimmedName("the queue", queue))}`, body });
+    await this.#call({ method: "PUT", path: `/subscriptions/${segment(trimmedName("the queue", queue))}`, body, expects: "count" });
   }
 
   /**
