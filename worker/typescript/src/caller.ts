@@ -4,10 +4,18 @@ import { type Connection, hadNoEffect, pauseMs } from "./connection.js";
 import { sleep } from "./duration.js";
 import { hasCode, isForeign, StoreFull, Unreachable, WindlassError } from "./errors.js";
 
+interface CallingJob {
+  kind: string;
+  headers: Readonly<Record<string, string>>;
+  hasEnqueued: boolean;
+  /** The kinds for which this run has repeated an idempotency key. */
+  repeatedKinds?: Set<string> | undefined;
+}
+
 /** The running call of a handler. */
 export interface Caller {
   /** Empty once the call has ended. */
-  readonly jobs: readonly { kind: string; headers: Readonly<Record<string, string>>; hasEnqueued: boolean }[];
+  readonly jobs: readonly CallingJob[];
   /** Whether the call's jobs come from the server at this URL. */
   isServedBy(url: string): boolean;
   /** Whether one of its jobs is still meant to run. */
@@ -25,6 +33,17 @@ export const callerFinders = ((globalThis as Record<symbol, unknown>)[Symbol.for
 
 /** Returns the jobs whose handler has started the running code. */
 export const callingJobs = (): Caller["jobs"] => callerFinders.flatMap((find) => find()?.jobs ?? []);
+
+/**
+ * Notes in the calling jobs whether another run would repeat this enqueue. An idempotency key may be random, so it counts as a
+ * protection only after a duplicate of the same kind has shown that the handler repeats its keys.
+ */
+export function noteEnqueue(callers: Caller["jobs"], kind: string, { hasKey, isDuplicate }: { hasKey: boolean; isDuplicate: boolean }): void {
+  for (const job of callers) {
+    if (isDuplicate && hasKey) (job.repeatedKinds ??= new Set()).add(kind);
+    else if (!isDuplicate && !(hasKey && job.repeatedKinds?.has(kind))) job.hasEnqueued = true;
+  }
+}
 
 /** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */
 function callerAt(urls: readonly string[]): Caller | undefined {

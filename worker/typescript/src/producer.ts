@@ -1,7 +1,7 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
 import { type Backend, type EncodedJob, messageBodyOf, redirects, type StoredJob } from "./backend.js";
-import { callingJobs } from "./caller.js";
+import { callingJobs, noteEnqueue } from "./caller.js";
 import { text, trimmedName } from "./check.js";
 import { milliseconds } from "./duration.js";
 import { andThen, type Eager } from "./eager.js";
@@ -377,7 +377,12 @@ export class Producer {
   /** Runs `afterEnqueue` for the jobs of an accepted request, and then throws the error of the first that was not stored. */
   async #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Promise<void> {
     if (this.options.afterEnqueue || this.spans) for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
-    if (outcomes.some(({ handle }) => handle && !("duplicate" in handle && handle.duplicate))) for (const job of callingJobs()) job.hasEnqueued = true;
+    const callers = callingJobs();
+    for (const [index, { handle }] of callers.length > 0 ? outcomes.entries() : []) {
+      const { kind, idempotencyKey, unique } = jobs[index].outgoing;
+      // With a unique key, a duplicate says nothing about the idempotency key.
+      if (handle) noteEnqueue(callers, kind, { hasKey: idempotencyKey !== undefined && !unique, isDuplicate: "duplicate" in handle && handle.duplicate });
+    }
     const refused = outcomes.find(({ handle }) => !handle);
     if (refused) throw refused.error;
   }
