@@ -115,6 +115,10 @@ export class Declarations {
     this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
   }
 
+  has({ name }: Declaration): boolean {
+    return this.#others.has(name);
+  }
+
   hasSchedule(name: string): boolean {
     return this.#scheduleNames.has(name);
   }
@@ -131,23 +135,7 @@ export class Declarations {
   }
 
   limit(queue: string, options: LimitOptions): void {
-    const { kind, group, atOnce, rate, burst, weight, inOrder, deadBlocks } = options;
-    const own = group !== undefined ? ["group", "weight", "inOrder", "deadBlocks"] : ["kind", "group"];
-    checkKeys(`limit() ${group === undefined ? "without" : "with"} a group`, options, [...own, "atOnce", "rate", "burst"]);
-    if (burst !== undefined && rate === undefined) throw new TypeError("burst needs the option rate");
-    const limits = {
-      at_once: optionalCount("atOnce", atOnce),
-      rate: rate === undefined ? undefined : { ...parseRate(rate), burst: optionalCount("burst", burst) },
-    };
-    const add = (of: string, route: string, body: object): void =>
-      this.#add({ name: `the limit of ${of}the queue ${queue}`, path: `/queues/${segment(queue)}/${route}`, body: JSON.stringify(body) });
-    if (group !== undefined) {
-      add(`the group ${group} in `, "groups", { groups: group, ...limits, weight: optionalCount("weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
-    } else if (kind !== undefined) {
-      add(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
-    } else {
-      add("", "limits", limits);
-    }
+    this.#add(limitRequest(queue, options, "limit()"));
   }
 
   limitLength(queue: string, options: LengthOptions): void {
@@ -179,6 +167,27 @@ export class Declarations {
     if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
     this.#others.set(declaration.name, declaration);
   }
+}
+
+/** Returns the request that stores limits. `method` is for error messages. */
+export function limitRequest(queue: string, options: LimitOptions, method: string): Declaration {
+  const { kind, group, atOnce, rate, burst, weight, inOrder, deadBlocks } = options;
+  const own = group !== undefined ? ["group", "weight", "inOrder", "deadBlocks"] : ["kind", "group"];
+  checkKeys(`${method} ${group === undefined ? "without" : "with"} a group`, options, [...own, "atOnce", "rate", "burst"]);
+  if (burst !== undefined && rate === undefined) throw new TypeError("burst needs the option rate");
+  const limits = {
+    at_once: optionalCount("atOnce", atOnce),
+    rate: rate === undefined ? undefined : { ...parseRate(rate), burst: optionalCount("burst", burst) },
+  };
+  const request = (of: string, route: string, body: object): Declaration => ({
+    name: `the limit of ${of}the queue ${queue}`,
+    path: `/queues/${segment(queue)}/${route}`,
+    body: JSON.stringify(body),
+  });
+  if (group !== undefined) {
+    return request(`the group ${group} in `, "groups", { groups: group, ...limits, weight: optionalCount("weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
+  }
+  return kind === undefined ? request("", "limits", limits) : request(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
 }
 
 /** Returns the request that stores a schedule. Only a `declared` one is marked with the name of its application. */

@@ -4,7 +4,7 @@ import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
 import { checkKeys, flag, noMoreOptions, noOptions, text, texts, trimmedName } from "./check.js";
 import { isTransient } from "./connection.js";
-import { type Declaration, Declarations, type LengthOptions, type LimitOptions, type RetentionOptions, type ScheduleOptions, scheduleRequest } from "./declarations.js";
+import { type Declaration, Declarations, type LengthOptions, type LimitOptions, limitRequest, type RetentionOptions, type ScheduleOptions, scheduleRequest } from "./declarations.js";
 import type { Duration } from "./duration.js";
 import { WindlassError } from "./errors.js";
 import type { Fetch } from "./fetch-transport.js";
@@ -424,6 +424,19 @@ export class Windlass {
    */
   limit(queue: string, options: LimitOptions): void {
     this.declarations.limit(trimmedName("the queue", queue), options);
+  }
+
+  /**
+   * Replaces the limits of a queue, a kind or groups at once, as when a customer changes plans. It needs an operator's token. An
+   * absent limit is removed, and a group inherits nothing from a wider pattern, not even `inOrder`. Throws a `TypeError` if this
+   * client declares the same limits with {@link limit}. The fake stores no limits.
+   */
+  putLimit(queue: string, options: LimitOptions): Promise<void>;
+  async putLimit(queue: string, options: LimitOptions, extra?: unknown): Promise<void> {
+    noMoreOptions("putLimit(queue, options)", extra);
+    const request = limitRequest(trimmedName("the queue", queue), options, "putLimit()");
+    if (this.declarations.has(request)) throw new TypeError(`${request.name} is declared, so a starting worker would replace it again; remove the call of limit()`);
+    for (const backend of this.producer.members) await this.store(request, backend);
   }
 
   /**
