@@ -57,7 +57,7 @@ export class Retry extends Error {
     // Beside `after`, other members do no harm, and a subclass may pass on its own. Without it, they are probably meant as the delay.
     if (options && options.after === undefined && tagOf(options) === "Object") checkKeys("Retry", options, ["after", "cause"]);
     super(typeof first === "string" ? first : "the handler asked for a retry", options);
-    this.afterMs = options?.after === undefined ? undefined : milliseconds("after", options.after);
+    this.afterMs = options?.after === undefined ? undefined : delayOf("after", options.after);
   }
 }
 
@@ -81,7 +81,7 @@ export class Snooze extends Error {
     // A subclass may pass on its own options.
     if ([Snooze, Throttle].includes(new.target) && tagOf(options) === "Object") checkKeys(new.target === Snooze ? "Snooze" : "Throttle", options as object, ["cause"]);
     super(`the job runs again after ${typeof delay === "number" ? `${delay} ms` : delay}`, options);
-    this.delayMs = milliseconds("the delay", delay);
+    this.delayMs = delayOf("the delay", delay);
   }
 }
 
@@ -117,4 +117,9 @@ export class RunEnded extends Error {
   constructor() {
     super("this run of the handler has ended");
   }
+}
+
+/** A delay until a date, as from `Retry-After`, is negative once that date has passed. It becomes 1 s, so that the job cannot spin. */
+function delayOf(name: string, delay: Duration): number {
+  return typeof delay === "number" && Number.isFinite(delay) && delay < 0 ? 1_000 : milliseconds(name, delay);
 }

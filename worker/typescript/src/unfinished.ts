@@ -68,6 +68,8 @@ function kindOfWork(value: object, depth: number): string | undefined {
   if (has("then")) return "a promise";
   if (has("execute") && has("compile") && has("toOperationNode")) return "a query that has not been executed";
   if (has("subscribe") && has("pipe")) return "an observable";
+  // On a reused socket, a request of `node:http` counts as written at once.
+  if (has("setSocketKeepAlive") && !members.res && !members.destroyed) return "an HTTP request without a response";
   if (has("pipe") && has("on")) return isOpenStream(members) ? "a stream that has not ended" : undefined;
   if (LAZY_TAGS.includes(tagOf(value)) || has(Symbol.asyncIterator)) return "a generator or stream";
   if ("spawnfile" in value && has("kill")) return members.exitCode === null && members.signalCode === null ? "a running subprocess" : undefined;
