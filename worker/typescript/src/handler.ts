@@ -117,6 +117,8 @@ export interface ManyLimits {
 export interface Supervisor {
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
   supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown>;
+  /** Notes that the job's own work in a call of many jobs has ended. */
+  markSettled(): void;
 }
 
 /** @internal What becomes of a handler's `finally` blocks if its run ends first. */
@@ -168,7 +170,8 @@ export class Handler {
     };
     const runMany = async (): Promise<unknown> => {
       const [ownPayloads, ownJobs] = [[...payloads], [...jobs]];
-      const returned = await run(ownPayloads, ownJobs);
+      let returned = await run(ownPayloads, ownJobs);
+      if (Array.isArray(returned) && returned.some(isThenable)) returned = await settleEach(returned, jobs);
       // The order does not matter if all jobs have the same outcome.
       if (Array.isArray(returned) && returned.some((entry) => entry !== returned[0]) && (isReordered(ownPayloads, payloads) || isReordered(ownJobs, jobs))) {
         throw new TypeError("the handler has reordered its payloads or jobs, so its outcomes could reach the wrong jobs; sort a copy, and return the outcomes in the original order");
@@ -180,6 +183,24 @@ export class Handler {
     const payload = payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
     return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#cleanup));
   }
+}
+
+function isThenable(value: unknown): boolean {
+  return typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === "function";
+}
+
+/** Awaits the promise of each job. The outcomes are reported together, because the hook `aroundMany` may still replace them. */
+function settleEach(entries: unknown[], jobs: Supervisor[]): Promise<unknown[]> {
+  const settle = async (entry: unknown, index: number): Promise<unknown> => {
+    try {
+      return await entry;
+    } catch (reason) {
+      return { status: "rejected", reason };
+    } finally {
+      jobs[index]?.markSettled();
+    }
+  };
+  return Promise.all(Array.from(entries, settle));
 }
 
 /** A handler may also take elements out of its array or replace them, which changes no order. */

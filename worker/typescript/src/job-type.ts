@@ -124,6 +124,8 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * Creates a handler that gets the payloads and the jobs as two arrays. It returns a result or an `Error` for each job, in
    * order, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    *
+   * - It may return an array with a promise for each job. A job whose promise settles in time keeps its outcome, even if another
+   *   job delays the end of the call beyond a timeout.
    * - It may return `Promise.allSettled(…)`. An entry of exactly the form `{ status: "rejected", reason }` is the job's error,
    *   and `{ status: "fulfilled", value }` its result.
    * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a copy, and
@@ -152,7 +154,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * await work(jobs, [indexAll]);
    * ```
    */
-  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly ManyOutcome<Returned>[] | void>, options?: ManyOptions): Handler;
+  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly Awaitable<ManyOutcome<Returned>>[] | void>, options?: ManyOptions): Handler;
   handleMany(run: (payloads: never, jobs: never) => unknown, options: ManyOptions = {}, extra?: unknown): Handler {
     noMoreOptions("handleMany(run, options)", extra);
     return new Handler(this.source, run, "handleMany", options);

@@ -72,7 +72,7 @@ describe("handleMany", { concurrency: 4 }, () => {
     ["throws", () => Promise.reject(new Dead("all dead")), "dead", /all dead/],
     ["returns too few outcomes", () => [1], "retrying", /returned 1 outcomes for 2 jobs/],
     ["returns no array", () => 7, "retrying", /not an array/],
-    ["returns promises", (payloads) => payloads.map(() => Promise.reject(new Error("unseen"))), "retrying", /Promise\.all/],
+    ["returns rejected promises", (payloads) => payloads.map(() => Promise.reject(new Error("unseen"))), "retrying", /unseen/],
   ]) {
     it(`fails all jobs if the handler ${name}`, async (t) => {
       const { site, jobs, index, handles, states } = await setUp(t, range(2));

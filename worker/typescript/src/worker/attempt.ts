@@ -1,10 +1,9 @@
 // Runs a handler, and determines the outcome of each job.
 
-import { types } from "node:util";
 import type { Handler } from "../handler.js";
 import { received } from "../json.js";
 import type { Log } from "../log.js";
-import { Dead, errorIn, Snooze } from "../outcomes.js";
+import { Dead, errorIn, Retry, Snooze } from "../outcomes.js";
 import { validate } from "../schema.js";
 import { unfinishedIn } from "../unfinished.js";
 import { runAs } from "./blocking.js";
@@ -12,7 +11,7 @@ import { CallContext, subjectOf } from "./call-context.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, Interrupted, LeaseLost } from "./stop-reasons.js";
+import { Cancelled, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { laterCallback } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
@@ -57,6 +56,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
     outcomes = jobs.map(() => ({ ok: false, error }));
   }
   for (const job of jobs) job.markReturned();
+  for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new Interrupted());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await laterCallback();
   context.end();
@@ -74,10 +74,18 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   jobs.forEach((job, index) => end(job, outcomes[index]));
 }
 
+/** Returns whether the handler has only passed on the abort of `job.stopping`. In a call of many jobs it may use that of any job. */
+function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
+  if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
+  return jobs.some((job) => job.isCausedByStopping(outcome.error));
+}
+
 /** Returns the outcome that counts if the job's signal was aborted. */
 function afterStop(job: RunningJob, outcome: Outcome): Outcome {
   const reason = job.firstStopReason;
   if (!reason || job.isSuspended) return outcome;
+  // The job has only waited for the others of its call.
+  if (job.hasSettled && (reason instanceof TimedOut || (outcome.ok && (reason instanceof Cancelled || reason instanceof LeaseLost)))) return outcome;
   const stopped: Outcome = { ok: false, error: reason };
   // A timeout or an uncaught error is a failure, whatever the handler did afterwards.
   if (!(reason instanceof Cancelled || reason instanceof LeaseLost)) return stopped;
@@ -96,11 +104,6 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
   if (!Array.isArray(returned) || returned.length !== jobs.length) {
     const what = Array.isArray(returned) ? `${returned.length} outcomes` : "a value that is not an array";
     throw new TypeError(`the handler returned ${what} for ${jobs.length} jobs; return one outcome for each job, or nothing`);
-  }
-  // A promise would count as a success, whatever becomes of it.
-  if (returned.some(types.isPromise)) {
-    void Promise.allSettled(returned);
-    throw new TypeError("the handler returned an array of promises; await them with Promise.all");
   }
   return Array.from(returned, outcomeOfEntry);
 }

@@ -16,7 +16,7 @@ import { conclude } from "./report.js";
 import { type JobLink, linkTo, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
-import { Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Cancelled, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { UNWIND_MS } from "./unwinding.js";
 
@@ -62,7 +62,12 @@ export class Dispatcher {
   }
 
   applyState(lease: string, state: LeaseState): void {
-    this.#held.get(lease)?.job.applyState(state);
+    const job = this.#held.get(lease)?.job;
+    job?.applyState(state);
+    if (!job || job.hasStarted) return;
+    // A gathered job would otherwise stay until its call begins.
+    if (job.stopReason instanceof Cancelled) this.end(job, { ok: false, error: job.stopReason });
+    else if (state === "unconfirmed") this.release(job);
   }
 
   /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
@@ -146,7 +151,7 @@ export class Dispatcher {
     for (const job of jobs) {
       job.onStop = (reason) => {
         // Once the outcome is decided, the timeout only limits the time in which the process cleans up.
-        if (reason instanceof TimedOut && !host?.decided.has(job.lease)) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
+        if (reason instanceof TimedOut && !job.hasSettled && !host?.decided.has(job.lease)) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
         host?.stop(job, reason);
         check();
       };

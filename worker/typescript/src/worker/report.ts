@@ -37,7 +37,8 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
     log(isDead ? "error" : "warn", `${subject} ${error instanceof Unconfirmed ? "was interrupted without a confirmed lease" : "has not finished in time"} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
     return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
-  const reason = job.firstStopReason;
+  const hasFailedInTime = job.hasSettled && job.firstStopReason instanceof TimedOut && error !== job.firstStopReason;
+  const reason = hasFailedInTime ? undefined : job.firstStopReason;
   if (reason instanceof TimedOut || reason instanceof Cancelled || (reason instanceof LeaseLost && !(reason instanceof Interrupted))) {
     log("warn", `${subject} has stopped: ${noted(reason.message)}`);
     // These are the server's own words for the two cases.

@@ -64,6 +64,7 @@ export class RunningJob implements JobContext, Supervisor {
   hasAdvanced = false;
   /** Whether this run has enqueued or published something since it last advanced. */
   hasEnqueued = false;
+  repeatedKinds: Set<string> | undefined;
   /** Set if the running handler has the option `unwind`. */
   unwinding: Unwinding | undefined;
   readonly #delivery: Delivery;
@@ -78,6 +79,7 @@ export class RunningJob implements JobContext, Supervisor {
   #firstStopReason: Error | undefined;
   #isWorkerStopping = false;
   #hasThrownStopReason = false;
+  #hasSettled = false;
   #hasReturned = false;
   #hasEnded = false;
   /** Set once a handler of single jobs runs. */
@@ -142,6 +144,11 @@ export class RunningJob implements JobContext, Supervisor {
     return this.#hasStarted;
   }
 
+  /** Whether its own promise in a call of many jobs has settled before the job was told to stop. */
+  get hasSettled(): boolean {
+    return this.#hasSettled;
+  }
+
   get hasReturned(): boolean {
     return this.#hasReturned;
   }
@@ -184,6 +191,12 @@ export class RunningJob implements JobContext, Supervisor {
     }
     (this.#log ??= new AttemptLog()).add(level, message);
   };
+
+  /** Lets a handler log its job, whose other fields are internal and have cycles. */
+  toJSON(): object {
+    const { id, queue, kind, attempt, maxAttempts, enqueuedAt, group, tags, headers, token } = this;
+    return { id, queue, kind, attempt, maxAttempts, enqueuedAt, group, tags, headers, token };
+  }
 
   /** Returns an error text followed by the lines that the handler has logged, if there are any. */
   withLog(error: string): string {
@@ -360,6 +373,10 @@ export class RunningJob implements JobContext, Supervisor {
     this.#link.onRequest?.(this.lease, hasBegun);
   }
 
+  markSettled(): void {
+    this.#hasSettled = !this.#stopReason;
+  }
+
   /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
   markReturned(): void {
     this.#timeout?.cancel();
@@ -409,6 +426,19 @@ export class RunningJob implements JobContext, Supervisor {
   announceStop(): void {
     this.#isWorkerStopping = true;
     this.#notify(this.#stoppingController);
+  }
+
+  /** Returns whether this is the error of an operation that `stopping` has aborted. */
+  isCausedByStopping(thrown: unknown): boolean {
+    const signal = this.#stoppingController?.signal;
+    if (!signal?.aborted) return false;
+    const chain = new Set([thrown]);
+    for (const error of chain) {
+      const { cause, code, config } = Object(error) as { cause?: unknown; code?: unknown; config?: { signal?: AbortSignal } };
+      // The error of axios has the signal instead of a cause.
+      chain.add(code === "ERR_CANCELED" ? config?.signal?.reason : cause);
+    }
+    return chain.has(signal.reason);
   }
 
   /** Runs the listeners in the context of the call, so that an error in one of them belongs to this job. */

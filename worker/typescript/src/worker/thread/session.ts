@@ -271,7 +271,8 @@ export class Session implements Calls {
   #releaseUnstarted(): void {
     const now = performance.now();
     for (const held of this.#leases.values()) {
-      if (held.startBy > now) continue;
+      // A job whose lease may have run out must not start, because another worker may have it.
+      if (held.startBy > now && held.confirmedAt + this.#leaseMs > now) continue;
       held.startBy = Infinity;
       if (take(held.claim, "network")) this.report(held.lease, RELEASE);
     }
