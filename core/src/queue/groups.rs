@@ -17,6 +17,7 @@ mod classes;
 mod group;
 mod kinds;
 mod loads;
+mod pace;
 mod parts;
 mod rules;
 mod table;
@@ -31,6 +32,7 @@ use self::classes::{Classes, PLAIN};
 pub(super) use self::group::retry_at;
 use self::group::{Gate, Group, TableEntries, place_of};
 use self::loads::Tail;
+use self::pace::Pace;
 use self::parts::{Owners, group_of_part, is_named, parts};
 use self::rules::Rules;
 pub(super) use self::rules::StartState;
@@ -104,6 +106,7 @@ pub(super) struct Groups {
     /// The fair-queueing clock of each priority.
     clocks: BTreeMap<i8, Clock>,
     rate_bound: RateBound,
+    pace: Pace,
     /// The fair-queueing times of groups that were recently dropped from memory. If such a group gets another
     /// job soon, its earlier working time still counts.
     past_turns: BTreeMap<GroupNo, u64>,
@@ -147,6 +150,7 @@ impl Groups {
     /// Sets the current time, and reschedules the groups that were waiting for it.
     pub(super) fn set_now(&mut self, now: Now) {
         self.now = now;
+        self.pace.set_now(now.mono);
         while let Some((at, no)) = self.alarms.first().copied()
             && at <= now.mono
         {
@@ -308,6 +312,7 @@ impl Groups {
         let (now, group) = (self.now, group_of_part(no));
         let part = self.group_of(no, job);
         part.running += 1;
+        self.pace.count_start();
         self.charge_start(Some(no), priority);
         if self.groups.get_mut(group).is_some_and(|group| group.limiter.take(now, 1)) {
             self.dirty.insert(group);

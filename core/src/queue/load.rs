@@ -176,19 +176,14 @@ impl Queue {
         exhausted: bool,
         fx: &mut EffectsBuilder,
     ) -> u64 {
-        self.ready.groups.loaded();
+        let was_reached = |lane: &&LaneStart| exhausted || found.last().is_some_and(|last| is_in(last, lane));
+        self.ready.groups.loaded(lanes.iter().rfind(was_reached), self.next_seq);
         let mut found = found.into_iter().peekable();
         let mut missing = 0;
         for lane in lanes {
-            let is_here = |stored: &Stored| match stored.place {
-                JobPosition::Grouped { priority, group, .. } => {
-                    (priority, group) == (lane.priority, lane.group)
-                }
-                _ => false,
-            };
             let (mut loaded, mut seen, mut last) = (0, 0, None);
             self.ready.groups.begin_lane(lane);
-            while let Some(stored) = found.next_if(is_here) {
+            while let Some(stored) = found.next_if(|stored| is_in(stored, lane)) {
                 (seen, last) = (seen + 1, seq_of(stored.place));
                 loaded += u32::from(self.take_stored(now, stored, fx));
             }
@@ -209,5 +204,12 @@ impl Queue {
             None => false,
         };
         moved || self.slots.contains_key(id) || self.is_deleted_from_chunk(place, in_chunk)
+    }
+}
+
+fn is_in(stored: &Stored, lane: &LaneStart) -> bool {
+    match stored.place {
+        JobPosition::Grouped { priority, group, .. } => (priority, group) == (lane.priority, lane.group),
+        _ => false,
     }
 }

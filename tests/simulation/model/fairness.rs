@@ -1,11 +1,14 @@
 //! Tests that no group starves, even if new groups keep arriving or a rate limit allows few starts.
 
+use std::collections::BTreeSet;
+
+use windlass_core::job::{JobSpec, Payload};
 use windlass_core::queue::{Command, Window};
 use windlass_core::requests::{GroupLimits, QueueLimits, StartRate};
 
 use crate::stored_queue::{Leased, REPLY, StoredQueue, job};
 
-fn order(n: usize) -> windlass_core::job::JobSpec {
+fn order(n: usize) -> JobSpec {
     job("work", &format!("order-{n}"), &[])
 }
 
@@ -50,6 +53,52 @@ fn groups_whose_jobs_are_on_disk_are_not_starved_by_new_groups() {
         early += usize::from(queue.run(1).expect("jobs are waiting") < 30);
     }
     assert_eq!(early, 30);
+}
+
+/// Returns a queue whose jobs are all on disk. Job `n` belongs to group `n / each`.
+fn stored_backlog(groups: usize, each: usize, payload_bytes: usize) -> StoredQueue {
+    let mut queue = StoredQueue::new(Window::default());
+    queue.checks = false;
+    let payload = Payload::json("1".repeat(payload_bytes));
+    for group in 0..groups {
+        queue.enqueue((0..each).map(|_| JobSpec { payload: payload.clone(), ..order(group) }));
+    }
+    queue.restart();
+    queue
+}
+
+/// Runs jobs at a fixed rate, and returns how many groups of `each` jobs they belong to.
+fn groups_served(queue: &mut StoredQueue, each: usize, jobs: usize, jobs_per_10_ms: usize) -> usize {
+    let mut served = BTreeSet::new();
+    for n in 0..jobs {
+        let leased = queue.fetch_within(1, 60_000).expect("jobs are waiting");
+        served.insert(leased.0 / each);
+        queue.finish(leased);
+        if n % jobs_per_10_ms == 0 {
+            queue.pass(10);
+        }
+    }
+    served.len()
+}
+
+#[test]
+fn every_group_gets_a_turn_if_a_load_has_room_for_the_jobs_of_only_a_few() {
+    for (groups, each, payload_bytes) in [(100, 60, 20_000), (20, 60, 100_000)] {
+        let mut queue = stored_backlog(groups, each, payload_bytes);
+        assert_eq!(groups_served(&mut queue, each, groups * 20, 1), groups, "{payload_bytes} bytes");
+    }
+}
+
+#[test]
+fn fast_queue_reads_more_jobs_of_a_group_at_a_time_unless_the_group_has_a_limit() {
+    for (jobs_per_10_ms, at_once, most) in [(1, None, 16), (1_000, None, 64), (1_000, Some(5), 16)] {
+        let mut queue = stored_backlog(400, 128, 1);
+        queue.limit("*", GroupLimits { at_once, ..GroupLimits::default() });
+        queue.longest_group_read = 0;
+        assert_eq!(groups_served(&mut queue, 128, 35_000, jobs_per_10_ms), 400);
+        let longest = queue.longest_group_read;
+        assert!((most..most * 2).contains(&longest), "{longest} at {jobs_per_10_ms}, {at_once:?}");
+    }
 }
 
 #[test]

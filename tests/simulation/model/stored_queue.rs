@@ -6,8 +6,8 @@ use std::collections::{BTreeSet, VecDeque};
 use windlass_core::id::{JobId, QueueName, RequestId, WorkerId};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::queue::{
-    ChunkShape, Command, DispatchMode, Effects, Kinds, Memory, NewJobs, Queue, QueueConfig, QueueOutput,
-    QueueRecord, Window, invariants, read,
+    ChunkShape, Command, DispatchMode, Effects, Kinds, LoadFrom, Memory, NewJobs, Queue, QueueConfig,
+    QueueOutput, QueueRecord, Window, invariants, read,
 };
 use windlass_core::requests::GroupLimits;
 use windlass_core::store::memory::MemoryStore;
@@ -32,6 +32,8 @@ pub(crate) struct StoredQueue {
     /// Whether the invariants are checked after every command, which takes time in proportion to the jobs in
     /// memory.
     pub(crate) checks: bool,
+    /// The most jobs that a load has requested from one group.
+    pub(crate) longest_group_read: usize,
     config: QueueConfig,
     enqueued: usize,
     delivered: Vec<Leased>,
@@ -66,8 +68,17 @@ impl StoredQueue {
         };
         let (queue, effects) = Queue::create(QueueName::default(), NO, config, now);
         let (store, woken, delivered) = (MemoryStore::new(), BTreeSet::new(), Vec::new());
-        let mut harness =
-            StoredQueue { queue, store, now, woken, checks: true, config, enqueued: 0, delivered };
+        let mut harness = StoredQueue {
+            queue,
+            store,
+            now,
+            woken,
+            checks: true,
+            longest_group_read: 0,
+            config,
+            enqueued: 0,
+            delivered,
+        };
         harness.execute(effects);
         harness
     }
@@ -99,6 +110,10 @@ impl StoredQueue {
     fn handle(&mut self, out: QueueOutput) -> Option<Command> {
         match out {
             QueueOutput::Load(from) => {
+                if let LoadFrom::Groups { lanes, .. } = &from {
+                    let limits = lanes.iter().map(|lane| lane.limit);
+                    self.longest_group_read = limits.fold(self.longest_group_read, usize::max);
+                }
                 let found = read::load(&self.store, NO, from.clone()).expect("the memory store can be read");
                 return Some(Command::Loaded { from, found: found.stored, exhausted: found.exhausted });
             }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::super::effect::{LaneStart, LoadFrom, Ticket};
 use super::super::machine::Window;
 use super::super::window::WaitingJob;
-use super::classes::{ClassNo, PLAIN};
+use super::classes::{Class, ClassNo, LaneOrder, PLAIN};
 use super::group::{Gate, Group, place_of, retry_at};
 use super::{Groups, Lane, is_named, parts};
 use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
@@ -22,10 +22,18 @@ const AHEAD_MIN: u16 = 16;
 const STAY_MS: u64 = 100;
 /// The maximum number of lanes that one load considers.
 const LANES_MAX: usize = 1_024;
+/// Even in the fastest queue with many groups, a load has room for this many lanes.
+const LANES_PER_LOAD_MIN: usize = 32;
 
 /// Returns the key range that covers all lanes of these subqueues.
 fn lanes(parts: RangeInclusive<GroupNo>) -> RangeInclusive<Lane> {
     (*parts.start(), Reverse(i8::MAX))..=(*parts.end(), Reverse(i8::MIN))
+}
+
+/// Returns the lanes of this priority that are still to be read in the class's current round.
+fn rest_of_round(class: &Class, priority: Reverse<i8>) -> RangeInclusive<LaneOrder> {
+    let begin = if class.cursor.0 == priority { class.cursor } else { (priority, 0, 0) };
+    begin..=(priority, class.last_cohort.max(begin.1), GroupNo::MAX)
 }
 
 /// The jobs of a lane that are on disk and not in memory, starting at sequence number `from`. The lane's jobs
@@ -134,6 +142,13 @@ impl Groups {
     /// keeps loads large enough to be efficient.
     fn share(&self) -> usize {
         (self.bound.jobs / 4 / self.tails.len().max(1)).max(usize::from(AHEAD_MIN))
+    }
+
+    /// Returns the larger share of a lane in a fast queue. Reading more jobs of fewer groups costs much less
+    /// for each job, but the other groups wait meanwhile, so the share is only what a round has time for.
+    fn share_at_pace(&self) -> usize {
+        let in_time = self.pace.starts_per_round() / self.tails.len().max(1);
+        in_time.min(self.bound.load / LANES_PER_LOAD_MIN).max(self.share())
     }
 
     pub(super) fn may_start(&self, no: GroupNo) -> bool {
@@ -302,7 +317,7 @@ impl Groups {
         }
         let last = self.classes.get(no).and_then(|class| class.turns.last());
         let is_higher = last.is_some_and(|turn| wanted < turn.priority);
-        self.evict(durable, if is_higher || !has_jobs { 0 } else { self.share() })
+        self.evict(durable, if is_higher || !has_jobs { 0 } else { self.share_at_pace() })
     }
 
     /// Whether the next job to be evicted is the blocked first job of an ordered group. Once that job is on
@@ -341,13 +356,12 @@ impl Groups {
         let (class_no, top, _) = self.wanted_class()?;
         let until = self.unseen.front().map_or(next_seq, |(_, seq)| *seq);
         let class = self.classes.get(class_no)?;
-        let begin = if class.cursor.0 == top { class.cursor } else { (top, 0, 0) };
-        let end = (top, class.last_cohort.max(begin.1), GroupNo::MAX);
+        let (begin, end) = rest_of_round(class, top).into_inner();
         let behind = class.wanted.range(begin..=end);
         let before = class.wanted.range((top, 0, 0)..begin);
         let newer =
             class.wanted.range((Bound::Excluded(end), Bound::Included((top, u32::MAX, GroupNo::MAX))));
-        let share = self.share();
+        let share = self.share_at_pace();
         // If the job kind's limits allow only a few jobs to start, load only a few.
         let may_start = self.classes.room(class, self.now).saturating_mul(2).max(usize::from(AHEAD_MIN));
         let mut left = self.bound.load.min(may_start);
@@ -364,13 +378,10 @@ impl Groups {
                 break;
             }
         }
-        let last = lanes.last()?;
-        let cursor = (Reverse(last.priority), last.cohort, last.group.saturating_add(1));
+        if lanes.is_empty() {
+            return None;
+        }
         if let Some(class) = self.classes.get_mut(class_no) {
-            if !(begin..=end).contains(&cursor) {
-                class.last_cohort = keys::cohort(next_seq);
-            }
-            class.cursor = cursor;
             for lane in &lanes {
                 class.wanted.remove(&(Reverse(lane.priority), lane.cohort, lane.group));
             }
@@ -381,10 +392,17 @@ impl Groups {
         Some(LoadFrom::Groups { lanes: Arc::from(lanes), until })
     }
 
-    /// Records that a load has completed.
-    pub(in crate::queue) fn loaded(&mut self) {
+    /// Records that a load has completed. `last` is the last lane that it has reached. The next load begins
+    /// after that lane, so that the lanes which did not fit into the byte limit do not lose their turn.
+    pub(in crate::queue) fn loaded(&mut self, last: Option<&LaneStart>, next_seq: u64) {
         self.loading = false;
         self.stays_until = self.now.mono.plus_ms(STAY_MS);
+        let (Some(last), Some(class)) = (last, self.classes.get_mut(self.last_class)) else { return };
+        let priority = Reverse(last.priority);
+        if !rest_of_round(class, priority).contains(&(priority, last.cohort, last.group)) {
+            class.last_cohort = keys::cohort(next_seq);
+        }
+        class.cursor = (priority, last.cohort, last.group.saturating_add(1));
     }
 
     /// Begins inserting the loaded jobs of a lane. The caller ends this with [`Groups::lane_loaded`].
@@ -406,7 +424,9 @@ impl Groups {
     ) -> u64 {
         self.arriving = None;
         let key = (lane.group, Reverse(lane.priority));
-        let most = self.share().min(self.bound.load);
+        // Groups with limits keep the workers busy only if many of them are in memory.
+        let is_unlimited = self.gate(lane.group) == Gate::Open(usize::MAX);
+        let most = if is_unlimited { self.share_at_pace() } else { self.share() }.min(self.bound.load);
         let Some(tail) = self.tails.get_mut(&key) else {
             self.review(lane.group);
             return 0;

@@ -12,14 +12,17 @@ use super::block::BlockStore;
 use super::block_index::{BlockId, BlockRef};
 use super::merged_view::{BlockSnapshot, unreadable};
 
-/// Number of blocks to fetch at once, except in the first fetch of a scan. Fetching several is cheap, because
+/// Number of blocks to fetch at once, except at the start of a scan. Fetching several is cheap, because
 /// sled loads sixteen blocks per read anyway and PostgreSQL needs only one round trip.
 const RUN_BLOCKS: usize = 8;
+/// Number of blocks in the first fetches. Many scans need only a few pairs, such as the next jobs of one
+/// group, and these may lie on both sides of a block's end.
+const FIRST_RUN_BLOCKS: [usize; 3] = [1, 2, 6];
 /// Maximum number of bytes per fetch, unless a single block is larger.
 const RUN_BYTES: usize = 1024 * 1024;
 /// Number of fetches after which a scan starts a separate readahead thread. In practice only the long scans
 /// at startup reach this number. The scans that load a queue's next jobs are shorter.
-const LONG_RUNS: usize = 64;
+const LONG_RUNS: usize = 65;
 /// Number of completed fetches that the readahead thread buffers.
 const RUNS_READY: usize = 2;
 
@@ -64,11 +67,9 @@ impl<'scope, 'env, S: BlockStore> Readahead<'scope, 'env, S> {
         if let Some(thread) = &self.thread {
             return thread.recv().expect("the thread ends after the last block, an error, or a panic");
         }
-        // The first fetch reads a single block, so that a caller that needs only a few pairs does not wait
-        // for more.
-        let mut blocks = self.snapshot.index.run(first, self.until).peekable();
-        let run = if self.runs == 1 { blocks.take(1).collect() } else { next_run(&mut blocks) };
-        fetch(self.snapshot, &run)
+        let most = FIRST_RUN_BLOCKS.get(self.runs - 1).copied().unwrap_or(RUN_BLOCKS);
+        let mut blocks = self.snapshot.index.run(first, self.until).take(most).peekable();
+        fetch(self.snapshot, &next_run(&mut blocks))
     }
 
     /// Starts the readahead thread at the block that begins with `first`. If the thread cannot be started,
