@@ -33,10 +33,15 @@
 //! Payloads, results and tokens are never logged. The dashboard crate renders metrics from the same snapshots
 //! as its pages.
 
+mod sink;
+
 use std::io::{IsTerminal, Write as _};
+use std::sync::{Arc, OnceLock};
 
 use tracing_subscriber::EnvFilter;
 use windlass_core::suggest::nearest;
+
+use self::sink::Sink;
 
 /// Format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -97,16 +102,37 @@ impl StatusPrinter {
     }
 
     fn line(self, level: &str, text: &str) {
-        let mut err = std::io::stderr().lock();
-        // Ignore write errors, because standard error may be closed.
-        let _ = if self.json {
-            let now = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Micros, true);
-            let line = serde_json::json!({ "timestamp": now, "level": level, "message": text, "target": "windlass" });
-            writeln!(err, "{line}")
-        } else {
-            writeln!(err, "{text}")
-        };
+        let line = self.format(level, text);
+        match SINK.get() {
+            Some(sink) => sink.add(line.as_bytes()),
+            // Ignore write errors, because standard error may be closed.
+            None => drop(std::io::stderr().write_all(line.as_bytes())),
+        }
     }
+
+    fn format(self, level: &str, text: &str) -> String {
+        if !self.json {
+            return format!("{text}\n");
+        }
+        let now = chrono::Utc::now().to_rfc3339_opts(chrono::SecondsFormat::Micros, true);
+        let line =
+            serde_json::json!({ "timestamp": now, "level": level, "message": text, "target": "windlass" });
+        format!("{line}\n")
+    }
+}
+
+/// Standard error, once the log has been started.
+static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
+
+fn start_sink(printer: StatusPrinter) -> Result<Arc<Sink>, String> {
+    if let Some(sink) = SINK.get() {
+        return Ok(Arc::clone(sink));
+    }
+    let describe_loss =
+        move |lines| printer.format("WARN", &format!("windlass: {lines} log lines could not be written"));
+    let sink = Sink::start(std::io::stderr(), describe_loss)
+        .map_err(|error| format!("cannot start a thread: {error}"))?;
+    Ok(Arc::clone(SINK.get_or_init(|| sink)))
 }
 
 /// Default levels for noisy libraries that the filter does not name. For example, actix logs invalid HTTP
@@ -161,7 +187,7 @@ pub fn filter(text: &str) -> Result<EnvFilter, String> {
 /// `windlass_scheduler=debug`. Only the first call has an effect.
 ///
 /// # Errors
-/// Returns the reason if the filter is invalid.
+/// Returns the reason if the filter is invalid, or if no thread can be started.
 pub fn init(filter: &str, format: Format) -> Result<(), String> {
     let unnamed = QUIET.iter().filter(|(library, _)| !filter.contains(library));
     let all = unnamed.fold(filter.to_owned(), |all, (library, level)| format!("{all},{library}={level}"));
@@ -171,7 +197,7 @@ pub fn init(filter: &str, format: Format) -> Result<(), String> {
     let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
+        .with_writer(start_sink(StatusPrinter::of(format))?)
         .with_ansi(std::io::stderr().is_terminal() && !no_colour);
     // An error means that the embedding program has already installed a subscriber.
     let _ = if format.is_json() {
