@@ -24,6 +24,15 @@ pub(crate) fn resident_bytes() -> u64 {
     memory(std::process::id()).map_or(0, |memory| memory.resident)
 }
 
+/// Returns whether it is known that SIGHUP would end this process, which is not so under `nohup`. Only Linux
+/// reports this.
+pub(crate) fn is_ended_by_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // SIGHUP is the lowest bit of the mask.
+    ignored.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 0)
+}
+
 /// Returns the name and release of the kernel, such as `Linux` and `6.1.0`.
 pub(crate) fn kernel() -> (String, String) {
     let uname = rustix::system::uname();

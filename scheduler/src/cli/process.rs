@@ -14,10 +14,12 @@ pub(super) const UNOPTIMISED: Option<&str> = if cfg!(debug_assertions) {
     None
 };
 
-/// A receiver for SIGTERM and SIGINT.
+/// A receiver for SIGTERM, SIGINT and SIGHUP.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
+    /// Without it, a closed terminal would end a worker and leave its commands running.
+    hangup: Option<Signal>,
     printer: StatusPrinter,
     last_signal_at: Option<Instant>,
 }
@@ -46,7 +48,8 @@ impl Signals {
         let file_size = SignalKind::from_raw(rustix::process::Signal::XFSZ.as_raw());
         drop(on(file_size)?);
         let (terminate, interrupt) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
-        Ok(Signals { terminate, interrupt, printer, last_signal_at: None })
+        let hangup = crate::system::is_ended_by_hangup().then(|| on(SignalKind::hangup())).transpose()?;
+        Ok(Signals { terminate, interrupt, hangup, printer, last_signal_at: None })
     }
 
     /// Waits for the next signal and returns its name, for the log.
@@ -55,6 +58,7 @@ impl Signals {
             let name = tokio::select! {
                 _ = self.terminate.recv() => "SIGTERM",
                 _ = self.interrupt.recv() => "SIGINT",
+                Some(()) = async { self.hangup.as_mut()?.recv().await } => "SIGHUP",
             };
             if self.last_signal_at.is_none_or(|at| at.elapsed() >= DUPLICATE_WINDOW) {
                 self.last_signal_at = Some(Instant::now());

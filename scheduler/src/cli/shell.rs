@@ -3,7 +3,7 @@
 //! The command runs in its own process group, so that cancelling it also terminates its children. Its stdout
 //! is the job's result. Exit status 0 means success. Any other status is a failed attempt, whose error
 //! contains the last part of stderr and stdout. The environment contains `WINDLASS_JOB_ID`, `WINDLASS_QUEUE`,
-//! `WINDLASS_ATTEMPT` and `WINDLASS_TOKEN`.
+//! `WINDLASS_ATTEMPT`, `WINDLASS_TOKEN` and, for the job of a schedule, `WINDLASS_NOMINAL_MS`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
@@ -12,13 +12,16 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use windlass_core::job::Payload;
 use windlass_core::requests::body;
+use windlass_core::schedule::HEADER_NOMINAL;
 use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
@@ -56,6 +59,10 @@ struct ShellPayload {
     /// Additional environment variables for the command.
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// Whether the job lasts until all processes have closed the command's stdout and stderr, as under cron.
+    /// It is not the default, because a command may start a tunnel or a server that never exits.
+    #[serde(default)]
+    wait_for_background: bool,
 }
 
 impl ShellPayload {
@@ -85,6 +92,7 @@ pub(crate) async fn handle(job: JobCtx) -> Verdict {
         queue: job.queue().to_string(),
         attempt: job.attempt(),
         token: format!("{}-{}", job.token().epoch, job.token().delivery),
+        nominal_ms: job.header(HEADER_NOMINAL).map(str::to_owned),
     };
     run(job.payload(), &context, job.cancelled()).await
 }
@@ -101,6 +109,8 @@ struct ShellContext {
     /// The lease token, which increases with every delivery. The command can use it as a fencing token for
     /// its own writes.
     pub(crate) token: String,
+    /// The planned time, if a schedule has created the job.
+    nominal_ms: Option<String>,
 }
 
 /// Runs the command until it exits or `stop` resolves. Dropping the future kills the process group.
@@ -112,8 +122,9 @@ async fn run(payload: &Payload, context: &ShellContext, stop: impl Future<Output
     };
     let place = line.dir.as_ref().map(|dir| format!(" in {}", dir.display()));
     let failure = |why| format!("could not start the command{}: {why}", place.unwrap_or_default());
+    let waits_for_background = line.wait_for_background;
     match spawn(line, context) {
-        Ok((child, group)) => watch(child, group, stop).await,
+        Ok(spawned) => watch(spawned, (waits_for_background, context), stop).await,
         Err(why) if why.kind() == std::io::ErrorKind::ArgumentListTooLong => {
             Verdict::dead(format!("{}; put a long command into a script", failure(why)))
         }
@@ -122,7 +133,7 @@ async fn run(payload: &Payload, context: &ShellContext, stop: impl Future<Output
 }
 
 fn spawn(line: ShellPayload, context: &ShellContext) -> std::io::Result<(Child, ProcessGroup)> {
-    let ShellPayload { command: text, dir, env } = line;
+    let ShellPayload { command: text, dir, env, .. } = line;
     let mut command = Command::new("sh");
     // Remove the worker's credentials from the environment. Otherwise anyone who can enqueue a shell job
     // could read them.
@@ -134,6 +145,7 @@ fn spawn(line: ShellPayload, context: &ShellContext) -> std::io::Result<(Child, 
     command.arg("-c").arg(text).envs(env);
     command.env("WINDLASS_JOB_ID", &context.id).env("WINDLASS_QUEUE", &context.queue);
     command.env("WINDLASS_ATTEMPT", context.attempt.to_string()).env("WINDLASS_TOKEN", &context.token);
+    command.envs(context.nominal_ms.iter().map(|ms| ("WINDLASS_NOMINAL_MS", ms)));
     if let Some(dir) = dir {
         command.current_dir(dir);
     }
@@ -209,33 +221,43 @@ impl Drop for ProcessGroup {
     }
 }
 
-async fn watch(mut child: Child, mut group: ProcessGroup, stop: impl Future<Output = ()>) -> Verdict {
+async fn watch(
+    (mut child, mut group): (Child, ProcessGroup),
+    (waits_for_background, context): (bool, &ShellContext),
+    stop: impl Future<Output = ()>,
+) -> Verdict {
     let stop_reading = CancellationToken::new();
     let stdout =
         child.stdout.take().map(|pipe| tokio::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone())));
     let stderr = child.stderr.take().map(|pipe| tokio::spawn(read(pipe, 0, stop_reading.clone())));
     let _readers_end = stop_reading.clone().drop_guard();
+    let output = async { (join(stdout).await, join(stderr).await) }.shared();
+    let ended = async {
+        if waits_for_background {
+            output.clone().await;
+        }
+        child.wait().await
+    };
     let status = tokio::select! {
-        status = child.wait() => status,
+        status = ended => status,
         () = stop => {
             group.signal(Signal::TERM);
             // If the command ignores SIGTERM, it is killed when `group` is dropped.
-            let _ = tokio::time::timeout(KILL_AFTER, group.ended(&mut child)).await;
+            let _ = timeout(KILL_AFTER, group.ended(&mut child)).await;
             return Verdict::retry("the command was stopped");
         }
     };
-    // Dropping `group` kills any background processes that the command left behind.
     group.has_exited = true;
+    if timeout(DRAIN, output.clone()).await.is_err() {
+        tracing::warn!(
+            job_id = context.id,
+            "the command has exited, and its background processes are killed; to let them finish, set \
+             \"wait_for_background\" in the payload"
+        );
+        stop_reading.cancel();
+    }
     drop(group);
-    let output = async { (join(stdout).await, join(stderr).await) };
-    tokio::pin!(output);
-    let (stdout, stderr) = tokio::select! {
-        both = &mut output => both,
-        () = tokio::time::sleep(DRAIN) => {
-            stop_reading.cancel();
-            output.await
-        }
-    };
+    let (stdout, stderr) = output.await;
     match status {
         Ok(status) if status.success() => Verdict::Done(Some(result(stdout))),
         Ok(status) => Verdict::retry(failure(status, &stderr.end, &stdout.end)),
@@ -244,7 +266,7 @@ async fn watch(mut child: Child, mut group: ProcessGroup, stop: impl Future<Outp
 }
 
 /// The captured output of one of a command's pipes.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct Captured {
     /// The beginning of the output, up to the requested length.
     head: Vec<u8>,
@@ -361,8 +383,13 @@ mod tests {
     use super::*;
 
     async fn sh(payload: &str) -> Verdict {
-        let context =
-            ShellContext { id: "id".into(), queue: "default".into(), attempt: 2, token: "1-3".into() };
+        let context = ShellContext {
+            id: "id".into(),
+            queue: "default".into(),
+            attempt: 2,
+            token: "1-3".into(),
+            nominal_ms: Some("7".into()),
+        };
         run(&Payload::json(payload.to_owned()), &context, std::future::pending()).await
     }
 
@@ -378,6 +405,13 @@ mod tests {
         assert_eq!(text(sh("\"echo hello\"").await), "hello\n");
         assert_eq!(sh("\"echo oops >&2; exit 3\"").await, Verdict::retry("exit status 3: oops"));
         assert_eq!(sh("\"kill -9 $$\"").await, Verdict::retry("ended by signal 9"));
+    }
+
+    #[tokio::test]
+    async fn shell_job_waits_for_its_background_processes_only_on_request() {
+        let waits = r#"{"command":"(sleep 2; echo b) & echo a","wait_for_background":true}"#;
+        assert_eq!(text(sh(waits).await), "a\nb\n");
+        assert_eq!(text(sh(r#""(sleep 600; echo b) & echo a""#).await), "a\n");
     }
 
     /// The last line of a traceback states the reason, and many tools write their errors to stdout.
@@ -409,8 +443,8 @@ mod tests {
 
     #[tokio::test]
     async fn shell_command_gets_its_working_directory_and_environment_variables() {
-        let line = "\"echo $WINDLASS_JOB_ID $WINDLASS_QUEUE $WINDLASS_ATTEMPT $WINDLASS_TOKEN\"";
-        assert_eq!(text(sh(line).await), "id default 2 1-3\n");
+        let line = "\"echo $WINDLASS_JOB_ID $WINDLASS_QUEUE $WINDLASS_ATTEMPT $WINDLASS_TOKEN $WINDLASS_NOMINAL_MS\"";
+        assert_eq!(text(sh(line).await), "id default 2 1-3 7\n");
         assert_eq!(
             text(sh("{\"command\":\"pwd; echo $A\",\"dir\":\"/\",\"env\":{\"A\":\"b\"}}").await),
             "/\nb\n"
@@ -457,7 +491,13 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let fifo = dir.path().join("alive");
         let line = format!("mkfifo {0}; {wrapper} sh -c 'exec 3<{0}; sleep 600' & wait", fifo.display());
-        let context = ShellContext { id: "id".into(), queue: "q".into(), attempt: 1, token: "t".into() };
+        let context = ShellContext {
+            id: "id".into(),
+            queue: "q".into(),
+            attempt: 1,
+            token: "t".into(),
+            nominal_ms: None,
+        };
         let payload = Payload::json(serde_json::to_vec(&line).expect("text"));
         let write_end = |fifo: &std::path::Path| {
             let flags = rustix::fs::OFlags::WRONLY | rustix::fs::OFlags::NONBLOCK;

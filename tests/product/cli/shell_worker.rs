@@ -164,3 +164,21 @@ fn stopped_worker_requeues_its_job_without_consuming_an_attempt() {
     let job = server.run(&["job", "get", &id, "--json"]).ok().json();
     assert_eq!((job["state"].as_str(), job["attempt"].as_u64()), (Some("ready"), Some(0)), "{job}");
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn hangup_stops_a_worker_and_its_commands() {
+    // A signal that has a handler is not ignored by child processes, even if the tests run under `nohup`.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _handler =
+        runtime.block_on(async { tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()) });
+    let server = Server::start();
+    let worker = server.worker(&["--stop-timeout", "200ms"]);
+    server.run(&["job", "enqueue", "shell", "--payload", "\"echo $$ > new; mv new pid; sleep 600\""]).ok();
+    let pid = until_blocking("the command runs", TIMEOUT, || {
+        fs::read_to_string(server.dir.path().join("pid")).ok()
+    });
+    worker.signal(rustix::process::Signal::HUP);
+    assert_eq!(worker.ended().0, 0);
+    until_blocking("the process group is gone", TIMEOUT, || group_is_gone(pid.trim()).then_some(()));
+}
