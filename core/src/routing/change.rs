@@ -90,6 +90,8 @@ pub enum Change {
     /// Like [`FeedQueue`](Change::FeedQueue), for a restart at an offset that the subscription has not
     /// passed. It is no replay, so the messages that a binding has delivered are still skipped.
     AdvanceFeed(Box<StreamSubscription>, (StreamNo, u64)),
+    /// Records that a queue has had a consumer. Only the server sends this request.
+    NoteConsumer(QueueName),
 }
 
 /// The conditions for deleting a queue. The default is to delete it unconditionally.
@@ -132,7 +134,7 @@ impl Change {
             | Change::DeleteStream(name) => Some(name),
             Change::FeedQueue(wanted, _) | Change::AdvanceFeed(wanted, _) => Some(&wanted.queue),
             Change::DeclareQueueWith(wanted) => Some(&wanted.name),
-            Change::PutPolicies(_) => None,
+            Change::PutPolicies(_) | Change::NoteConsumer(_) => None,
             Change::Bind(binding) | Change::Unbind(binding) => match &binding.to {
                 Destination::Queue(name) => Some(name),
                 Destination::Exchange(_) => None,
@@ -327,6 +329,7 @@ impl Topology {
             Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start, false)?,
             Change::AdvanceFeed(wanted, start) => planner.feed_queue(wanted, *start, true)?,
             Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
+            Change::NoteConsumer(name) => planner.note_first_consumer(name),
             Change::PutPolicies(policies) => planner.put_policies(policies.as_ref())?,
         }
         let (mut plan, is_stream) = (

@@ -1,6 +1,7 @@
 //! The rules for subscribing queues to streams. A subscription is a binding with a position: it gets only
 //! what its stream receives.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::change::Planner;
@@ -108,13 +109,7 @@ impl Planner<'_> {
         // Applications subscribe again at every start, which must not begin to fail.
         let new =
             wanted.topics.iter().filter(|topic| known.is_none_or(|known| !known.topics.contains(topic)));
-        if let Some(topic) = table.unreceived(&wanted.stream, new) {
-            return Err(conflict(format!(
-                "queue {queue} gets its messages from stream {}, which receives none with the topic {topic:?}; add \
-                 that topic to the stream, or use another queue",
-                wanted.stream
-            )));
-        }
+        self.check_received(queue, &wanted.stream, new)?;
         let (no, start) = match known {
             Some(known) if !wanted.restart => (known.no, known.start),
             Some(known) if is_forward => (known.no, start),
@@ -128,6 +123,34 @@ impl Planner<'_> {
             self.plan.push(Edit::PutFeed(queue.clone(), Box::new(feed)), vec![write]);
         }
         Ok(())
+    }
+
+    fn check_received<'t>(
+        &self,
+        queue: &QueueName,
+        stream: &QueueName,
+        topics: impl Iterator<Item = &'t String>,
+    ) -> Result<(), RoutingError> {
+        let Some(topic) = self.table.unreceived(stream, topics) else { return Ok(()) };
+        Err(conflict(format!(
+            "queue {queue} gets its messages from stream {stream}, which receives none with the topic \
+             {topic:?}; add that topic to the stream, or use another queue"
+        )))
+    }
+
+    /// Adds the topics of a starting worker. The subscription keeps its filter unless the worker has one.
+    pub(super) fn add_to_feed(&mut self, wanted: &Subscribe, feed: &Feed) -> Result<(), RoutingError> {
+        let mut topics = feed.topics.clone();
+        if !topics.is_empty() {
+            let mut seen = BTreeSet::from_iter(&feed.topics);
+            topics.extend(wanted.topics.iter().filter(|topic| seen.insert(*topic)).cloned());
+        } else if let Some((stream, _)) = self.table.streams().find(|(_, record)| record.no == feed.stream) {
+            // A subscription without topics gets all messages, so adding one would exclude the others.
+            Selection::parse(&wanted.topics, &wanted.filter)?;
+            self.check_received(&wanted.queue, stream, wanted.topics.iter())?;
+        }
+        let filter = if wanted.filter.trim().is_empty() { feed.filter.text() } else { &wanted.filter };
+        self.change_feed(&Subscribe { topics, filter: filter.to_owned(), ..wanted.clone() }, feed)
     }
 
     /// Ends the subscription of a queue to a stream, if it has one.

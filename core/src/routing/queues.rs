@@ -137,9 +137,21 @@ impl Planner<'_> {
     }
 
     pub(super) fn put_queue(&mut self, name: &QueueName, queue: DeclaredQueue) {
-        let writes = put_queue_record(name, &queue);
+        let is_new = self.table.queue(name).is_none_or(|known| known.is_implicit);
+        let is_unconsumed = self.table.can_move
+            && queue.is_inherited_in_a_move()
+            && (is_new || self.table.is_unconsumed(name))
+            && self.table.consumers(name) == 0;
+        let writes = put_queue_record(name, &queue, is_unconsumed);
+        self.plan.push(Edit::SetUnconsumed(name.clone(), is_unconsumed), Vec::new());
         self.plan.open = Some(name.clone());
         self.plan.push(Edit::PutQueue(name.clone(), Box::new(queue)), writes);
+    }
+
+    pub(super) fn note_first_consumer(&mut self, name: &QueueName) {
+        if let Some(queue) = self.table.queue(name).filter(|_| self.table.is_unconsumed(name)) {
+            self.plan.push(Edit::SetUnconsumed(name.clone(), false), put_queue_record(name, queue, false));
+        }
     }
 
     pub(super) fn use_queue(&mut self, name: &QueueName) {
@@ -193,7 +205,9 @@ impl Planner<'_> {
             return Err(RoutingError::HasConsumers(name.clone()));
         }
         let facts = self.context.queue;
-        let may_be_retried = self.table.options(name).delayed_retry.is_some() && facts.jobs > 0;
+        let options = self.table.options(name);
+        let may_be_retried =
+            (options.delayed_retry.is_some() || options.keeps_dead_letters) && facts.jobs > 0;
         if conditions.if_none_ready && (facts.ready > 0 || may_be_retried) {
             return Err(RoutingError::NotEmpty(name.clone()));
         }
@@ -278,11 +292,22 @@ impl DeclaredQueue {
         let QueueSettings { exclusive, auto_delete, durable, .. } = self.settings;
         exclusive || auto_delete && !durable && !self.is_old_expiring_subscription()
     }
+
+    fn is_inherited_in_a_move(&self) -> bool {
+        self.ends_with_restart() && !self.settings.exclusive
+    }
 }
 
 impl Topology {
+    /// Whether a consumer of this queue must be recorded with [`NoteConsumer`](super::Change::NoteConsumer).
+    #[must_use]
+    pub fn is_unconsumed(&self, name: &QueueName) -> bool {
+        self.unconsumed.contains(name)
+    }
+
     fn has_expired(&self, name: &QueueName, queue: &DeclaredQueue, now: Mono) -> bool {
-        let grace_ms = self.inherited.contains(name).then_some(AUTO_DELETE_GRACE_MS);
+        let may_be_abandoned = self.inherited.contains(name) && !self.is_unconsumed(name);
+        let grace_ms = may_be_abandoned.then_some(AUTO_DELETE_GRACE_MS);
         let is_overdue =
             queue.settings.expires_ms.or(grace_ms).is_some_and(|ms| now >= queue.used_at.plus_ms(ms));
         is_overdue && self.consumers(name) == 0
@@ -307,9 +332,9 @@ impl Topology {
     }
 
     /// Keeps the transient queues that are not exclusive, because the clients of a cluster reconnect to the
-    /// next owner. Each expires if it is not used for [`AUTO_DELETE_GRACE_MS`].
+    /// next owner. One that has had a consumer expires if it is not used for [`AUTO_DELETE_GRACE_MS`].
     pub fn inherit_transient_queues(&mut self) {
-        let kept = self.queues_where(|_, queue| queue.ends_with_restart() && !queue.settings.exclusive);
+        let kept = self.queues_where(|_, queue| queue.is_inherited_in_a_move());
         self.inherited = kept.into_iter().collect();
     }
 

@@ -3,7 +3,7 @@
 //! | key, after its first byte | value |
 //! |---|---|
 //! | `x` exchange | an [`ExchangeRecord`] as JSON |
-//! | `q` queue | a [`DeclaredQueue`] as JSON |
+//! | `q` queue | a [`StoredQueue`] as JSON |
 //! | `o` queue or stream | its [`DeclaredOptions`] as JSON |
 //! | `p` | the imported policies |
 //! | `b` exchange, `00`, queue, `00`, routing key | empty |
@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::streams::StreamTable;
 use super::topology::Edit;
@@ -50,13 +50,24 @@ pub(super) fn delete_exchange_record(name: &str) -> Write {
     Write::Delete { key: key(EXCHANGE, name) }
 }
 
-pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue) -> Vec<Write> {
+/// The record of a declared queue.
+#[derive(Serialize, Deserialize)]
+struct StoredQueue {
+    #[serde(flatten)]
+    queue: DeclaredQueue,
+    /// See [`Topology::is_unconsumed`]. Older versions ignore it, and delete such a queue at their start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_unconsumed: bool,
+}
+
+pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue, is_unconsumed: bool) -> Vec<Write> {
     let settings = &queue.settings;
     let is_new = settings.is_quorum()
         || settings.single_active_consumer
         || name.check_plain().is_err()
         || queue.without_policy.is_some();
-    let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(queue).into() };
+    let stored = StoredQueue { queue: queue.clone(), is_unconsumed };
+    let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(&stored).into() };
     [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
 }
 
@@ -177,16 +188,15 @@ impl Topology {
             let read = match key.get(1).copied() {
                 Some(EXCHANGE) => serde_json::from_slice(&value)
                     .map(|record| table.edit(Edit::PutExchange(name.clone(), record))),
-                Some(QUEUE) => {
-                    serde_json::from_slice(&value).map(|queue: DeclaredQueue| {
-                        match QueueName::new(&name).ok().filter(|name| name.check_unreserved().is_ok()) {
-                            Some(name) => {
-                                table.queues.insert(name, DeclaredQueue { used_at: now, ..queue });
-                            }
-                            None => skip(key, format!("queue {name:?}, whose name is not allowed")),
+                Some(QUEUE) => serde_json::from_slice(&value).map(|StoredQueue { queue, is_unconsumed }| {
+                    match QueueName::new(&name).ok().filter(|name| name.check_unreserved().is_ok()) {
+                        Some(name) => {
+                            table.unconsumed.extend(is_unconsumed.then(|| name.clone()));
+                            table.queues.insert(name, DeclaredQueue { used_at: now, ..queue });
                         }
-                    })
-                }
+                        None => skip(key, format!("queue {name:?}, whose name is not allowed")),
+                    }
+                }),
                 Some(OPTIONS) => serde_json::from_slice(&value)
                     .map(|options| table.options.extend(QueueName::new(&name).map(|name| (name, options)))),
                 Some(POLICIES) => {

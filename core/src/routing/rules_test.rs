@@ -248,6 +248,42 @@ fn added_topics_keep_and_count_the_others() {
     assert_eq!(Vec::from_iter(bindings.map(|it| it.routing_key.as_str())), ["paid", "refunded", "sent"]);
 }
 
+fn add_topic(queue: &str, topic: &str, filter: &str) -> Change {
+    let (topics, filter) = (vec![topic.to_owned()], filter.to_owned());
+    Change::AddTopics(Subscribe { queue: name(queue), topics, filter, expires_ms: None })
+}
+
+#[test]
+fn filter_of_an_added_topic_does_not_apply_to_the_other_topics() {
+    let mut server = Server::default();
+    for (topic, filter) in [("paid", ""), ("refunded", "header.region=eu"), ("sent", "")] {
+        server.admin(add_topic("billing", topic, filter)).unwrap();
+    }
+    let queues = ["paid", "refunded", "sent"].map(|topic| server.routed(TOPIC_EXCHANGE, topic).len());
+    assert_eq!(queues, [1, 0, 1]);
+}
+
+#[test]
+fn added_topic_neither_narrows_a_stream_subscription_nor_removes_its_filter() {
+    for (before, after) in [(vec![], vec![]), (vec!["lost".to_owned()], vec!["lost", "scanned"])] {
+        let mut server = Server::default();
+        server.admin(Change::PutStream(name("log"), requests::StreamChange::default())).unwrap();
+        let stream = server.table.stream(&name("log")).unwrap().no;
+        let wanted = requests::StreamSubscription {
+            queue: name("track"),
+            stream: name("log"),
+            topics: before,
+            filter: "header.region=eu".to_owned(),
+            ..Default::default()
+        };
+        server.admin(Change::FeedQueue(Box::new(wanted), (stream, 0))).unwrap();
+        server.admin(add_topic("track", "scanned", "")).unwrap();
+        let feed = server.table.feed(&name("track")).unwrap();
+        assert_eq!(feed.topics, after);
+        assert_eq!(feed.filter.text(), "header.region=eu");
+    }
+}
+
 #[test]
 fn subscription_can_make_its_queue_permanent_but_not_temporary() {
     let mut server = Server::default();
@@ -403,4 +439,24 @@ fn large_subscription_is_committed_in_batches_and_limited_by_memory() {
         );
     }
     assert_eq!((server.table.binding_bytes(), server.store.stats().memory_bytes), (0, 0));
+}
+
+#[test]
+fn auto_delete_queue_expires_after_a_move_only_if_it_has_had_a_consumer() {
+    let mut server = Server::default();
+    server.table.can_move = true;
+    for queue in ["consumed", "waiting", "consumed"] {
+        let settings = QueueSettings { auto_delete: true, durable: false, ..classic() };
+        server.admin(declare(queue, settings)).unwrap();
+        server.admin(Change::NoteConsumer(name("consumed"))).unwrap();
+    }
+    let expired_after_a_move = |server: &mut Server| {
+        server.restart();
+        server.table.inherit_transient_queues();
+        assert!(server.table.transient_queues().is_empty());
+        server.table.expired_queues(Mono(3_600_000))
+    };
+    assert_eq!(expired_after_a_move(&mut server), [name("consumed")]);
+    server.admin(Change::NoteConsumer(name("waiting"))).unwrap();
+    assert_eq!(expired_after_a_move(&mut server), [name("consumed"), name("waiting")]);
 }

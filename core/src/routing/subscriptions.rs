@@ -117,12 +117,8 @@ fn check_routing_key(exchange: &str, kind: ExchangeKind, key: &str) -> Result<()
 
 impl Planner<'_> {
     pub(super) fn subscribe(&mut self, wanted: &Subscribe) -> Result<(), RoutingError> {
-        let (table, to) = (self.table, Destination::Queue(wanted.queue.clone()));
-        self.check_binding_rights(Operation::Subscribe, TOPIC_EXCHANGE, &to)?;
-        table.check_unlocked(self.context.requester, &wanted.queue)?;
-        let filter = MessageFilter::parse(&wanted.filter)?;
-        self.set_expiry(&wanted.queue, wanted.expires_ms)?;
-        match table.feed(&wanted.queue) {
+        let filter = self.begin_subscription(wanted)?;
+        match self.table.feed(&wanted.queue) {
             Some(feed) if !wanted.topics.is_empty() => return self.change_feed(wanted, feed),
             _ => self.end_feed(&wanted.queue)?,
         }
@@ -133,20 +129,29 @@ impl Planner<'_> {
         if wanted.topics.is_empty() {
             return Err(RoutingError::invalid("give at least one topic to add"));
         }
-        let mut topics = match self.table.feed(&wanted.queue) {
-            Some(feed) => feed.topics.clone(),
-            None => {
-                let bindings = self.table.bindings_to(Destination::Queue(wanted.queue.clone()));
-                bindings.filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| it.routing_key.clone()).collect()
-            }
+        let (table, queue) = (self.table, &wanted.queue);
+        let filter = self.begin_subscription(wanted)?;
+        let added = BTreeSet::from_iter(&wanted.topics);
+        let present: BTreeSet<&String> = if let Some(feed) = table.feed(queue) {
+            self.add_to_feed(wanted, feed)?;
+            feed.topics.iter().collect()
+        } else {
+            self.replace_topics_where(queue, (&wanted.topics, &filter), |topic| added.contains(topic))?;
+            let bindings = table.bindings_to(Destination::Queue(queue.clone()));
+            bindings.filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| &it.routing_key).collect()
         };
-        let mut seen = BTreeSet::new();
-        topics.extend(wanted.topics.iter().cloned());
-        topics.retain(|topic| seen.insert(topic.clone()));
-        let others = seen.len() - BTreeSet::from_iter(&wanted.topics).len();
-        self.subscribe(&Subscribe { topics, ..wanted.clone() })?;
-        self.plan.count = others as u64;
+        self.plan.count = present.difference(&added).count() as u64;
         Ok(())
+    }
+
+    /// Checks the rights for a subscription and declares its queue. Returns its filter.
+    fn begin_subscription(&mut self, wanted: &Subscribe) -> Result<MessageFilter, RoutingError> {
+        let to = Destination::Queue(wanted.queue.clone());
+        self.check_binding_rights(Operation::Subscribe, TOPIC_EXCHANGE, &to)?;
+        self.table.check_unlocked(self.context.requester, &wanted.queue)?;
+        let filter = MessageFilter::parse(&wanted.filter)?;
+        self.set_expiry(&wanted.queue, wanted.expires_ms)?;
+        Ok(filter)
     }
 
     /// Replaces the bindings from [`TOPIC_EXCHANGE`] to a queue or stream.
@@ -156,12 +161,24 @@ impl Planner<'_> {
         topics: &[String],
         filter: &MessageFilter,
     ) -> Result<(), RoutingError> {
+        self.replace_topics_where(name, (topics, filter), |_| true)
+    }
+
+    /// Like `replace_topics`, but leaves the bindings of the topics that `is_affected` excludes.
+    fn replace_topics_where(
+        &mut self,
+        name: &QueueName,
+        (topics, filter): (&[String], &MessageFilter),
+        is_affected: impl Fn(&String) -> bool,
+    ) -> Result<(), RoutingError> {
         let (table, to) = (self.table, Destination::Queue(name.clone()));
         let topics: BTreeSet<&str> = topics.iter().map(String::as_str).collect();
         if topics.len() > self.context.limits.bindings {
             return Err(RoutingError::Full { what: "bindings", max: self.context.limits.bindings });
         }
-        let present = table.bindings_to(to.clone()).filter(|binding| binding.exchange == TOPIC_EXCHANGE);
+        let present = table
+            .bindings_to(to.clone())
+            .filter(|binding| binding.exchange == TOPIC_EXCHANGE && is_affected(&binding.routing_key));
         let (kept, old): (Vec<_>, Vec<_>) =
             present.partition(|binding| binding.filter == *filter && topics.contains(&*binding.routing_key));
         // Topics that are already bound are not validated again, because applications resubscribe at every

@@ -216,6 +216,7 @@ impl Exchange {
 pub(super) enum Edit {
     PutQueue(QueueName, Box<DeclaredQueue>),
     UseQueue(QueueName, Mono),
+    SetUnconsumed(QueueName, bool),
     RemoveQueue(QueueName),
     PutExchange(String, ExchangeRecord),
     /// Removes an exchange. Its bindings must have been removed first.
@@ -245,6 +246,9 @@ pub struct Topology {
     consumers: BTreeMap<QueueName, Consumers>,
     /// The transient auto-delete queues of the previous owner, which expire if no client returns to them.
     pub(super) inherited: BTreeSet<QueueName>,
+    /// The transient auto-delete queues of a cluster that have never had a consumer. A move does not make
+    /// them expire, because no consumer can have left during it.
+    pub(super) unconsumed: BTreeSet<QueueName>,
     /// Whether the namespace can move to another node, because its store is shared.
     pub(super) can_move: bool,
 }
@@ -261,6 +265,7 @@ impl Default for Topology {
             bindings: BTreeSet::new(),
             binding_bytes: 0,
             inherited: BTreeSet::new(),
+            unconsumed: BTreeSet::new(),
             can_move: false,
             consumers: BTreeMap::new(),
         };
@@ -415,7 +420,10 @@ impl Topology {
         match edit {
             Edit::PutQueue(name, queue) => drop(self.queues.insert(name, *queue)),
             Edit::UseQueue(name, now) => self.note_use(&name, now),
+            Edit::SetUnconsumed(name, true) => drop(self.unconsumed.insert(name)),
+            Edit::SetUnconsumed(name, false) => drop(self.unconsumed.remove(&name)),
             Edit::RemoveQueue(name) => {
+                self.unconsumed.remove(&name);
                 self.queues.remove(&name);
                 self.consumers.remove(&name);
                 self.inherited.remove(&name);

@@ -10,7 +10,7 @@ use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
 use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobOptions, JobSpec, clip, dead_letter};
 use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
 use windlass_core::requests::ApiError;
-use windlass_core::store::keys::QueueNo;
+use windlass_core::store::keys::{JobPosition, QueueNo};
 use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
@@ -25,6 +25,9 @@ use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient, Router};
 /// How often queues are polled for dead jobs that were enqueued through another protocol. The death of an
 /// AMQP message triggers a scan immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of pages after which the next queue has its turn, so that a backlog of dead letters does not
+/// delay the retries of other queues.
+const TURN_PAGES_MAX: usize = 4;
 /// How often the dead letters of a queue with `at-least-once` are routed again if they have reached no queue.
 const REROUTE_INTERVAL_MS: u64 = 30_000;
 /// The failure reason of a message that exceeded its delivery limit.
@@ -53,6 +56,7 @@ pub(crate) fn forward_dead_letters(router: &Router) {
     // after a scan cannot be routed, so a queue is scanned again only when another job dies, or to reroute
     // them. The map is keyed by `keys_no`, which changes when a deletion of the queue restarts the sequence.
     let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
+    let mut scans: BTreeMap<QueueNo, Scan> = BTreeMap::new();
     let mut reroute_at = router.clock().now().mono;
     router.repeat("publish dead letters", async move |router| {
         let (mut outcome, now) = (Ok(()), router.clock().now().mono);
@@ -60,17 +64,20 @@ pub(crate) fn forward_dead_letters(router: &Router) {
         if reroutes {
             reroute_at = now.plus_ms(REROUTE_INTERVAL_MS);
         }
-        for (queue, target, last) in router.queues_with_dead_letters() {
+        let mut unfinished = std::mem::take(&mut scans);
+        for (queue, target, newest) in router.queues_with_dead_letters() {
             let no = queue.keys_no();
             if reroutes && router.with_table(|table| table.options(queue.name()).keeps_dead_letters) {
                 seen.remove(&no);
             }
             // A queue that cannot write would keep the other queues waiting.
-            if seen.get(&no) == Some(&last) || queue.shortage() == Some(Shortage::Outcomes) {
+            if seen.get(&no) == Some(&newest) || queue.shortage() == Some(Shortage::Outcomes) {
                 continue;
             }
-            match publish_from(&router, &queue, &target).await {
-                Ok(()) => drop(seen.insert(no, last)),
+            let mut scan = unfinished.remove(&no).unwrap_or(Scan { newest, after: None, unrouted: 0 });
+            match publish_turn(&router, &queue, &target, &mut scan).await {
+                Ok(true) => drop(scans.insert(no, scan)),
+                Ok(false) => drop(seen.insert(no, scan.newest)),
                 Err(error) => {
                     outcome =
                         Err(ApiError::new(error.code, format!("queue {}: {}", queue.name(), error.message)));
@@ -79,51 +86,74 @@ pub(crate) fn forward_dead_letters(router: &Router) {
         }
         let notices = Arc::clone(router.registry().notices());
         let died = async move { notices.dead_letters.notified().await };
-        outcome.map(|()| Next::after(tokio::time::timeout(POLL_INTERVAL, died)))
+        let pause = if scans.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
+        outcome.map(|()| Next::after(tokio::time::timeout(pause, died)))
     });
 }
 
-/// Publishes the dead letters of a queue. Jobs that cannot be routed or that block a group stay in the queue.
-async fn publish_from(
+/// An unfinished scan of a queue's dead jobs.
+struct Scan {
+    /// The sequence number of the newest dead job when the scan began.
+    newest: u64,
+    after: Option<JobPosition>,
+    unrouted: u64,
+}
+
+/// Continues a scan for one turn, and returns whether dead letters may be left.
+async fn publish_turn(
     router: &Router,
     queue: &QueueHandle,
     target: &DeadLetterTarget,
-) -> Result<(), ApiError> {
-    let (mut last, mut unrouted) = (None, 0);
-    loop {
-        let page = router.dead_jobs(queue, last.as_ref()).await?;
-        last = page.last().cloned();
-        if last.is_none() {
-            queue.unrouted_letters().store(unrouted, std::sync::atomic::Ordering::Relaxed);
-            return Ok(());
-        }
-        // A job that blocks its group stays until an operator retries or deletes it, and so does a job
-        // that a workflow waits for.
-        let unblocking = |queue: &Queue, _| {
-            let stays = |dead: &Stored| {
-                dead_letter::blocks_group(queue, &dead.job) || dead.job.membership().is_some()
-            };
-            page.into_iter().filter(|dead| !stays(dead)).collect()
-        };
-        let page: Vec<Stored> = queue.read(unblocking).await?;
-        let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
-        for stored in page {
-            if add_letter(router, &stored.job, (queue.name(), target), &mut letters) {
-                gone.push(stored);
-            } else {
-                unrouted += 1;
-            }
-            if letters.is_full() {
-                router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;
-            }
-        }
-        if !letters.is_empty() {
-            router.publish_and_wait(Origin::DeadLetter, letters, Vec::new()).await?;
-        }
-        if !gone.is_empty() {
-            queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: gone }).await?;
+    scan: &mut Scan,
+) -> Result<bool, ApiError> {
+    for _ in 0..TURN_PAGES_MAX {
+        if !publish_page(router, queue, target, scan).await? {
+            return Ok(false);
         }
     }
+    Ok(true)
+}
+
+/// Publishes the next page of a queue's dead letters, and returns whether there was one. Jobs that cannot be
+/// routed or that block a group stay in the queue.
+async fn publish_page(
+    router: &Router,
+    queue: &QueueHandle,
+    target: &DeadLetterTarget,
+    scan: &mut Scan,
+) -> Result<bool, ApiError> {
+    let page = router.dead_jobs(queue, scan.after).await?;
+    let Some(last) = page.last() else {
+        queue.unrouted_letters().store(scan.unrouted, std::sync::atomic::Ordering::Relaxed);
+        return Ok(false);
+    };
+    scan.after = Some(last.place);
+    // A job that blocks its group stays until an operator retries or deletes it, and so does a job that a
+    // workflow waits for.
+    let unblocking = |queue: &Queue, _| {
+        let stays =
+            |dead: &Stored| dead_letter::blocks_group(queue, &dead.job) || dead.job.membership().is_some();
+        page.into_iter().filter(|dead| !stays(dead)).collect()
+    };
+    let page: Vec<Stored> = queue.read(unblocking).await?;
+    let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
+    for stored in page {
+        if add_letter(router, &stored.job, (queue.name(), target), &mut letters) {
+            gone.push(stored);
+        } else {
+            scan.unrouted += 1;
+        }
+        if letters.is_full() {
+            router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;
+        }
+    }
+    if !letters.is_empty() {
+        router.publish_and_wait(Origin::DeadLetter, letters, Vec::new()).await?;
+    }
+    if !gone.is_empty() {
+        queue.request::<u64>(|reply| Command::DeleteDead { reply, dead: gone }).await?;
+    }
+    Ok(true)
 }
 
 /// Builds the dead letter for a dead job and appends it to `letters`. Returns whether the dead job should
@@ -308,7 +338,8 @@ impl Deaths {
         entries_max: usize,
     ) -> Deaths {
         let known = self.entries.iter().position(|(name, why, ..)| name == queue && why == reason);
-        let count = known.map_or(1, |at| self.entries.remove(at).2.saturating_add(1));
+        let known = known.map(|at| self.entries.remove(at));
+        let count = known.as_ref().map_or(1, |(_, _, count, _)| count.saturating_add(1));
         let properties = Properties::read(&message.properties).unwrap_or_default();
         let more_keys = properties.routing_keys(CC).unwrap_or_default();
         let keys: Vec<_> = [&message.routing_key].into_iter().chain(&more_keys).map(String::as_str).collect();
@@ -319,8 +350,9 @@ impl Deaths {
             .time("time", now)
             .text("exchange", &message.exchange)
             .texts("routing-keys", &keys);
-        if let Some(expiration) = properties.expiration {
-            entry = entry.text("original-expiration", &expiration);
+        let earlier = known.as_ref().and_then(|(.., table)| table.text("original-expiration"));
+        if let Some(expiration) = properties.expiration.as_deref().or(earlier) {
+            entry = entry.text("original-expiration", expiration);
         }
         self.entries.insert(0, (queue.to_owned(), reason.to_owned(), count, entry.build()));
         let has_first = self.headers.get("x-first-death-queue").is_some();
@@ -381,6 +413,7 @@ mod tests {
             deaths.entries.iter().map(|(queue, why, count, _)| (&**queue, &**why, *count)).collect();
         assert_eq!(entries, [("a", "expired", 2), ("b", "maxlen", 1)]);
         assert_eq!(deaths.entries[0].3.get("time"), Some(FieldValue::Integer(7)));
+        assert_eq!(deaths.entries[0].3.text("original-expiration"), Some("50"));
     }
 
     #[test]
@@ -427,6 +460,52 @@ mod tests {
     }
 
     #[test]
+    fn backlog_of_dead_letters_delays_no_other_queue() {
+        actix_rt::System::new().block_on(async {
+            let router = Router::in_memory().await;
+            let target = DeadLetterTarget { exchange: String::new(), routing_key: Some("to".to_owned()) };
+            let settings = QueueSettings { dead_letter: Some(target), ..QueueSettings::default() };
+            router.declare_queue(&"to".parse().unwrap(), QueueSettings::default(), 1).await.unwrap();
+            let mut queues = Vec::new();
+            for (name, count) in [("a", 8_000), ("b", 1)] {
+                let queue = router.declare_queue(&name.parse().unwrap(), settings.clone(), 1).await.unwrap();
+                add_dead_letters(&router, (&queue, &settings), count).await;
+                queues.push(queue);
+            }
+            let dead = |at: usize| queues[at].figures().dead_now.load(Ordering::Relaxed);
+            assert_eq!([dead(0), dead(1)], [8_000, 1]);
+            forward_dead_letters(&router);
+            let forwarded = async |at| {
+                while dead(at) > 0 {
+                    tokio::task::yield_now().await;
+                }
+            };
+            tokio::time::timeout(Duration::from_secs(60), forwarded(1)).await.expect("the one letter");
+            assert!(dead(0) > 0);
+            tokio::time::timeout(Duration::from_secs(60), forwarded(0)).await.expect("the backlog");
+        });
+    }
+
+    /// Publishes messages at a length limit of 0, so that they are dead at once.
+    async fn add_dead_letters(
+        router: &Router,
+        (queue, settings): (&QueueHandle, &QueueSettings),
+        count: usize,
+    ) {
+        let mut rules = windlass_core::queue::DeclaredRules::default();
+        rules.ready_max = Some(windlass_core::queue::Length::default());
+        queue.tell(vec![crate::queue::Op::Tell(Command::SetDeclared(rules))]);
+        let job = message(Bytes::from_static(&[0, 0])).to_job(settings, Timestamp(1)).unwrap();
+        for first in (0..count).step_by(500) {
+            let mut jobs = Outgoing::default();
+            for _ in first..count.min(first + 500) {
+                jobs.add(job.clone(), [Recipient::of(queue.clone(), JobCopy::new(&job, |_| {}))]);
+            }
+            router.publish_and_wait(Origin::Message, jobs, Vec::new()).await.unwrap();
+        }
+    }
+
+    #[test]
     fn dead_lettering_works_after_a_queue_is_deleted_and_recreated() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;
@@ -437,15 +516,7 @@ mod tests {
             let queue = router.declare_queue(&from, settings.clone(), 1).await.unwrap();
             let letters = router.declare_queue(&to, QueueSettings::default(), 1).await.unwrap();
             for round in 1..=2 {
-                let job = message(Bytes::from_static(&[0, 0])).to_job(&settings, Timestamp(1)).unwrap();
-                // The length limit is 0, so the job is dead-lettered immediately.
-                let mut rules = windlass_core::queue::DeclaredRules::default();
-                rules.ready_max = Some(windlass_core::queue::Length::default());
-                queue.tell(vec![crate::queue::Op::Tell(Command::SetDeclared(rules))]);
-                let copy = Recipient::of(queue.clone(), JobCopy::new(&job, |_| {}));
-                let mut jobs = Outgoing::default();
-                jobs.add(job, [copy]);
-                router.publish_and_wait(Origin::Message, jobs, Vec::new()).await.unwrap();
+                add_dead_letters(&router, (&queue, &settings), 1).await;
                 let is_dead = || queue.figures().dead_now.load(Ordering::Relaxed) > 0;
                 let left = async {
                     while letters.read(|queue, _| queue.ready_count()).await.unwrap() < round || is_dead() {

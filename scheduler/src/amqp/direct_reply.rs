@@ -5,9 +5,11 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::time::Instant;
 use windlass_core::access::Operation;
 
 use super::channel::Channel;
@@ -16,14 +18,19 @@ use super::frame::put_content;
 use super::message::{self, Message, fields};
 use super::method::Method;
 use super::session::AmqpSession;
+use crate::dropped::DropReason;
 use crate::mutex::lock;
 
 /// The name of the pseudo-queue for direct replies.
 pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
-/// Maximum number of replies buffered for one connection. Further replies are dropped.
-const REPLIES_MAX: usize = 1_024;
-/// Maximum bytes of replies buffered for one connection.
-const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum bytes of replies buffered for one connection. Further replies are dropped.
+const REPLY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The size of that buffer from which the publishers of replies wait. Each of them may add one more reply.
+const REPLY_BYTES_HIGH: usize = REPLY_BYTES_MAX / 2;
+/// Approximate memory for a buffered reply without its body and properties, in bytes.
+const REPLY_OVERHEAD_BYTES: usize = 512;
+/// How long publishers wait for a connection that reads none of its replies. They have other callers too.
+const STALL: Duration = Duration::from_secs(10);
 
 /// A direct reply and the channel that receives it.
 pub(super) struct Reply {
@@ -37,12 +44,35 @@ pub(super) struct Reply {
 pub(super) struct ReplyTo {
     sender: mpsc::Sender<Reply>,
     room: Arc<Semaphore>,
+    /// When the connection last took a reply, or got one while its buffer was low.
+    kept_up_at: Arc<Mutex<Instant>>,
 }
 
 impl ReplyTo {
     pub(super) fn new() -> (ReplyTo, mpsc::Receiver<Reply>) {
-        let (sender, receiver) = mpsc::channel(REPLIES_MAX);
-        (ReplyTo { sender, room: Arc::new(Semaphore::new(REPLY_BYTES_MAX)) }, receiver)
+        let (sender, receiver) = mpsc::channel(REPLY_BYTES_MAX / REPLY_OVERHEAD_BYTES);
+        let room = Arc::new(Semaphore::new(REPLY_BYTES_MAX));
+        (ReplyTo { sender, room, kept_up_at: Arc::new(Mutex::new(Instant::now())) }, receiver)
+    }
+
+    fn is_behind(&self) -> bool {
+        REPLY_BYTES_MAX - self.room.available_permits() >= REPLY_BYTES_HIGH
+    }
+
+    /// Whether a connection that has sent a reply here must wait before it publishes again.
+    pub(super) fn holds_back_publishers(&self) -> bool {
+        self.is_behind() && lock(&self.kept_up_at).elapsed() < STALL
+    }
+
+    /// Buffers a reply. Returns `false` if there is no room for it.
+    fn send(&self, channel: u16, message: &Message) -> bool {
+        if !self.is_behind() {
+            *lock(&self.kept_up_at) = Instant::now();
+        }
+        let bytes = message.body.len() + message.properties.len() + REPLY_OVERHEAD_BYTES;
+        let room = Arc::clone(&self.room).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let Ok(room) = room else { return false };
+        self.sender.try_send(Reply { channel, message: message.clone(), _room: room }).is_ok()
     }
 }
 
@@ -53,19 +83,12 @@ pub(super) struct ReplyAddresses(Mutex<HashMap<String, (ReplyTo, u16)>>);
 impl ReplyAddresses {
     /// Returns whether a channel consumes from this reply address.
     pub(super) fn has(&self, address: &str) -> bool {
-        address.starts_with(REPLY_TO) && lock(&self.0).contains_key(address)
+        self.get(address).is_some()
     }
 
-    /// Sends a reply to the address in its routing key. Returns `false` if the address has no consumer or the
-    /// consumer's buffer is full.
-    pub(super) fn send(&self, message: &Message) -> bool {
-        if !message.routing_key.starts_with(REPLY_TO) {
-            return false;
-        }
-        let Some((to, channel)) = lock(&self.0).get(&message.routing_key).cloned() else { return false };
-        let bytes = u32::try_from(message.body.len() + message.properties.len()).unwrap_or(u32::MAX);
-        let Ok(room) = to.room.try_acquire_many_owned(bytes) else { return false };
-        to.sender.try_send(Reply { channel, message: message.clone(), _room: room }).is_ok()
+    /// Returns the connection and the channel that consume from a reply address.
+    fn get(&self, address: &str) -> Option<(ReplyTo, u16)> {
+        if address.starts_with(REPLY_TO) { lock(&self.0).get(address).cloned() } else { None }
     }
 }
 
@@ -130,8 +153,29 @@ impl AmqpSession {
         Ok(())
     }
 
+    /// Passes on a message that has no queue if it is a direct reply. Otherwise counts it as dropped and
+    /// returns `false`.
+    pub(super) fn reply_or_drop(&mut self, message: &Message) -> bool {
+        let address = self.state.inner.reply_addresses.get(&message.routing_key);
+        let Some((to, channel)) = address.filter(|_| message.exchange.is_empty()) else {
+            self.count_dropped(DropReason::Unroutable, message, "no queue matches");
+            return false;
+        };
+        let is_sent = to.send(channel, message);
+        if !is_sent {
+            self.count_dropped(
+                DropReason::QueueFull,
+                message,
+                "the caller has too many unread direct replies",
+            );
+        }
+        self.slow_caller = Some(to).filter(ReplyTo::is_behind);
+        is_sent
+    }
+
     /// Delivers a direct reply.
     pub(super) fn reply(&mut self, Reply { channel: number, message, .. }: Reply) {
+        *lock(&self.reply_to.kept_up_at) = Instant::now();
         let Some(channel) = self.channels.get_mut(&number) else { return };
         let Some(consumer) = &channel.reply_consumer else { return };
         // Drop a reply that was addressed to a previous reply consumer of this channel.
@@ -181,6 +225,23 @@ mod tests {
         assert_eq!(again, addressed, "a specific address is not replaced");
         drop(channel);
         assert!(!addresses.has(&address));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn publishers_wait_for_a_slow_caller_before_a_reply_is_dropped_but_not_for_a_stalled_one() {
+        for bytes in [100, 3_000_000] {
+            let (to, mut replies) = ReplyTo::new();
+            let message = Message { body: vec![0; bytes].into(), ..Message::default() };
+            tokio::time::advance(STALL).await;
+            while !to.holds_back_publishers() {
+                assert!(to.send(1, &message), "{bytes} bytes");
+            }
+            replies.recv().await.unwrap();
+            assert!(!to.holds_back_publishers());
+            assert!(to.send(1, &message) && to.holds_back_publishers());
+            tokio::time::advance(STALL).await;
+            assert!(to.send(1, &message) && !to.holds_back_publishers());
+        }
     }
 
     #[test]

@@ -467,12 +467,9 @@ impl AmqpSession {
         if !refused_by.is_empty() {
             return self.notify_publishers(vec![(publisher, false)]);
         }
-        let is_reply = message.exchange.is_empty() && self.state.inner.reply_addresses.send(&message);
+        let is_reply = self.reply_or_drop(&message);
         let unrouted = (!is_reply).then_some(message.routing_key.as_str());
         self.state.router().traffic().count(self.state.now().wall, &message.exchange, unrouted);
-        if !is_reply {
-            self.count_dropped(DropReason::Unroutable, &message, "no queue matches");
-        }
         if mandatory && !is_reply {
             let Message { exchange, routing_key, properties, body } = message;
             let (code, text) = (ReplyCode::NO_ROUTE.0, "NO_ROUTE".to_owned());

@@ -75,6 +75,8 @@ pub(super) struct AmqpSession {
     /// Whether the client was sent `connection.blocked` and has not been unblocked since.
     is_blocked: bool,
     pub(super) reply_to: ReplyTo,
+    /// The receiver of this connection's last direct reply, if it had many unread ones.
+    pub(super) slow_caller: Option<ReplyTo>,
     /// The output buffer.
     pub(super) out: BytesMut,
     /// The class id and method id of the current method, for error replies.
@@ -138,6 +140,7 @@ impl AmqpSession {
             purge: None,
             is_blocked: false,
             reply_to,
+            slow_caller: None,
             out: BytesMut::new(),
             method: (0, 0),
             _listed: listed,
@@ -176,7 +179,11 @@ impl AmqpSession {
     fn has_room_for(&self, next: &[u8]) -> bool {
         match announced_size(next) {
             Some(size) => self.reservations.has_room(size),
-            None => !is_publish(next) || self.publishes.has_room(),
+            None if is_publish(next) => {
+                self.publishes.has_room()
+                    && !self.slow_caller.as_ref().is_some_and(ReplyTo::holds_back_publishers)
+            }
+            None => true,
         }
     }
 

@@ -48,7 +48,10 @@ impl Router {
                 let Ok(fetched_at) = queue.read(Queue::fetched_at).await else { continue };
                 self.state().table.note_use(&name, fetched_at);
             }
-            self.end_queue(name, Ending::Expired).await;
+            // A delay queue expires soon after its messages, which must reach their destination first.
+            if self.pending_dead_letters(&name).await == 0 {
+                self.end_queue(name, Ending::Expired).await;
+            }
         }
         Ok(Next::after(tokio::time::sleep(EXPIRY_INTERVAL)))
     }
@@ -95,8 +98,18 @@ impl Router {
     ) -> Result<(CancellationToken, Option<u32>), RoutingError> {
         let mut state = self.state();
         state.table.add_consumer(name, exclusive)?;
+        if state.table.is_unconsumed(name) {
+            tokio::spawn(self.clone().note_consumer(name.clone()));
+        }
         let limit = state.table.queue(name).and_then(|queue| queue.settings.effective_delivery_limit());
         Ok((state.deleted.entry(name.clone()).or_default().clone(), limit))
+    }
+
+    /// The consumer does not wait for this commit, because it must also be able to empty a full store.
+    async fn note_consumer(self, name: QueueName) {
+        if let Err(error) = self.change(&Caller::process(), None, Change::NoteConsumer(name.clone())).await {
+            tracing::warn!(queue = %name, %error, "the first consumer of an auto-delete queue could not be recorded");
+        }
     }
 
     /// How many consumers a queue has.

@@ -5,18 +5,19 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::queue::Stored;
 use windlass_core::queue::read;
 use windlass_core::requests::ApiError;
-use windlass_core::store::keys::{queue_range, region};
+use windlass_core::store::keys::{JobPosition, queue_range, region};
 
 use super::{DeadLetterTarget, Router};
 use crate::queue::{Op, QueueHandle, unreadable};
 
 /// The number of dead jobs to read from the store at a time.
 const PAGE_JOBS: usize = 200;
-/// How long the deletion of a queue waits for its dead letters to be published.
+/// How long the deletion of a queue waits for the next of its dead letters to be published.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -46,31 +47,46 @@ impl Router {
     pub(crate) async fn dead_jobs(
         &self,
         queue: &QueueHandle,
-        after: Option<&Stored>,
+        after: Option<JobPosition>,
     ) -> Result<Vec<Stored>, ApiError> {
         // Flush first, because jobs that just died may not be in the store yet.
         queue.ask::<u64>(Op::Flush).await?;
         let no = queue.keys_no();
         let (mut from, to) = queue_range(region::DEAD, no);
         if let Some(after) = after {
-            from = [&after.place.key(no)[..], &[0]].concat().into();
+            from = [&after.key(no)[..], &[0]].concat().into();
         }
         let reading = self.inner.writer.read(move |store| read::scan(store, &from, &to, PAGE_JOBS));
         Ok(reading.await.map_err(unreadable)?.stored)
     }
 
-    /// Waits until the dead letters of a queue have been published, so that deleting the queue does not lose
-    /// them. The wait has a timeout, because some dead jobs cannot be published.
-    pub(super) async fn drain_dead_letters(&self, name: &QueueName) {
+    /// Returns the number of a queue's dead letters that are still to be published. It omits those that have
+    /// reached no queue.
+    pub(super) async fn pending_dead_letters(&self, name: &QueueName) -> u64 {
+        let dead = self.dead_letter_count(name).await;
+        let queue = self.registry().find(name);
+        dead.saturating_sub(queue.map_or(0, |queue| queue.unrouted_letters().load(Ordering::Relaxed)))
+    }
+
+    async fn dead_letter_count(&self, name: &QueueName) -> u64 {
         let forwards = self.settings_of(name).is_some_and(|settings| settings.dead_letter.is_some());
-        let Some(queue) = self.registry().find(name).filter(|_| forwards) else { return };
-        let drained = async {
-            while queue.ask::<u64>(Op::Flush).await.is_ok()
-                && queue.figures().dead_now.load(Ordering::Relaxed) > 0
-            {
-                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        let Some(queue) = self.registry().find(name).filter(|_| forwards) else { return 0 };
+        // The figure may lag behind the queue's mailbox. A queue that cannot write must still be deletable.
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, queue.ask::<u64>(Op::Flush)).await;
+        queue.figures().dead_now.load(Ordering::Relaxed)
+    }
+
+    /// Waits until the dead letters of a queue have been published, so that deleting the queue does not lose
+    /// them. The wait ends if their number stops falling, because some dead jobs cannot be published.
+    pub(super) async fn drain_dead_letters(&self, name: &QueueName) {
+        let (mut fewest, mut fell_at) = (u64::MAX, Instant::now());
+        while let dead @ 1.. = self.dead_letter_count(name).await {
+            if dead < fewest {
+                (fewest, fell_at) = (dead, Instant::now());
+            } else if fell_at.elapsed() >= DRAIN_TIMEOUT {
+                return;
             }
-        };
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        }
     }
 }
