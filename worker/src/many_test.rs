@@ -282,6 +282,17 @@ async fn worker_that_stops_immediately_releases_its_gathered_jobs() {
 }
 
 #[tokio::test]
+async fn last_retry_of_a_job_runs_in_a_call_of_its_own() {
+    let (worker, mut conn) = connected(|worker| worker.handle_many("k", FULL_ONLY, call_size::<u8>)).await;
+    gather(&mut conn, &[1, 2]).await;
+    let last = |number| Delivery { attempt: 3, max_attempts: 3, ..numbered(number) };
+    conn.send(ServerFrame::Deliver(vec![last(3), last(4)])).await;
+    assert_eq!(outcomes(&mut conn, 2).await, [(3, in_call_of(1)), (4, in_call_of(1))]);
+    let _stopping = tokio::spawn(worker.stop());
+    assert_eq!(outcomes(&mut conn, 2).await, [(1, in_call_of(2)), (2, in_call_of(2))]);
+}
+
+#[tokio::test]
 async fn call_starts_after_max_wait_or_half_of_a_timeout() {
     for (limits, timeout_ms) in [(Many::new(), None), (FULL_ONLY, Some(4_000))] {
         let (_worker, mut conn) = connected(|worker| worker.handle_many("k", limits, call_size::<u8>)).await;

@@ -41,20 +41,15 @@ impl OutageClock {
         self.state().past += wait;
     }
 
-    /// Notes a request, which lasts until the guard is dropped.
-    pub(crate) fn begin_request(&self) -> RequestGuard<'_> {
+    /// Notes a request, which lasts until [`end_request`](OutageClock::end_request).
+    pub(crate) fn begin_request(&self) {
         let mut state = self.state();
         state.requests += 1;
         state.silent_since.get_or_insert_with(Instant::now);
-        RequestGuard(self)
     }
-}
 
-pub(crate) struct RequestGuard<'a>(&'a OutageClock);
-
-impl Drop for RequestGuard<'_> {
-    fn drop(&mut self) {
-        let mut state = self.0.state();
+    pub(crate) fn end_request(&self) {
+        let mut state = self.state();
         state.past = state.total();
         state.requests -= 1;
         state.silent_since = (state.requests > 0).then(Instant::now);

@@ -2,11 +2,13 @@
 //! either.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use windlass_core::requests::ErrorCode;
+use windlass_core::job::JobSpec;
+use windlass_core::requests::{Enqueued, ErrorCode};
 
 use crate::client::Client;
 use crate::context::JobCtx;
@@ -38,11 +40,18 @@ pub(crate) struct JobClient {
     has_enqueued: AtomicBool,
     /// The text of the last error that was a lack of room.
     refusal: Mutex<Option<String>>,
+    /// The kinds for which this run has repeated an idempotency key.
+    repeated_kinds: Mutex<BTreeSet<String>>,
 }
 
 impl JobClient {
     pub(crate) fn new(client: Client) -> JobClient {
-        JobClient { client, has_enqueued: AtomicBool::new(false), refusal: Mutex::new(None) }
+        JobClient {
+            client,
+            has_enqueued: AtomicBool::new(false),
+            refusal: Mutex::new(None),
+            repeated_kinds: Mutex::default(),
+        }
     }
 }
 
@@ -58,6 +67,23 @@ pub(crate) fn note_enqueue(job: Option<&JobCtx>, outcome: Result<bool, &Error>) 
     }
 }
 
+/// Returns the kind of these jobs if they all have it, with an idempotency key and no unique key.
+pub(crate) fn keyed_kind(jobs: &[JobSpec]) -> Option<String> {
+    let kind = &jobs.first()?.kind;
+    let is_keyed = |job: &JobSpec| job.id.is_some_and(|id| id.is_derived()) && job.unique().is_none();
+    jobs.iter().all(|job| job.kind == *kind && is_keyed(job)).then(|| kind.clone())
+}
+
+/// Returns whether a duplicate in this run has shown that the idempotency keys of a kind are not random.
+pub(crate) fn repeats_keys(job: &JobCtx, kind: String, answers: &[Enqueued]) -> bool {
+    let mut kinds = job.job_client().repeated_kinds.lock().unwrap_or_else(PoisonError::into_inner);
+    if answers.iter().any(|answer| answer.duplicate) {
+        kinds.insert(kind);
+        return true;
+    }
+    kinds.contains(&kind)
+}
+
 pub(crate) fn set_has_enqueued(job: Option<&JobCtx>, has_enqueued: bool) {
     let _ = HAS_ENQUEUED.try_with(|cell| cell.set(has_enqueued));
     job.inspect(|job| job.job_client().has_enqueued.store(has_enqueued, Ordering::Release));
@@ -69,8 +95,12 @@ fn is_full(error: &Error) -> bool {
 
 /// Returns the delay of a job whose error is a lack of room, or `None` if the error must use an attempt.
 pub(crate) fn delay_after(error: &(dyn std::error::Error + 'static), job: &JobCtx) -> Option<Duration> {
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
-    causes.filter_map(<dyn std::error::Error>::downcast_ref).any(is_full).then(|| delay(job))?
+    let mut causes = std::iter::successors(Some(error), |error| (*error).source());
+    causes.find_map(|cause| match cause.downcast_ref() {
+        Some(error) if is_full(error) => delay(job),
+        // A transparent wrapper shows only the text of its error.
+        _ => delay_after_text(&cause.to_string(), job),
+    })
 }
 
 /// Like [`delay_after`], for an error that `?` has converted into the text of a verdict.

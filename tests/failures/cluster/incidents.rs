@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use windlass_tests::http;
-use windlass_worker::{Client, Job, JobCtx, Worker};
+use windlass_worker::{Client, Job, JobCtx, Worker, Workflow};
 
 use crate::cluster::fleet::Fleet;
 
@@ -134,7 +134,7 @@ async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn enqueue_in_a_handler_waits_through_a_database_outage() -> Result<()> {
+async fn enqueue_and_start_of_a_workflow_in_a_handler_wait_through_a_database_outage() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
     let (servers, address) = (fleet.addresses().join(","), fleet.nodes["n1"].http);
     let (stage, mut stages) = watch::channel("enqueued");
@@ -143,7 +143,9 @@ async fn enqueue_in_a_handler_waits_through_a_database_outage() -> Result<()> {
     let handler = async move |job: JobCtx| {
         set_stage.send_replace("running");
         let _ = stages.wait_for(|stage| *stage == "outage").await;
-        job.enqueue(Job::of_kind("child")).await.map(|child| child.id)
+        let enqueue = async { job.enqueue(Job::of_kind("child")).await };
+        let start = job.client().start(Workflow::new().then(Job::of_kind("first")));
+        tokio::try_join!(enqueue, start).map(|(child, _)| child.id)
     };
     let _worker = Worker::builder(&servers).handle("parent", handler).build().start()?;
     let client = Client::connect(&servers).await?;

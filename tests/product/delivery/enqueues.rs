@@ -39,6 +39,21 @@ async fn jobs_of_a_group_keep_their_order_although_one_is_refused() -> Outcome {
 }
 
 #[tokio::test]
+async fn full_queue_uses_no_attempt_if_its_error_is_wrapped_transparently() -> Outcome {
+    async fn fan_out(job: JobCtx) -> std::io::Result<()> {
+        // Like thiserror's `transparent`, this wrapper does not return its error from `source`.
+        job.enqueue(Job::of_kind("k").queue("full")).await.map(drop).map_err(std::io::Error::other)
+    }
+    let server = TestServer::start();
+    let (client, _running) = (client(&server).await, start(worker(&server).handle("fan out", fan_out)));
+    client.set_queue_length("full", LengthLimits::new(Some(0), None)).await?;
+    let id = client.enqueue(Job::of_kind("fan out")).await?.id;
+    let job = wait_until(&client, id, |job| job.attempts.iter().any(|run| run.outcome.is_some())).await;
+    assert_eq!(job.attempts[0].outcome, Some(AttemptOutcome::Snoozed));
+    Ok(())
+}
+
+#[tokio::test]
 async fn full_queue_uses_an_attempt_only_if_any_task_of_the_handler_has_enqueued() -> Outcome {
     async fn fan_out(mails_first: bool, job: JobCtx) -> Result<(), Verdict> {
         if mails_first {
@@ -54,6 +69,29 @@ async fn full_queue_uses_an_attempt_only_if_any_task_of_the_handler_has_enqueued
     client.enqueue(Job::of_kind("k").queue("full")).await?;
     for (mails_first, outcome) in [(false, AttemptOutcome::Snoozed), (true, AttemptOutcome::Failed)] {
         let id = client.enqueue(Job::new("fan out", &mails_first)).await?.id;
+        let job = wait_until(&client, id, |job| job.attempts.iter().any(|run| run.outcome.is_some())).await;
+        assert_eq!(job.attempts[0].outcome, Some(outcome));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn fan_out_waits_for_room_once_it_has_repeated_an_idempotency_key() -> Outcome {
+    fn page(number: u32) -> Job {
+        Job::of_kind("page").queue("pages").idempotency_key(format!("page-{number}"))
+    }
+    async fn fan_out(first: u32, job: JobCtx) -> Result<(), Verdict> {
+        for number in first..first + 5 {
+            job.enqueue(page(number)).await?;
+        }
+        Ok(())
+    }
+    for (first, outcome) in [(0, AttemptOutcome::Snoozed), (1, AttemptOutcome::Failed)] {
+        let server = TestServer::start();
+        let (client, _running) = (client(&server).await, start(worker(&server).handle("fan out", fan_out)));
+        client.set_queue_length("pages", LengthLimits::new(Some(2), None)).await?;
+        client.enqueue(page(0)).await?;
+        let id = client.enqueue(Job::new("fan out", &first)).await?.id;
         let job = wait_until(&client, id, |job| job.attempts.iter().any(|run| run.outcome.is_some())).await;
         assert_eq!(job.attempts[0].outcome, Some(outcome));
     }

@@ -12,7 +12,7 @@ use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs};
 use crate::context::{JobCtx, RunningJob};
 use crate::error::Error;
-use crate::room::note_enqueue;
+use crate::room::{keyed_kind, note_enqueue, repeats_keys};
 
 impl Client {
     /// Like [`Client::ask`], for a request that can be repeated without harm.
@@ -20,7 +20,8 @@ impl Client {
     where
         T: TryFrom<Response>,
     {
-        let mut busy_since = None;
+        let (job, mut busy_since) = (self.job.upgrade().map(JobCtx::new), None);
+        let _waiting = job.as_ref().map(PausedTimeouts::of);
         loop {
             let wait_ms = match self.ask(request.clone(), what).await {
                 Err(Error::Server(e))
@@ -29,6 +30,7 @@ impl Client {
                 {
                     e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
                 }
+                Err(error) if waits_after(job.as_ref(), &error) => BUSY_WAIT_MS,
                 answer => return answer,
             };
             tokio::time::sleep(Duration::from_millis(wait_ms)).await;
@@ -47,7 +49,8 @@ impl Client {
         mut jobs: Vec<JobSpec>,
     ) -> Result<Vec<Enqueued>, ReturnedJobs> {
         let job = self.job.upgrade().map(JobCtx::new);
-        let _waiting = job.as_ref().map(|job| job.running().stop.outages.begin_request());
+        let _waiting = job.as_ref().map(PausedTimeouts::of);
+        let keyed_kind = job.as_ref().and_then(|_| keyed_kind(&jobs));
         let answers = loop {
             match member.submit_jobs(queue.clone(), jobs).await {
                 Err(returned) if waits_after(job.as_ref(), &returned.error) => jobs = returned.jobs,
@@ -55,7 +58,11 @@ impl Client {
             }
             Box::pin(tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS))).await;
         };
-        let has_stored = answers.as_ref().map(|answers| answers.iter().any(|answer| !answer.duplicate));
+        let has_stored = answers.as_ref().map(|answers| {
+            let is_repeatable =
+                job.as_ref().zip(keyed_kind).is_some_and(|(job, kind)| repeats_keys(job, kind, answers));
+            !is_repeatable && answers.iter().any(|answer| !answer.duplicate)
+        });
         note_enqueue(job.as_ref(), has_stored.map_err(|returned| &returned.error));
         answers
     }
@@ -67,7 +74,7 @@ impl Client {
         what: &'static str,
     ) -> Result<T, Error> {
         let job = self.job.upgrade().map(JobCtx::new);
-        let _waiting = job.as_ref().map(|job| job.running().stop.outages.begin_request());
+        let _waiting = job.as_ref().map(PausedTimeouts::of);
         let answer = loop {
             if job.is_none() {
                 break self.ask(request, what).await;
@@ -80,6 +87,23 @@ impl Client {
         };
         note_enqueue(job.as_ref(), answer.as_ref().map(|_| true));
         answer
+    }
+}
+
+/// Keeps the wait for a request out of the timeouts of its job, and of the other jobs in the same call.
+struct PausedTimeouts(Vec<JobCtx>);
+
+impl PausedTimeouts {
+    fn of(job: &JobCtx) -> PausedTimeouts {
+        let jobs = crate::many::jobs_of_call(job);
+        jobs.iter().for_each(|job| job.running().stop.outages.begin_request());
+        PausedTimeouts(jobs)
+    }
+}
+
+impl Drop for PausedTimeouts {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|job| job.running().stop.outages.end_request());
     }
 }
 
@@ -107,7 +131,7 @@ impl JobCtx {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let _waiting = self.running().stop.outages.begin_request();
+        let _waiting = PausedTimeouts::of(self);
         loop {
             let wait_ms = match request().await {
                 Err(Error::Server(e)) if is_outage(e.code) && self.running().stop.reason().is_none() => {

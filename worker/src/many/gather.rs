@@ -28,9 +28,14 @@ tokio::task_local! {
 
 /// Returns the guards for blocking work that `job` starts. In a call, that work may be for any of its jobs.
 pub(crate) fn thread_guards(job: &JobCtx) -> Vec<ThreadGuard> {
+    jobs_of_call(job).into_iter().map(ThreadGuard::new).collect()
+}
+
+/// Returns `job`, and the jobs of the call that the current task runs, if any.
+pub(crate) fn jobs_of_call(job: &JobCtx) -> Vec<JobCtx> {
     let mut jobs = CALL.try_with(Vec::clone).unwrap_or_default();
     jobs.push(job.clone());
-    jobs.into_iter().map(ThreadGuard::new).collect()
+    jobs
 }
 
 /// A job in a call.
@@ -179,7 +184,9 @@ fn join<M: 'static, H: ManyHandler<M>>(
     slots: &Arc<Slots>,
 ) {
     let mut open = gatherer.open.lock().unwrap_or_else(PoisonError::into_inner);
-    let left_over = match open.upgrade() {
+    // The jobs of a failed call are retried at the same time, so one bad job would make all of them dead.
+    let runs_alone = member.job.attempt() > 1 && member.job.is_last_attempt();
+    let left_over = match open.upgrade().filter(|_| !runs_alone) {
         Some(call) => call.add(member, gatherer.limits),
         None => Some(member),
     };
@@ -187,7 +194,11 @@ fn join<M: 'static, H: ManyHandler<M>>(
     let call = Arc::new(Call::new(gatherer.limits, slots));
     // An empty call has room for any job.
     call.add(member, gatherer.limits);
-    *open = Arc::downgrade(&call);
+    if runs_alone {
+        call.close(&mut call.state());
+    } else {
+        *open = Arc::downgrade(&call);
+    }
     let (handler, slots) = (gatherer.handler.clone(), Arc::clone(slots));
     tokio::spawn(async move {
         call.due(&slots).await;

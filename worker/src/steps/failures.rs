@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use windlass_core::job::{OnCancel, Payload, clip};
+use windlass_core::limits::DELAY_MS_MAX;
 use windlass_core::requests::{Forgotten, Request, StepKind};
+use windlass_core::time::millis;
 
 use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
 use super::run_state::RunState;
@@ -18,7 +20,7 @@ use crate::handler::BoxError;
 use crate::job::{now, random_id};
 use crate::verdict::{Verdict, verdict_in};
 
-/// The longest delay before a step is tried again.
+/// The delay at which a backoff stops doubling.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// The maximum length of a saved error, in bytes.
 const ERROR_BYTES_MAX: usize = 2_000;
@@ -32,14 +34,17 @@ pub struct StepRetries {
 
 impl StepRetries {
     /// Calls the function up to `attempts` times, and at least once. The job is suspended for `backoff` after
-    /// the first failure, and twice as long after each further one, up to an hour.
+    /// the first failure, and twice as long after each further one, up to an hour. A longer `backoff` stays
+    /// the same.
     #[must_use]
     pub fn new(attempts: u32, backoff: Duration) -> StepRetries {
         StepRetries { attempts, backoff }
     }
 
     fn delay_after(self, failures: u32) -> Duration {
-        self.backoff.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(BACKOFF_MAX)
+        self.backoff
+            .saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)))
+            .min(BACKOFF_MAX.max(self.backoff))
     }
 }
 
@@ -77,11 +82,12 @@ fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Fai
     let Error::Step { source, .. } = &error else { return Err(error) };
     let delay = match verdict_in(Some(&**source)) {
         Some(Verdict::Dead { .. }) => None,
-        Some(Verdict::Retry { retry_in: Some(delay), .. }) => Some(BACKOFF_MAX.min(delay.to_owned())),
+        Some(Verdict::Retry { retry_in: Some(delay), .. }) => Some(delay),
         Some(Verdict::Retry { .. }) | None => Some(retries.delay_after(failures)),
         Some(_) => return Err(error),
     };
-    let due = delay.filter(|_| failures < retries.attempts).map(|delay| now().0 + delay.as_millis() as u64);
+    let due =
+        delay.filter(|_| failures < retries.attempts).map(|delay| now().0 + millis(delay).min(DELAY_MS_MAX));
     let wait = due.map(|_| format!("retry-{}", random_id()));
     Ok(Failure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait, due })
 }
@@ -93,7 +99,7 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::StepFailed`] after the last failure. If the handler passes it on, the job is dead.
     /// `Err(Verdict::dead(…).into_error())` ends the retries early, and the delay of a [`Verdict::Retry`]
-    /// replaces the backoff, up to an hour.
+    /// replaces the backoff.
     pub async fn try_step<T, E, F>(
         &self,
         name: &str,
@@ -222,5 +228,18 @@ impl JobCtx {
             return Ok(());
         }
         Err(state.misuse(format!("the job was cancelled, but its handler reaches {name:?} before on_cancel")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_an_hour_and_a_longer_one_is_not_shortened() {
+        let delays = |seconds| {
+            [1, 2, 9].map(|n| StepRetries::new(9, Duration::from_secs(seconds)).delay_after(n).as_secs())
+        };
+        assert_eq!([delays(600), delays(86_400)], [[600, 1_200, 3_600], [86_400; 3]]);
     }
 }
