@@ -38,6 +38,7 @@ mod hand_over;
 mod log_limiter;
 mod port;
 mod proxy_protocol;
+mod reserve;
 mod shutdown;
 mod stream;
 mod tls;
@@ -57,6 +58,7 @@ pub(crate) use accept::{Handle, close_with, native_refusal, not_http};
 pub(crate) use hand_over::{Inbox, RoutedConnection};
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use port::set_socket_options;
+pub(crate) use reserve::Reserve;
 pub(crate) use tls::{is_gone, opening};
 
 use windlass_core::limits;

@@ -45,6 +45,9 @@ pub(crate) trait Places: Send + Sync {
     /// Returns a namespace with its owner and its load.
     fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView>;
 
+    /// Describes why this node cannot serve all clients of a namespace that it owns.
+    fn problems(&self, shard: ShardNo) -> Vec<String>;
+
     /// Returns figures that were measured after this call, or `None` if no owner reports them in time.
     fn measure(&self, shard: ShardNo) -> BoxFuture<'_, Option<NamespaceFigures>>;
 

@@ -28,10 +28,10 @@ pub use crate::workers::outbound::CALLS_IN_FLIGHT_MAX;
 
 use std::sync::Arc;
 
-use self::reserve::Reserve;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::dispatch::{Dispatcher, RequestLimits};
+use crate::listener::Reserve;
 use crate::listener::{Inbox, Listen, Listener, ShutdownPhases};
 use crate::queue::QueueRegistry;
 use crate::rng::Rng;

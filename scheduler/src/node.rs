@@ -37,9 +37,11 @@
 //! It is safe to stop a node twice, or after it has exited because of a failure.
 
 mod claim;
+mod clock_check;
 mod compose;
 mod config;
 mod descriptors;
+mod differences;
 mod directory;
 mod embedded;
 mod front;

@@ -60,6 +60,10 @@ impl Outboxes {
         Ok(Outboxes { databases: urls.iter().map(open).collect::<Result<_, _>>()?, poll })
     }
 
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.databases.iter().map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns the outboxes that feed a namespace. The name of an outbox begins with its namespace and a
     /// slash, except in `default`.
     pub(crate) fn of(&self, namespace: &NamespaceName) -> Outboxes {
@@ -102,7 +106,7 @@ impl Outboxes {
     }
 }
 
-fn namespace_of(outbox: &str) -> NamespaceName {
+pub(crate) fn namespace_of(outbox: &str) -> NamespaceName {
     outbox.split_once('/').and_then(|(namespace, _)| namespace.parse().ok()).unwrap_or_default()
 }
 

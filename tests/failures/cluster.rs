@@ -30,3 +30,4 @@ mod settings;
 mod shards;
 mod standbys;
 mod takeover;
+mod unfit_nodes;

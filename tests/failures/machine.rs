@@ -5,7 +5,7 @@
 //! A test that needs root or a missing tool prints `SKIP` with the reason and passes.
 
 mod account;
-mod clock;
+pub(crate) mod clock;
 mod disk;
 mod gossip;
 mod limits;

@@ -130,7 +130,12 @@ impl Catalog {
         change: &NamespaceChange,
     ) -> Result<NamespaceRecord, ApiError> {
         change.validate()?;
-        if let Some(record) = self.named(name) {
+        // A deletion cannot end while its database is lost, which must not prevent a restore into another.
+        let holders = self.namespaces().filter(|it| {
+            it.name == *name
+                && (it.state != NamespaceState::Deleting || it.database == change.database_name())
+        });
+        if let Some(record) = holders.min_by_key(|record| record.state) {
             let text = match record.state {
                 NamespaceState::Deleting => {
                     format!("namespace {name} is being deleted or restored; try again later")
@@ -274,6 +279,18 @@ mod tests {
         assert!(!catalog.has_several());
         assert_eq!(add(&mut catalog, "shop"), Ok(2));
         assert_eq!(catalog.writes().collect::<Catalog>(), catalog);
+    }
+
+    #[test]
+    fn name_is_free_in_another_database_while_its_deletion_is_unfinished() {
+        let mut catalog = Catalog::default();
+        let in_eu = NamespaceChange { database: Some("eu".to_owned()), ..NamespaceChange::default() };
+        let create = |catalog: &Catalog| catalog.create(&name("shop"), NamespaceId([7; 16]), &in_eu);
+        add(&mut catalog, "shop").unwrap();
+        assert!(create(&catalog).is_err());
+        catalog.apply(CatalogWrite::Namespace(catalog.delete(&name("shop")).unwrap()));
+        catalog.apply(CatalogWrite::Namespace(create(&catalog).unwrap()));
+        assert_eq!(catalog.named(&name("shop")).unwrap().shard, 2);
     }
 
     #[test]

@@ -189,7 +189,12 @@ impl Access {
             .iter()
             .find(|record| (Some(record.id) == id || record.name == text) && !is_hidden(record.id))
         else {
-            let text = format!("there is no token {:?}", without_secrets(text));
+            let text = match AccessTokenText::namespace_of(text).filter(|it| it != self.scope().name()) {
+                Some(other) => {
+                    format!("this token is of namespace {other}; revoke it with --namespace {other}")
+                }
+                None => format!("there is no token {:?}", without_secrets(text)),
+            };
             return Err(ApiError::new(ErrorCode::NotFound, text));
         };
         let id = found.id;

@@ -18,7 +18,7 @@ use super::purge::purged;
 use super::service::AmqpParts;
 use super::session::{AmqpSession, Flow};
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
-use crate::listener::{AMQP_HALF_OPEN_MAX, ConnectionPermit, PeerOrigin, Rejection, Serve};
+use crate::listener::{AMQP_HALF_OPEN_MAX, ConnectionPermit, PeerOrigin, Rejection, Reserve, Serve};
 use crate::namespaces::Login;
 
 /// The number of bytes to read from the socket at a time.
@@ -30,6 +30,8 @@ const READ_BYTES_BUSY: usize = 64 * 1024;
 const TURN_BYTES: usize = 512 * 1024;
 /// How long a client has to read the last frames and confirm the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The interval of heartbeats to a blocked client that has negotiated none.
+const BLOCKED_PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Number of missed heartbeats after which a client is considered dead.
 const MISSED_HEARTBEATS_MAX: u32 = 3;
 
@@ -49,7 +51,7 @@ impl Serve for AmqpParts {
         let mut buffer = BytesMut::new();
         let greeting = async {
             origin.read_header(&mut reader, &mut buffer).await?;
-            greet((&mut reader, &mut buffer), &mut writer, &origin, &self.access).await
+            greet((&mut reader, &mut buffer), &mut writer, &origin, (&self.access, self.reserve)).await
         };
         let negotiated = timeout_at(pass.deadline(), greeting).await.unwrap_or(Err(HandshakeError::Gone));
         let (caller, negotiated) = match negotiated {
@@ -74,7 +76,8 @@ impl Serve for AmqpParts {
         };
         pass.greeted();
         let (mut session, events) = AmqpSession::new(&self, (caller, origin.peer().to_string()), negotiated);
-        let mut wire = Wire { reader, writer, buffer, is_reset: false, is_silent: false };
+        let mut wire =
+            Wire { reader, writer, buffer, is_reset: false, is_silent: false, blocked_since: None };
         let end = tokio::select! {
             biased;
             () = self.phases.closing.cancelled() => forced("the server is stopping, or the virtual host is moving to another node; reconnect"),
@@ -98,12 +101,16 @@ impl Serve for AmqpParts {
     fn excuse(&self, why: Rejection) -> Bytes {
         rejection(why)
     }
+
+    fn beyond_limit(&self, max: u32, taken: u32) -> Option<AmqpParts> {
+        Some(AmqpParts { reserve: Some(Reserve { max, taken }), ..self.clone() })
+    }
 }
 
 /// Encodes the frame for a client that is refused before its handshake.
 pub(crate) fn rejection(why: Rejection) -> Bytes {
     let text = match why {
-        Rejection::TooMany(max) => format!("too many connections: the limit is {max}"),
+        Rejection::TooMany(max) => handshake::too_many(max),
         Rejection::Crowded => {
             "too many connections from your address have not logged in yet; try again in a \
                  moment"
@@ -169,6 +176,8 @@ struct Wire<R, W> {
     is_reset: bool,
     /// Whether the peer has missed its heartbeats.
     is_silent: bool,
+    /// Since when back-pressure has kept the socket from being read.
+    blocked_since: Option<Instant>,
 }
 
 fn is_reset(result: &std::io::Result<usize>) -> bool {
@@ -204,6 +213,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 // clients send none while they wait for a reply.
                 last_read = Instant::now();
             }
+            let heartbeat_at = self.next_heartbeat(interval, last_write, may_read);
             self.prepare_buffer(read_bytes, may_read);
             tokio::select! {
                 written = self.writer.write(writable), if !writable.is_empty() => {
@@ -240,7 +250,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 () = tokio::time::sleep_until(turn_end.unwrap_or(last_write)), if turn_end.is_some() => session.end_turn(),
                 error = &mut session.revoked => return forced(&error.message),
                 () = broken.cancelled() => return forced("a queue did not respond"),
-                () = tokio::time::sleep_until(last_write + interval / 2), if is_idle && !interval.is_zero() => {
+                () = tokio::time::sleep_until(heartbeat_at.unwrap_or(last_write)), if is_idle && heartbeat_at.is_some() => {
                     put_frame(&mut session.out, HEARTBEAT, 0, |_| {});
                 }
                 () = tokio::time::sleep_until(last_read + interval * MISSED_HEARTBEATS_MAX), if !interval.is_zero() => {
@@ -248,6 +258,17 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     return None;
                 }
             }
+        }
+    }
+
+    /// Returns when to send a heartbeat. A blocked client gets them even if it has asked for none, because
+    /// only a write shows that a socket which is not read has been closed.
+    fn next_heartbeat(&mut self, interval: Duration, last_write: Instant, may_read: bool) -> Option<Instant> {
+        self.blocked_since = (!may_read).then(|| self.blocked_since.unwrap_or_else(Instant::now));
+        if interval.is_zero() {
+            Some(self.blocked_since?.max(last_write) + BLOCKED_PROBE_INTERVAL)
+        } else {
+            Some(last_write + interval / 2)
         }
     }
 
@@ -334,5 +355,26 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         };
         let _ = timeout(CLOSE_TIMEOUT, closing).await;
         let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn client_without_heartbeats_gets_them_only_after_it_has_been_blocked_for_a_while() {
+        let (reader, writer, buffer) = (tokio::io::empty(), tokio::io::sink(), BytesMut::new());
+        let mut wire =
+            Wire { reader, writer, buffer, is_reset: false, is_silent: false, blocked_since: None };
+        let opened = Instant::now();
+        tokio::time::advance(Duration::from_secs(600)).await;
+        let due = Instant::now() + BLOCKED_PROBE_INTERVAL;
+        for _ in 0..2 {
+            assert_eq!(wire.next_heartbeat(Duration::ZERO, opened, false), Some(due));
+            tokio::time::advance(BUSY_RETRY).await;
+        }
+        assert_eq!(wire.next_heartbeat(Duration::ZERO, due, false), Some(due + BLOCKED_PROBE_INTERVAL));
+        assert_eq!(wire.next_heartbeat(Duration::ZERO, due, true), None);
     }
 }

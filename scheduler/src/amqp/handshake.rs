@@ -18,7 +18,7 @@ use super::frame::{METHOD, next_frame};
 use super::method::Method;
 use super::{CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S};
 use crate::access::Access;
-use crate::listener::PeerOrigin;
+use crate::listener::{PeerOrigin, Reserve};
 use crate::namespaces::Login;
 use crate::queue::consumers::ClientInfo;
 
@@ -229,7 +229,7 @@ pub(super) async fn greet(
     (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
     writer: &mut (impl AsyncWrite + Unpin),
     origin: &PeerOrigin,
-    access: &Access,
+    (access, reserve): (&Access, Option<Reserve>),
 ) -> Result<(Arc<Caller>, (Negotiated, ClientInfo)), HandshakeError> {
     let from = origin.peer().to_string();
     // A router has already sent `connection.start` and `connection.tune`.
@@ -241,6 +241,9 @@ pub(super) async fn greet(
         read_opening((reader, buffer), &mut greetings).await?;
     let caller = access.admit(namespace.as_ref(), token.as_deref(), &from);
     let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
+    if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller)) {
+        return Err(AmqpError::connection(ReplyCode::CONNECTION_FORCED, too_many(reserve.max)).into());
+    }
     send(writer, &Method::OpenOk { reserved: String::new() }).await?;
     let capabilities = match client.get("capabilities") {
         Some(FieldValue::Table(table)) => FieldTable(client.0.slice_ref(table)),
@@ -274,6 +277,10 @@ fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
         library: version.map_or_else(|| product.clone(), |version| format!("{product} {version}")),
         ..ClientInfo::default()
     }
+}
+
+pub(super) fn too_many(max: u32) -> String {
+    format!("too many connections: the limit is {max}")
 }
 
 fn out_of_order(expected: &str) -> HandshakeError {

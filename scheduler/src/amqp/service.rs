@@ -6,7 +6,7 @@ use super::dead_letter::forward_dead_letters;
 use super::reservations::BodyBytes;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
-use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, ShutdownPhases};
+use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};
 use crate::workers::keeper::keep;
 
 /// The dependencies that all AMQP connections share.
@@ -18,13 +18,15 @@ pub struct AmqpParts {
     pub(super) phases: ShutdownPhases,
     /// Total bytes that connections have reserved for partly received message bodies.
     pub(super) body_bytes: BodyBytes,
+    /// Set if the connection is beyond the limit of its namespace.
+    pub(super) reserve: Option<Reserve>,
 }
 
 impl AmqpParts {
     /// Creates the shared dependencies. `access` checks each client's password as an access token.
     #[must_use]
     pub fn new(state: AmqpState, (access, audit): (Access, Audit), phases: ShutdownPhases) -> AmqpParts {
-        AmqpParts { state, access, audit, phases, body_bytes: BodyBytes::default() }
+        AmqpParts { state, access, audit, phases, body_bytes: BodyBytes::default(), reserve: None }
     }
 }
 

@@ -11,6 +11,7 @@ use windlass_core::requests::{Alert, AlertCode, ApiError, FailureQuery, QueueVie
 use windlass_core::series::MINUTE_MS;
 
 use super::DispatcherParts;
+use crate::store::writer::StoreWriter;
 
 /// There is an alert if the oldest ready job has waited this long.
 const OLD_WAIT_MS: u64 = 5 * MINUTE_MS;
@@ -42,6 +43,15 @@ fn for_each<'a>(
 fn unnamed(code: AlertCode, count: usize) -> Option<Alert> {
     let more = count.checked_sub(NAMED_MAX).filter(|more| *more > 0)?;
     Some(Alert::new(code, format!("other queues with the same problem: {more}")))
+}
+
+fn advice_on_stop(writer: &StoreWriter) -> &'static str {
+    if writer.has_found_damage() {
+        "the store is damaged and would not open again, so do not restart the server; let the other queues \
+         finish their jobs, and then restore a backup"
+    } else {
+        "check the server's log, then restart the server"
+    }
 }
 
 impl DispatcherParts {
@@ -128,14 +138,17 @@ impl DispatcherParts {
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());
+            let scope = self.access.scope();
+            texts.extend(scope.places.iter().flat_map(|places| places.problems(scope.record.shard)));
             texts.extend(self.registry.background().problems().into_iter().take(NAMED_MAX));
         }
         let queues = self.visible_queues(grant);
         let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
         let stopped = stopped.take(NAMED_MAX).map(|queue| {
             let text = format!(
-                "queue {} has stopped writing to the store; check the server's log, then restart the server",
-                queue.name()
+                "queue {} has stopped writing to the store; {}",
+                queue.name(),
+                advice_on_stop(&self.writer)
             );
             about(queue.name(), AlertCode::Server, text)
         });
@@ -200,5 +213,25 @@ impl DispatcherParts {
             Some(Alert::new(AlertCode::Unrouted, text))
         });
         recent.take(NAMED_MAX).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use windlass_core::store::ReadError;
+    use windlass_core::store::memory::MemoryStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn restart_is_not_advised_once_a_read_has_found_damage() {
+        let writer = StoreWriter::start(std::sync::Arc::new(MemoryStore::new())).unwrap();
+        for (error, advice) in [
+            (ReadError::Failed(String::new()), "then restart"),
+            (ReadError::Damaged(String::new()), "do not restart"),
+        ] {
+            writer.read::<()>(|_| Err(error)).await.unwrap_err();
+            assert!(advice_on_stop(&writer).contains(advice), "{advice}");
+        }
     }
 }

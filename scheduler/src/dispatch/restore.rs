@@ -72,7 +72,12 @@ impl DispatcherParts {
             if !places.as_ref().is_some_and(|places| places.restores().is_running(id)) {
                 return Err(ended());
             }
-            Ok(vec![CatalogWrite::Namespace(incomplete(catalog, id)?.in_state(NamespaceState::Active))])
+            let record = incomplete(catalog, id)?;
+            if catalog.named(&record.name).is_some_and(|it| it.state != NamespaceState::Deleting) {
+                let text = format!("namespace {} was created in another database meanwhile", record.name);
+                return Err(ApiError::new(ErrorCode::Conflict, text));
+            }
+            Ok(vec![CatalogWrite::Namespace(record.in_state(NamespaceState::Active))])
         };
         editor.edit(activate).await?;
         restores.end(id);

@@ -68,10 +68,10 @@ pub trait Serve: Clone + 'static {
     /// Returns the error message for a refused connection, in the format of the protocol.
     fn excuse(&self, why: Rejection) -> Bytes;
 
-    /// Returns the handler for a connection beyond a namespace's limit of `max`, which may only manage the
-    /// namespace. With `is_scarce`, it admits only cluster tokens. By default, there is no such handler.
-    fn for_management(&self, max: u32, is_scarce: bool) -> Option<Self> {
-        let _ = (max, is_scarce);
+    /// Returns the handler for a connection beyond a namespace's limit of `max`, if `taken` others are beyond
+    /// it already. It admits only some clients. By default, there is no such handler.
+    fn beyond_limit(&self, max: u32, taken: u32) -> Option<Self> {
+        let _ = (max, taken);
         None
     }
 }

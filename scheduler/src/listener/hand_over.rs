@@ -10,13 +10,11 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 
 use super::accept::REJECTIONS_MAX;
+use super::reserve::RESERVE_MAX;
 use super::{
     ConnectionLimit, ConnectionPermit, Listener, PeerOrigin, PeerReader, PeerWriter, Rejection, Serve,
     ShutdownPhases, close_with,
 };
-
-/// The number of connections beyond the limit of a namespace, so that it can still be managed and backed up.
-const RESERVE_MAX: u32 = 16;
 
 /// A connection whose namespace is known.
 pub(crate) struct RoutedConnection {
@@ -64,7 +62,7 @@ async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>
         let handler = match (inbox.reached_quota)() {
             None => Ok((serve.clone(), None)),
             Some(max) => {
-                let handler = serve.for_management(max, reserve.taken() >= RESERVE_MAX / 2);
+                let handler = serve.beyond_limit(max, reserve.taken());
                 handler.and_then(|handler| Some((handler, Some(reserve.take()?)))).ok_or(max)
             }
         };

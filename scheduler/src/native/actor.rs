@@ -295,7 +295,7 @@ impl SessionActor {
         let link = Arc::clone(&self.link);
         let reply = move |result| link.send(&ServerFrame::Reply { request, result });
         let Some(guard) = self.link.begin_call() else { return reply(Err(crate::queue::busy())) };
-        if let Some(Err(error)) = self.parts.reserve.map(|reserve| reserve.check(&body)) {
+        if let Some(Err(error)) = self.parts.reserve.map(|reserve| reserve.check(&self.caller, &body)) {
             // The client connects again, and may then find a place within the limit.
             reply(Err(error));
             self.reading = None;

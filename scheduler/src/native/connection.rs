@@ -140,8 +140,8 @@ impl Serve for SessionParts {
         rejection(why)
     }
 
-    fn for_management(&self, max: u32, is_scarce: bool) -> Option<SessionParts> {
-        Some(SessionParts { reserve: Some(Reserve { max, is_scarce }), ..self.clone() })
+    fn beyond_limit(&self, max: u32, taken: u32) -> Option<SessionParts> {
+        Some(SessionParts { reserve: Some(Reserve { max, taken }), ..self.clone() })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Decides who may use a connection beyond the limit of a namespace, and for what.
+//! Applies the rules for connections beyond the limit of a namespace to the native protocol.
 
 use windlass_core::access::{Caller, Need, Operation};
 use windlass_core::requests::{ApiError, Request};
@@ -6,27 +6,18 @@ use windlass_core::wire::Hello;
 
 use super::handshake::too_many;
 use crate::access::Access;
-
-/// See [`Serve::for_management`](crate::listener::Serve::for_management).
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Reserve {
-    pub(super) max: u32,
-    pub(super) is_scarce: bool,
-}
+use crate::listener::Reserve;
 
 impl Reserve {
     pub(super) fn admit(self, hello: &Hello, caller: &Caller, access: &Access) -> Result<(), ApiError> {
-        let manages = hello.worker.is_none() && caller.grant.role.allows(Need::Steer);
-        if manages && (!self.is_scarce || access.is_cluster_wide(caller)) {
-            Ok(())
-        } else {
-            Err(too_many(self.max))
-        }
+        let manages = hello.worker.is_none() && self.admits_manager(caller, access.is_cluster_wide(caller));
+        if manages || self.admits_worker(caller) { Ok(()) } else { Err(too_many(self.max)) }
     }
 
-    pub(super) fn check(self, request: &Request) -> Result<(), ApiError> {
+    pub(super) fn check(self, caller: &Caller, request: &Request) -> Result<(), ApiError> {
         match Operation::of(request).need() {
             Need::Known | Need::Look | Need::Read | Need::Steer | Need::Review | Need::Manage => Ok(()),
+            _ if self.admits_worker(caller) => Ok(()),
             _ => Err(too_many(self.max)),
         }
     }

@@ -45,6 +45,8 @@ use crate::workers::outages::hold_leases_during_outages;
 use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
 use crate::workflows::Workflows;
 
+/// Timeout for the firings in flight, which wait for as long as the store does.
+const SCHEDULES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for queues to commit pending changes.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for native connections to receive their last frames.
@@ -279,7 +281,8 @@ impl LocalNode {
         let _ = timeout(RESPONSE_TIMEOUT, self.api.answered()).await;
         self.listeners.iter().for_each(Listener::drain);
         self.phases.draining.cancel();
-        self.api.schedules.stop().await;
+        // A firing is committed together with its job, so the next owner completes one that is cut off.
+        let _ = timeout(SCHEDULES_TIMEOUT, self.api.schedules.stop()).await;
         self.outbox_relays.stop().await;
         flush(&self.api.registry).await;
         self.api.stop();

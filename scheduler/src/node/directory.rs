@@ -108,6 +108,23 @@ impl Owner for RemoteOwner {
 }
 
 impl Places for Table {
+    fn problems(&self, shard: ShardNo) -> Vec<String> {
+        let catalog = self.catalog.get();
+        let (Some(record), Some(local)) = (catalog.of_shard(shard), self.local(shard)) else {
+            return Vec::new();
+        };
+        let reached =
+            record.settings.max_connections.filter(|max| (1..=local.connection_count()).contains(max));
+        let at_limit = reached.map(|max| {
+            format!(
+                "the limit of {max} connections is reached, so further clients are refused; raise it with \
+                 `windlass namespace set {} --max-connections`",
+                record.name
+            )
+        });
+        at_limit.into_iter().chain(self.missing_services(&record.name)).collect()
+    }
+
     fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView> {
         Box::pin(async move {
             let mut view = NamespaceView::of(record);

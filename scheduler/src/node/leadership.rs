@@ -33,6 +33,7 @@ use super::claim::Claim;
 use super::compose::{JoinedCluster, gossip, own_facts};
 use super::descriptors::{ConnectionShares, raise_limit};
 use super::host::Host;
+use super::maintenance::has_other_candidate;
 use super::port_roles::PortRoles;
 use super::ports::{Ports, RelayShared, Relays, presence};
 use super::run::{NodeExtras, NodeOrder, StartedSender};
@@ -115,6 +116,7 @@ pub(super) async fn run(
         never = node.follow_cluster(&mut inputs.shards) => match never {},
         never = node.take_drains(&mut inputs.drains) => match never {},
         never = node.check_regularly() => match never {},
+        never = node.check_clock() => match never {},
     };
     drop(inputs.drains);
     if order == NodeOrder::Stop {
@@ -166,7 +168,7 @@ impl SharedNode {
             clock: clock.clone(),
         });
         table.watch.get_or_init(|| watch.clone());
-        actix_rt::spawn(table.clone().keep_reporting(watch.clone()));
+        actix_rt::spawn(table.clone().keep_reporting(watch.clone(), outboxes.names()));
         let (owners, seats, drains) = OwnerHistory::new();
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);
@@ -302,19 +304,22 @@ impl SharedNode {
             } else {
                 // Each term waits until the requester has been sent the response.
                 let _ = taken.send(Ok(()));
-                // Draining this node cannot fail.
-                let _ = self.watch.drain(&self.name, hold).await;
-                self.show_draining();
-                self.releases.borrow().values().for_each(CancellationToken::cancel);
+                self.drain_self(hold).await;
             }
         }
     }
 
+    pub(super) async fn drain_self(&self, hold: Duration) {
+        // Draining this node cannot fail.
+        let _ = self.watch.drain(&self.name, hold).await;
+        self.show_draining();
+        self.releases.borrow().values().for_each(CancellationToken::cancel);
+    }
+
     /// Returns whether it is known that no node could take over from the one with this name.
-    async fn is_last(&self, name: &str) -> bool {
+    pub(super) async fn is_last(&self, name: &str) -> bool {
         if self.roles.is_routing() {
-            let nodes = self.watch.current_nodes().await;
-            return !nodes.iter().any(|node| node.status.name.as_str() != name && node.status.is_candidate());
+            return !has_other_candidate(&self.watch.current_nodes().await, name);
         }
         let cluster = &self.host.joined.cluster;
         let mut servers = cluster.members().into_iter().filter(|member| member.role == facts::SERVER);

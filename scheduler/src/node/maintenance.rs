@@ -19,8 +19,8 @@ fn find<'a>(view: &'a ClusterView, name: &str) -> Option<&'a NodeStatus> {
     view.nodes.iter().map(|node| &node.status).find(|status| status.name.as_str() == name)
 }
 
-fn has_other_candidate(view: &ClusterView, name: &str) -> bool {
-    view.nodes.iter().any(|node| node.status.name.as_str() != name && node.status.is_candidate())
+pub(super) fn has_other_candidate(nodes: &[nodes::NodeRow], name: &str) -> bool {
+    nodes.iter().any(|node| node.status.name.as_str() != name && node.status.is_candidate())
 }
 
 impl Table {
@@ -37,7 +37,7 @@ impl Table {
         self.watch.get().is_some_and(|watch| {
             let view = watch.view().borrow().clone();
             find(&view, &self.node).is_some_and(NodeStatus::is_in_maintenance)
-                && has_other_candidate(&view, &self.node)
+                && has_other_candidate(&view.nodes, &self.node)
         })
     }
 
@@ -47,8 +47,9 @@ impl Table {
         let _turn = self.maintenance.lock().await;
         let mut views = watch.view();
         let is_possible = |view: &ClusterView| {
-            find(view, name)
-                .is_some_and(|node| !is_on || node.is_in_maintenance() || has_other_candidate(view, name))
+            find(view, name).is_some_and(|node| {
+                !is_on || node.is_in_maintenance() || has_other_candidate(&view.nodes, name)
+            })
         };
         let is_ready = timeout(ROWS_TIMEOUT, views.wait_for(|view| is_possible(view))).await.is_ok();
         let view = views.borrow().clone();

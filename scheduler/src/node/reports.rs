@@ -33,6 +33,8 @@ pub(super) struct NodeReport {
     /// Counts the node's reports.
     pub(super) round: u64,
     certificate: Option<CertificateHash>,
+    /// The names of the node's outboxes. Older versions do not report them.
+    pub(super) outboxes: Option<Vec<String>>,
     /// The namespaces that the node serves or has failed to open.
     pub(super) namespaces: BTreeMap<ShardNo, NamespaceReport>,
 }
@@ -64,17 +66,26 @@ pub(super) fn owner_of<'a>(view: &'a ClusterView, reports: &Reports, shard: Shar
 
 impl Table {
     /// Passes a new report to `watch` once per heartbeat. Never returns.
-    pub(super) async fn keep_reporting(self, watch: ShardWatch) {
+    pub(super) async fn keep_reporting(self, watch: ShardWatch, outboxes: Vec<String>) {
         let mut tick = tokio::time::interval(Duration::from_millis(limits::NODE_HEARTBEAT_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for round in 0.. {
             tick.tick().await;
             let leaf = self.tls.as_ref().and_then(|tls| tls.identity.leaf());
             // Without other namespaces, nobody asks for the figures.
-            let has_several = self.catalog.get().has_several();
-            let namespaces = if has_several { self.report_namespaces().await } else { BTreeMap::new() };
-            let report = NodeReport { round, certificate: leaf.as_ref().map(certificate_hash), namespaces };
-            let costly = self.all_local().into_iter().filter(|(_, local)| local.api.is_costly_to_move());
+            let catalog = self.catalog.get();
+            let namespaces =
+                if catalog.has_several() { self.report_namespaces().await } else { BTreeMap::new() };
+            let report = NodeReport {
+                round,
+                certificate: leaf.as_ref().map(certificate_hash),
+                outboxes: Some(outboxes.clone()),
+                namespaces,
+            };
+            let costly = self.all_local().into_iter().filter(|(shard, local)| {
+                local.api.is_costly_to_move()
+                    || catalog.of_shard(*shard).is_some_and(|it| self.could_lose_in_a_move(&it.name))
+            });
             watch.spare(costly.map(|(shard, _)| shard).collect());
             // Serialising plain data cannot fail.
             watch.set_facts(serde_json::to_vec(&report).unwrap_or_default().into());

@@ -45,9 +45,13 @@ impl LocalNamespace {
         if protocol == Protocol::Amqp { &self.amqp } else { &self.native }
     }
 
+    pub(super) fn connection_count(&self) -> u32 {
+        self.connections.iter().map(|open| open.taken()).sum()
+    }
+
     pub(super) async fn figures(&self) -> Option<NamespaceFigures> {
         let mut figures = timeout(MEASURE_TIMEOUT, self.api.namespace_figures()).await.ok()?.ok()?;
-        figures.connections = self.connections.iter().map(|open| open.taken()).sum();
+        figures.connections = self.connection_count();
         figures.memory_limit_bytes = self.memory.0;
         Some(figures)
     }

@@ -22,7 +22,7 @@ mod turn;
 pub mod write;
 
 use std::future::Future;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
@@ -122,6 +122,7 @@ struct WriterShared {
     refused: Mutex<RefusedQueues>,
     lifelines: PanicGuards,
     backups: Backups,
+    is_damaged: Arc<AtomicBool>,
     quota: Quota,
 }
 
@@ -282,7 +283,12 @@ impl StoreWriter {
         &self,
         work: impl FnOnce(&dyn Store) -> Result<T, ReadError> + Send + 'static,
     ) -> impl Future<Output = Result<T, ReadError>> + Send + 'static {
-        let store = Arc::clone(&self.shared.store);
+        let (store, is_damaged) = (Arc::clone(&self.shared.store), Arc::clone(&self.shared.is_damaged));
+        let work = move |store: &dyn Store| {
+            work(store).inspect_err(|error| {
+                is_damaged.fetch_or(matches!(error, ReadError::Damaged(_)), Ordering::Relaxed);
+            })
+        };
         let on_thread = matches!(self.sender, WriterSender::Thread(_));
         async move {
             if on_thread {
@@ -293,6 +299,12 @@ impl StoreWriter {
                 work(&*store)
             }
         }
+    }
+
+    /// Returns whether a [read](StoreWriter::read) has found damaged data.
+    #[doc(hidden)]
+    pub fn has_found_damage(&self) -> bool {
+        self.shared.is_damaged.load(Ordering::Relaxed)
     }
 
     /// Returns the backups of the store. They end when the writer stops.
@@ -353,6 +365,7 @@ impl WriterShared {
     fn new(store: Arc<dyn Store>, waiting_bytes_max: usize) -> Arc<WriterShared> {
         Arc::new(WriterShared {
             backups: Backups::new(Arc::clone(&store)),
+            is_damaged: Arc::default(),
             waiting_bytes_max,
             store,
             waiting_batches: AtomicUsize::new(0),

@@ -68,6 +68,8 @@ async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shar
     delete("eu/1")?;
     store(&format!("orphans --store {url} --adopt eu/2 --as later"))?;
     assert!(store(&format!("orphans --store {url}"))?.contains("every shard belongs"));
+    let with_alias = store(&format!("orphans --store {url} --database also-{eu}"))?;
+    assert!(with_alias.contains("every shard belongs"), "{with_alias}");
     let new = Fleet::over(old.postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
     assert_eq!(queues(&through(new.nodes["a"].native, "later").await?).await?, ["newer"]);
     assert_is_like_shop(&new, "shop").await

@@ -26,13 +26,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const HOUR: i64 = 3_600;
 
 /// A wall clock for child processes that runs at normal speed with an adjustable offset.
-struct FakeClock {
+pub(crate) struct FakeClock {
     file: PathBuf,
     library: PathBuf,
 }
 
 impl FakeClock {
-    fn new(dir: &Path) -> Result<FakeClock> {
+    pub(crate) fn new(dir: &Path) -> Result<FakeClock> {
         probe::tools(&[("faketime", "faketime")])?;
         let Some(library) = library() else {
             bail!("the faketime command is installed, but its library was not found");
@@ -43,13 +43,13 @@ impl FakeClock {
     }
 
     /// Sets the offset from the real time in seconds. The file is replaced atomically.
-    fn set_offset(&self, seconds: i64) -> Result<()> {
+    pub(crate) fn set_offset(&self, seconds: i64) -> Result<()> {
         let new = self.file.with_extension("new");
         std::fs::write(&new, format!("{seconds:+}\n"))?;
         Ok(std::fs::rename(new, &self.file)?)
     }
 
-    fn setting(&self) -> Setting {
+    pub(crate) fn setting(&self) -> Setting {
         let file = self.file.to_string_lossy().into_owned();
         let env = [
             ("LD_PRELOAD", self.library.to_string_lossy().into_owned()),

@@ -140,6 +140,38 @@ fn namespace_at_its_connection_limit_can_be_managed_and_backed_up() {
 }
 
 #[test]
+fn worker_connects_to_a_namespace_whose_producers_have_all_connections() {
+    let server = server_with_shop();
+    server.run(&["namespace", "set", "shop", "--max-connections", "1"]).ok();
+    let ops = server.run(&["token", "create", "ops", "--role", "admin", "--all-namespaces"]).ok().out;
+    let command = |token: &str, line: &str| {
+        let mut command = server.command(&Vec::from_iter(line.split(' ')));
+        command.env("WINDLASS_ACCESS_TOKEN", token.trim());
+        command
+    };
+    let create =
+        |role| run(command(&ops, &format!("token create {role} --role {role} --namespace shop"))).ok().out;
+    let (producer, worker) = (create("producer"), create("worker"));
+    let enqueue = |token: &str| run(command(token, "job enqueue k --retry-for 0"));
+    let _waiting = windlass_tests::process::Process::spawn(&mut command(
+        &producer,
+        "job enqueue k --queue held --wait=600s",
+    ))
+    .unwrap();
+    let is_refused = || {
+        run(command(&ops, "queue list --namespace shop")).out.contains("held")
+            && enqueue(&producer).err.contains("limit of 1")
+    };
+    windlass_tests::wait::until_blocking("producers are refused", crate::cli::support::TIMEOUT, || {
+        is_refused().then_some(())
+    });
+    enqueue(&worker).ok();
+    assert!(run(command(&ops, "alert list --namespace shop")).out.contains("limit of 1 connections"));
+    let revoked = run(command(&ops, &format!("token revoke {}", worker.trim())));
+    assert!(revoked.err.contains("--namespace shop"), "{}", revoked.err);
+}
+
+#[test]
 fn copy_under_another_name_does_not_accept_the_tokens_of_the_original() {
     let server = server_with_shop();
     let with = |server: &Server, token: &str, args: &[&str]| {

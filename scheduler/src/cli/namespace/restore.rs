@@ -272,7 +272,8 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
             "windlass: the backup is from an older version and does not name its namespace, so its tokens and quotas were left out",
         ),
         Some(original) if !keeps_tokens => output::note(format!(
-            "windlass: the tokens of {} were left out{}",
+            "windlass: the tokens of {} were left out, so with authentication only a token that was created with \
+             --all-namespaces can read or back up the copy{}",
             original.name,
             if args.paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
         )),

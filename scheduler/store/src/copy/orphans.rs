@@ -1,6 +1,8 @@
 //! Lists, adopts and deletes the shards that a database has but the catalog does not know. They remain when
 //! only the main database is restored, or a backup is restored beside its original.
 
+use std::collections::BTreeMap;
+
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{
     Catalog, MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceState, decode_catalog, read_own_record,
@@ -13,7 +15,7 @@ use super::incoming::last_shard;
 use super::opened::Opened;
 use super::relocate::{DatabaseUrls, MoveError};
 use super::{Copied, CopyError, close, copy_namespace};
-use crate::postgres::database::{Database, DbConnection};
+use crate::postgres::database::{Database, DbConnection, DbError};
 use crate::postgres::{PgStore, catalog, open_shard_alone, shards};
 
 /// Returns a record for each shard that the catalog does not know. Only its number, id and database are real.
@@ -22,12 +24,14 @@ use crate::postgres::{PgStore, catalog, open_shard_alone, shards};
 /// # Errors
 /// Fails if a database cannot be read.
 pub fn list(databases: &DatabaseUrls) -> Result<Vec<NamespaceRecord>, MoveError> {
-    let mut found = Vec::new();
+    let (mut found, mut identities) = (Vec::new(), BTreeMap::new());
     let named = databases.named.iter().map(|(name, url)| (Some(name.clone()), url));
     for (name, url) in [(None, &databases.main)].into_iter().chain(named) {
         let database = Database::new(url.clone()).map_err(failed)?;
         let mut session = DbConnection::new(database.clone());
-        let rows = database.wait(async move { shards::list(&mut session).await }).map_err(failed)?;
+        let read = async move { Ok((identify(&mut session).await?, shards::list(&mut session).await?)) };
+        let (identity, rows) = database.wait(read).map_err(failed)?;
+        identities.insert(name.clone(), identity);
         for row in rows.into_iter().filter(|row| !row.is_deleted) {
             let label = format!("shard-{}", row.shard).parse().map_err(failed)?;
             let mut record = NamespaceRecord::new(row.shard, label, row.id);
@@ -37,12 +41,23 @@ pub fn list(databases: &DatabaseUrls) -> Result<Vec<NamespaceRecord>, MoveError>
     }
     // A shard is created after its record, so the catalog must be read last.
     let known = read_catalog(databases)?;
+    // A database that is not configured here could be any of the others.
+    let is_same_database = |known: &NamespaceRecord, found: &NamespaceRecord| {
+        identities.get(&known.database).is_none_or(|it| Some(it) == identities.get(&found.database))
+    };
     found.retain(|shard| {
         !known
             .namespaces()
-            .any(|it| (it.shard, it.id) == (shard.shard, shard.id) && it.database == shard.database)
+            .any(|it| (it.shard, it.id) == (shard.shard, shard.id) && is_same_database(it, shard))
     });
     Ok(found)
+}
+
+/// Returns a text that is the same for all names and URLs of one database, and differs for a copy of it.
+async fn identify(session: &mut DbConnection) -> Result<String, DbError> {
+    const SQL: &str =
+        "SELECT extract(epoch FROM pg_postmaster_start_time())::text || '/' || current_database()";
+    Ok(session.query(SQL, &[]).await?.first().map(|row| row.get(0)).unwrap_or_default())
 }
 
 fn read_catalog(databases: &DatabaseUrls) -> Result<Catalog, CopyError> {

@@ -11,6 +11,7 @@ use tokio_postgres::types::Type;
 use windlass_core::cluster::{NodeStatus, Nonce, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::limits;
+use windlass_core::time::Timestamp;
 
 use super::database::{DbConnection, DbError, Param};
 use super::leader_row::{NodeAddresses, column, number, shard_column};
@@ -130,6 +131,15 @@ pub async fn read(session: &mut DbConnection) -> Result<Vec<NodeRow>, DbError> {
     let mut nodes: Vec<NodeRow> = rows.iter().filter_map(decode).collect();
     nodes.sort_by(|a, b| a.status.name.cmp(&b.status.name));
     Ok(nodes)
+}
+
+/// Reads the database's clock.
+///
+/// # Errors
+/// Returns [`DbError`] if the query fails.
+pub async fn database_time(session: &mut DbConnection) -> Result<Timestamp, DbError> {
+    let rows = session.query("SELECT (extract(epoch FROM now()) * 1000)::int8", &[]).await?;
+    Ok(Timestamp(rows.first().map_or(0, |row| number(row, 0))))
 }
 
 /// Returns `None` for a row that no node can have written.

@@ -229,6 +229,11 @@ impl SledEngine {
         let dir = self.config.data_dir.display();
         match &*lock(&self.shortage) {
             Some(shortage) => format!("{shortage}; the server resumes automatically when the cause is fixed"),
+            None if files::lacks_inodes(&self.config.data_dir) => {
+                format!(
+                    "the disk of {dir} has no free inodes; delete some files, and the server resumes automatically"
+                )
+            }
             None => {
                 format!("the disk is full; free some space for {dir}, and the server resumes automatically")
             }

@@ -192,6 +192,11 @@ pub(super) fn share_owner(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns whether no further file can be created in `dir`. Some file systems report no inodes at all.
+pub(super) fn lacks_inodes(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|figures| figures.f_files > 0 && figures.f_favail == 0)
+}
+
 /// Returns the free and total space of the file system that contains `dir`.
 pub(super) fn file_system(dir: &Path) -> io::Result<FileSystem> {
     let figures = rustix::fs::statvfs(dir)?;

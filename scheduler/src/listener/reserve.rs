@@ -1,0 +1,28 @@
+//! Decides who may connect beyond the limit of a namespace. Its producers must not lock out the workers that
+//! finish their jobs, nor the people who manage it.
+
+use windlass_core::access::{Caller, Need, Role};
+
+/// The number of connections beyond the limit.
+pub(super) const RESERVE_MAX: u32 = 16;
+
+/// A connection beyond the limit of a namespace.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reserve {
+    /// The limit.
+    pub(crate) max: u32,
+    /// The number of other connections beyond it.
+    pub(crate) taken: u32,
+}
+
+impl Reserve {
+    /// Whether the caller may work as on any other connection. A limit of 0 is meant to stop workers too.
+    pub(crate) fn admits_worker(self, caller: &Caller) -> bool {
+        caller.grant.role == Role::Worker && self.max > 0 && self.taken < RESERVE_MAX / 4
+    }
+
+    /// Whether the caller may connect to manage the namespace.
+    pub(crate) fn admits_manager(self, caller: &Caller, is_cluster_wide: bool) -> bool {
+        caller.grant.role.allows(Need::Steer) && (self.taken < RESERVE_MAX / 2 || is_cluster_wide)
+    }
+}

@@ -1,0 +1,77 @@
+//! Keeps the namespaces away from a node whose clock is wrong, because it would expire their data early.
+//!
+//! A difference between two clocks does not show which is wrong. A node therefore yields only if the database
+//! and another node agree against it.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use super::leadership::SharedNode;
+use crate::cluster::facts;
+use crate::store::postgres::database::DbConnection;
+use crate::store::postgres::nodes;
+
+/// The difference from which a clock counts as wrong, in milliseconds.
+const SKEW_MS_MAX: u64 = 10 * 60 * 1000;
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long one check keeps the node drained.
+const HOLD: Duration = Duration::from_secs(10);
+
+/// The arguments say by how many milliseconds the other clocks are ahead of this node's.
+fn is_outvoted(database_ms: i64, nodes_ms: &[i64]) -> bool {
+    // The smaller tolerance ensures that the other node does not yield too.
+    database_ms.unsigned_abs() > SKEW_MS_MAX
+        && nodes_ms.iter().any(|ms| ms.abs_diff(database_ms) < SKEW_MS_MAX / 2)
+}
+
+impl SharedNode {
+    /// Drains this node for as long as its clock is wrong.
+    pub(super) async fn check_clock(&self) -> Infallible {
+        let mut was_wrong = false;
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let ahead_ms = self.clock_error_ms().await;
+            if ahead_ms.is_some() {
+                if !was_wrong {
+                    tracing::error!(
+                        ahead_ms,
+                        "the clock differs from those of the database and another node, so this node takes \
+                         no namespace; correct its clock"
+                    );
+                }
+                self.drain_self(HOLD).await;
+            }
+            was_wrong = ahead_ms.is_some();
+        }
+    }
+
+    /// Returns by how much this node's clock is ahead, if it is wrong and another node can serve.
+    async fn clock_error_ms(&self) -> Option<i64> {
+        let members = self.host.joined.cluster.members();
+        let servers = members.iter().filter(|member| member.role == facts::SERVER);
+        let nodes_ms: Vec<i64> = servers.filter_map(|member| member.skew_ms).collect();
+        if nodes_ms.iter().all(|ms| ms.unsigned_abs() < SKEW_MS_MAX / 2) {
+            return None;
+        }
+        let database = self.databases.main();
+        let mut session = DbConnection::new(database.clone());
+        let time = database.run(async move { nodes::database_time(&mut session).await }).await.ok()?;
+        let database_ms = time.0.wrapping_sub(self.host.table.clock.system_wall().0).cast_signed();
+        let yields = is_outvoted(database_ms, &nodes_ms) && !self.is_last(self.name.as_str()).await;
+        yields.then_some(-database_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_yields_only_if_the_database_and_another_node_agree_against_it() {
+        const DAY: i64 = 86_400_000;
+        assert!(is_outvoted(-DAY, &[0, 900 - DAY]) && is_outvoted(DAY, &[DAY]));
+        assert!(!is_outvoted(DAY, &[0]), "only the database is wrong");
+        assert!(!is_outvoted(0, &[DAY, 0]), "another node is wrong");
+        assert!(!is_outvoted(DAY, &[-DAY]) && !is_outvoted(DAY, &[]));
+    }
+}
