@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, JobFailed, Retry, Snooze, current_job, current_jobs
+from windlass_queue import Dead, JobFailed, Retry, Snooze, Windlass, current_job, current_jobs
 from windlass_queue._worker import fetcher
 
 
@@ -160,3 +160,67 @@ def test_call_starts_when_a_job_has_waited_for_half_of_its_timeout(jobs):
         first = count.enqueue(1)
         wait_until_running(first)
         assert (count.using(timeout=6).enqueue(2).result(DEADLINE), first.result(DEADLINE)) == (2, 2)
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_last_retry_runs_alone_within_the_concurrency(jobs, concurrency):
+    slots = threading.Semaphore(concurrency)
+
+    @jobs.many(max_attempts=2, backoff="fixed:1h")
+    def index(items: list[int]) -> None:
+        assert slots.acquire(blocking=False)
+        time.sleep(0.05)
+        slots.release()
+        assert 0 not in items
+
+    handles = jobs.enqueue_many(index.job(n) for n in range(6))
+    with running_worker(jobs):
+        until(lambda: all(it.status().state == "retrying" for it in handles))
+    # The retries arrive while the worker gathers jobs for this one.
+    fresh = index.enqueue(6)
+    for handle in handles:
+        handle.retry()
+    with running_worker(jobs, concurrency=concurrency):
+        until(lambda: all(it.status().state not in ("ready", "running") for it in [*handles, fresh]))
+    assert [it.status().state for it in [*handles, fresh]] == ["dead"] + ["succeeded"] * 6
+
+
+def test_last_retry_runs_alone_in_the_fixtures(runner):
+    app = Windlass()
+
+    @app.many(backoff="fixed:1m")
+    def index(items: list[int]) -> None:
+        assert 1 not in items
+
+    handles = [index.using(max_attempts=attempts).enqueue(n) for n, attempts in enumerate([3, 2, 2])]
+    runner.run_all(app, raise_errors=False)
+    for handle in handles:
+        handle.retry()
+    runner.run_all(app, raise_errors=False)
+    assert [it.status().state for it in handles] == ["succeeded", "dead", "succeeded"]
+
+
+def test_gathered_job_does_not_start_after_its_lease_has_run_out(server, proxy):
+    app, seen = Windlass(proxy.url), []
+
+    @app.many(max_wait="1h")
+    def index(items: list[int]) -> None:
+        seen.extend(items)
+
+    handle = index.using(max_attempts=1).enqueue(1)
+    proxy.fault = lambda path, _: (502, b"") if path == "/heartbeat" else None
+    with running_worker(app, lease="1s"):
+        until(lambda: handle.status().state == "dead")
+        time.sleep(1)
+    assert seen == []
+
+
+def test_gathered_job_is_cancelled_without_waiting_for_its_call(jobs):
+    @jobs.many(max_wait="1h")
+    def index(items: list[int]) -> None:
+        pass
+
+    with running_worker(jobs, lease="3s"):
+        wait_until_running(handle := index.enqueue(1))
+        handle.cancel()
+        until(lambda: handle.status().state == "cancelled")

@@ -260,6 +260,7 @@ class Windlass(CeleryHints):
 
         - A call starts when it has `max_jobs` jobs (1 to 1,000), `max_wait` after its first job (100 ms by default), or
           when its payloads reach 16 MiB. It starts early if a job would wait for more than half of its `timeout`.
+        - The last retry of a job gets a call of its own, so that one bad item does not make the other jobs dead.
         - A call takes one slot of the worker, from its first job on. A backlog fills the call, whatever the worker's
           concurrency.
         - The function returns a list with a result or an exception for each job, in order, or `None` if all succeeded.

@@ -120,3 +120,11 @@ def topics_overlap(first: str, second: str) -> bool:
         elif len(parts) == 2 and ("*" in parts or parts[0] == parts[1]):
             reached.add((i + 1, j + 1))
     return (len(left), len(right)) in reached
+
+
+def runs_alone(attempt: int, max_attempts: int) -> bool:
+    """Whether a job of a handler for many jobs gets a call of its own.
+
+    The jobs of a failed call are retried at the same time, so one bad job would otherwise make all of them dead.
+    """
+    return attempt > 1 and attempt >= max_attempts

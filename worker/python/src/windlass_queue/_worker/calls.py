@@ -239,9 +239,11 @@ class Calls:
                 # The supervisor releases a job that it sees waiting after `start_by`. The time is read after the
                 # start is shared, so no job is both released and started.
                 now = time.monotonic()
-                for job in [job for job in jobs if now > job.start_by]:
-                    job.thread = 0
-                    self._end(job, RELEASED)
+                for job in jobs:
+                    # Another worker may already have a job whose lease has run out.
+                    if now > min(job.start_by, job.confirmed_at + self._leases.duration):
+                        job.thread = 0
+                        self._end(job, RELEASED)
             call.jobs = [job for job in jobs if not job.has_ended]
             return call.jobs
 

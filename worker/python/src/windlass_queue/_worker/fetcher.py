@@ -13,7 +13,7 @@ from pydantic_core import to_json
 
 from .._errors import Unreachable, WindlassError
 from .._flows import ServerFlows
-from .._handlers import Handler, Registry
+from .._handlers import Handler, Registry, runs_alone
 from .._http import is_from_proxy, malformed
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
@@ -242,11 +242,17 @@ class Fetcher:
             self.reporter.submit(job, outcome)
             return None
         gathering = self._gatherings.get(handler)
-        call = Call(handler, self._is_isolated(handler)) if gathering is None else gathering.call
+        is_alone = runs_alone(job.attempt, job.max_attempts)
+        if is_alone and gathering is not None and self.calls.free_slots(0) <= 0:
+            # The gathering ends, because it would fetch this job again and again.
+            gathering.deadline = gathering.latest = 0
+            self.reporter.submit(job, RELEASED)
+            return None
+        call = Call(handler, self._is_isolated(handler)) if gathering is None or is_alone else gathering.call
         if not self._add(job, call):
             self.reporter.submit(job, RELEASED)  # The worker was stopped or became full during the fetch.
             return None
-        if handler.many is None:
+        if handler.many is None or is_alone:
             return call
         if gathering is None:
             deadline = time.monotonic() + handler.many.max_wait

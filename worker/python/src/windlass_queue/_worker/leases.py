@@ -50,6 +50,8 @@ class LeasedJob(Job):
         self.loop_wait = self._gil_wait = 0.0
         #: The monotonic time since which the server has not responded to a heartbeat for this job.
         self.unconfirmed_since: float | None = None
+        #: The monotonic time at which the job arrived, or at which its last successful heartbeat was sent.
+        self.confirmed_at = time.monotonic()
 
     @property
     def _deadline(self) -> float:
@@ -110,7 +112,7 @@ class Leases:
                 job.unconfirmed_since = job.unconfirmed_since or sent_at - self.interval
             return False
         for job, state in zip(jobs, states, strict=True):
-            job.unconfirmed_since = None
+            job.unconfirmed_since, job.confirmed_at = None, sent_at
             is_suspending = state == "lost" and job._expects_lost_lease()
             if state != "held" and not is_suspending:
                 interrupt(job)

@@ -16,7 +16,7 @@ from typing import Any, Literal
 
 from .._backend import Prepared, Receipt, redirect
 from .._errors import WindlassError
-from .._handlers import topic_matches
+from .._handlers import runs_alone, topic_matches
 from .._job import Job
 from .._job_type import Enqueueable
 from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
@@ -107,6 +107,9 @@ class StoredJob:
     is_cancelling: bool = False
     #: The value of `advanced_ms` from which the job no longer starts for the first time.
     expiry_ms: float | None = None
+
+    def runs_alone(self) -> bool:
+        return runs_alone(self.view["attempt"] + 1, json.loads(self.data).get("max_attempts", _MAX_ATTEMPTS))
 
     def start(self, flows: FakeFlows) -> Job:
         body = json.loads(self.data)
@@ -207,8 +210,9 @@ class Store:
                 if (found := handlers.find(queue, kind)) is None:
                     continue
                 app, handler = found
-                same = (stored for stored in due if stored.view["kind"] in handler.kinds)
-                taken = [first, *itertools.islice(same, handler.many.max_jobs - 1 if handler.many else 0)]
+                same = (stored for stored in due if stored.view["kind"] in handler.kinds and not stored.runs_alone())
+                room = handler.many.max_jobs - 1 if handler.many and not first.runs_alone() else 0
+                taken = [first, *itertools.islice(same, room)]
                 for stored in taken:
                     self._waiting.remove(stored)
                     stored.expiry_ms = None

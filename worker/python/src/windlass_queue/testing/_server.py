@@ -18,6 +18,7 @@ from typing import Any
 
 from .._backend import WAIT_MAX, Prepared, Receipt, Server, redirect
 from .._errors import Unreachable, WindlassError
+from .._handlers import runs_alone
 from .._http import Settings, in_thread, segment
 from .._job import Job
 from .._options import OutgoingJob
@@ -183,11 +184,19 @@ class LocalServer(Runner):
                     raise
                 assert found is not None
                 app, handler = found
-                jobs, max_jobs = [first], handler.many.max_jobs if handler.many else 1
-                while len(jobs) < max_jobs and (more := self._fetch(queue, handler.kinds, max_jobs - len(jobs))):
-                    jobs += more
-                return Call(app, handler, jobs)
+                if handler.many is None or runs_alone(first.attempt, first.max_attempts):
+                    return Call(app, handler, [first])
+                return Call(app, handler, self._gather(first, handler.kinds, handler.many.max_jobs))
         return None
+
+    def _gather(self, first: Job, kinds: Sequence[str], max_jobs: int) -> list[Job]:
+        jobs = [first]
+        while len(jobs) < max_jobs and (more := self._fetch(first.queue, kinds, max_jobs - len(jobs))):
+            jobs += more
+        for job in [job for job in jobs if runs_alone(job.attempt, job.max_attempts)]:
+            jobs.remove(job)
+            self._report(job, RELEASED)
+        return jobs
 
     def _fetch(self, queue: str, kinds: Sequence[str], count: int) -> list[Job]:
         # To the server, an empty list means all kinds.
