@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 
 from ._errors import WindlassError
 from ._foreign import ForeignTask, is_task, job_of
-from ._http import Connection, is_transient, segment
+from ._http import Connection, is_transient, malformed, segment
 from ._options import OutgoingJob, refuse_unknown, without_none
 from ._origin import Origin
 from ._quantities import Duration, milliseconds, size_bytes, start_rate, timestamp_ms
@@ -202,7 +202,7 @@ class Declarations:
             return
         # The token may not be allowed to read schedules, and the next request reports any other error.
         with contextlib.suppress(WindlassError):
-            for schedule in server.send("GET", "/schedules"):
+            for schedule in _schedules_in(server.send("GET", "/schedules")):
                 others = _owners_of(schedule) - {None, self.name}
                 if others and f"/schedules/{segment(schedule['name'])}" in paths:
                     text = "the schedule %s of the application %s is replaced by that of %s; rename one of them"
@@ -211,6 +211,12 @@ class Declarations:
 
 def refusal_of(description: str, error: WindlassError) -> WindlassError:
     return WindlassError(f"cannot store {description}: {error}", error.code, error.status)
+
+
+def _schedules_in(response: Any) -> list[dict[str, Any]]:
+    if not isinstance(response, list):
+        raise malformed("the response is not a list of schedules")
+    return response
 
 
 def _owners_of(schedule: dict[str, Any]) -> set[str | None]:
@@ -222,7 +228,7 @@ def prune_schedules(server: Connection, declarations: Sequence[Declarations]) ->
     owners = {it.name for it in declarations} - {None}
     declared = {path for it in declarations for path, _ in it._declared.values()}
     deleted = []
-    for schedule in server.request("GET", "/schedules"):
+    for schedule in _schedules_in(server.request("GET", "/schedules")):
         path = f"/schedules/{segment(schedule['name'])}"
         if path in declared or not _owners_of(schedule) & owners:
             continue

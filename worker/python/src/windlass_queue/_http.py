@@ -26,6 +26,7 @@ from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
 from ._response import Response
+from ._response_keys import expected_key
 from ._tokens import Secret, namespace_of, read_token, token_for
 
 T = TypeVar("T")
@@ -274,9 +275,12 @@ class Connection:
         """Sends a request once and returns the parsed response."""
         data = self.send_raw(method, path, body, timeout, headers)
         try:
-            return json.loads(data) if data else None
+            response = json.loads(data) if data else None
         except (ValueError, RecursionError) as error:
             raise malformed(f"the response to {method} {path} cannot be read ({error})") from None
+        if (key := expected_key(method, path)) and not (isinstance(response, dict) and key in response):
+            raise malformed(f"the response to {method} {path} lacks {key}")
+        return response
 
     def send_raw(self, method: str, path: str, body: Any, timeout: float, headers: Headers = None) -> bytes:
         """Sends a request once and returns the body of the response."""

@@ -89,7 +89,7 @@ class Declarer:
                 if is_outage(error):
                     raise
                 if error.status != 403:
-                    if not lacks_namespace(error) and error.status != 401:
+                    if not lacks_namespace(error) and error.status != 401 and error.code != "malformed_response":
                         self._pending.remove(entry)
                     raise refusal_of(description, error) from None
                 self._denied.append(description)

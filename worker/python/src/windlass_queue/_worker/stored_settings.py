@@ -100,7 +100,8 @@ class StoredSettings:
             try:
                 response = self._server.request("GET", path)
             except WindlassError as error:
-                if is_transient(error) or error.status >= 500 or lacks_namespace(error):
+                is_unknown = error.status >= 500 or error.code == "malformed_response"
+                if is_transient(error) or is_unknown or lacks_namespace(error):
                     raise
                 response = None
             self._responses[path] = response if isinstance(response, dict) else {}
