@@ -132,3 +132,21 @@ def test_snooze_passes_through_a_task_group_and_try_step(windlass_fake):
 
     handle = fetch.enqueue()
     assert (windlass_fake.run_all(app), handle.status().attempt) == (1, 0)
+
+
+@pytest.mark.parametrize("is_stable", [True, False])
+def test_fan_out_waits_for_room_only_with_stable_keys(jobs, server, is_stable):
+    child = jobs.job(kind="child", queue="full")(lambda: None)
+
+    @jobs.job(backoff="fixed:1ms", max_attempts=2)
+    def fan_out():
+        attempt = current_job().attempt
+        server.request("PUT", "/queues/full/length", {"max_length": attempt})
+        for n in range(9):
+            child.using(idempotency_key=str(n) if is_stable else f"{attempt}-{n}").enqueue()
+
+    server.request("PUT", "/queues/full/length", {"max_length": 0})
+    handle = fan_out.enqueue()
+    with running_worker(jobs, queues="default"):
+        until(lambda: len(server.jobs("full")) == 2 and handle.status().state != "running")
+    assert (handle.status().state == "dead") != is_stable

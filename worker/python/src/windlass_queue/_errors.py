@@ -44,7 +44,8 @@ class StoreFull(Unreachable):
 
     If it leaves a handler, the job is snoozed for a quarter of its age, between 5 s and 10 minutes, and uses no
     attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since
-    its last step, because it would enqueue them again.
+    its last step, because it would enqueue them again. Jobs with an `idempotency_key` do not count once the run has
+    repeated a key of their kind, so a fan-out with stable keys uses only one attempt.
     """
 
     #: Whether the cause is an unavailable database, which ends without anyone making room.

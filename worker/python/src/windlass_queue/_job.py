@@ -111,6 +111,8 @@ class Job:
         self._has_lost_subprocesses = False
         #: Whether this run has enqueued or published something since its last new step.
         self._has_enqueued = False
+        #: The kinds for which this run has repeated an idempotency key.
+        self._repeated_kinds: set[str] = set()
         #: Describes a job that the handler has enqueued, and that could not be sent after its commit.
         self._unsent: str | None = None
         self._delivery = delivery

@@ -242,9 +242,7 @@ class Submission:
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result
-            if not (isinstance(result, Handle) and result.duplicate):
-                for caller in running.get(((), False))[0]:
-                    caller._has_enqueued = True
+            _note_in_callers(job, is_duplicate=isinstance(result, Handle) and result.duplicate)
             self._notify(job, result)
         if errors:
             raise errors[0]
@@ -264,6 +262,20 @@ class Submission:
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
+
+
+def _note_in_callers(job: OutgoingJob[Any], *, is_duplicate: bool) -> None:
+    """Notes in the running jobs whether another run of their handler would create this job again.
+
+    A key may be random, so it counts only after a duplicate of the same kind has shown that the keys are repeated.
+    """
+    # With a unique key, a duplicate says nothing about the idempotency key.
+    has_key = job.idempotency_key is not None and not job.unique
+    for caller in running.get(((), False))[0]:
+        if is_duplicate and has_key:
+            caller._repeated_kinds.add(job.kind)
+        elif not is_duplicate and not (has_key and job.kind in caller._repeated_kinds):
+            caller._has_enqueued = True
 
 
 def _follow_holder(handle: Handle[Any], sent: Future[Receipt]) -> None:
