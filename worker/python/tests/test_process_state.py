@@ -24,3 +24,13 @@ def test_processes_start_while_the_log_cannot_be_written(flags, jobs, server):
             assert swap.enqueue().result(DEADLINE)
     finally:
         worker.kill()
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_unwritable_output_fails_no_job(flags, unbuffered, jobs, server):
+    env = {"WINDLASS_URL": server.url, "PYTHONUNBUFFERED": unbuffered}
+    worker = WorkerProcess(["apps.printing:jobs", *flags], Path("/dev/full"), Path(__file__).parent, env)
+    try:
+        jobs.job(kind="report", max_attempts=1)(lambda: None).enqueue().result(DEADLINE)
+    finally:
+        worker.kill()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
+import io
 import multiprocessing
 import multiprocessing.util
 import os
@@ -34,8 +36,32 @@ class Plan:
 
 
 def tolerate_unwritable_output() -> None:
-    """`multiprocessing` flushes the output before it starts a process, so a full log disk would stop all work."""
+    """Keeps a closed pipe or a full log disk from stopping all work."""
+    for stream in (sys.__stdout__, sys.__stderr__):
+        buffer = getattr(stream, "buffer", None)
+        # The stream itself is not replaced, because other modules may already refer to it.
+        if isinstance(file := getattr(buffer, "raw", buffer), io.FileIO):
+            file.write = functools.partial(_write_or_discard, file)  # type: ignore[method-assign]
+    # `multiprocessing` flushes the output before it starts a process, and the application may have its own streams.
     vars(multiprocessing.util)["_flush_std_streams"] = _flush_output
+
+
+def _write_or_discard(file: io.FileIO, data: bytes) -> int:
+    try:
+        return io.FileIO.write(file, data)
+    except OSError as error:
+        # An error without a number comes from a signal handler, such as the `TimeoutError` of an alarm.
+        if error.errno is None:
+            raise
+        _warn_once_about_output(str(error))
+        return memoryview(data).nbytes
+
+
+@functools.cache
+def _warn_once_about_output(cause: str) -> None:
+    """It does not use `logging`, which may write to the stream whose lock this thread holds."""
+    with contextlib.suppress(OSError):
+        os.write(2, f"windlass-worker: output is lost, because it cannot be written ({cause})\n".encode())
 
 
 def _flush_output() -> None:
