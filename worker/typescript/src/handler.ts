@@ -185,6 +185,14 @@ export class Handler {
   }
 }
 
+/**
+ * @internal Returns whether a job of `handleMany` gets a call of its own. The jobs of a failed call are retried at the same time,
+ * so one bad job would otherwise make all of them dead.
+ */
+export function runsAlone({ attempt, maxAttempts }: { attempt: number; maxAttempts: number }): boolean {
+  return attempt > 1 && attempt >= maxAttempts;
+}
+
 function isThenable(value: unknown): boolean {
   return typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === "function";
 }

@@ -126,6 +126,7 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    *
    * - It may return an array with a promise for each job. A job whose promise settles in time keeps its outcome, even if another
    *   job delays the end of the call beyond a timeout.
+   * - The last retry of a job gets a call of its own, so that one bad payload does not make the other jobs dead.
    * - It may return `Promise.allSettled(…)`. An entry of exactly the form `{ status: "rejected", reason }` is the job's error,
    *   and `{ status: "fulfilled", value }` its result.
    * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a copy, and

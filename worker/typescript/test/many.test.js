@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Dead, Retry, Snooze } from "windlass-queue";
 import { work } from "windlass-queue/worker";
 import { z } from "zod";
@@ -31,6 +32,23 @@ describe("handleMany", { concurrency: 4 }, () => {
     await until(() => calls.flat().length === 600);
     assert.deepEqual(calls.map(({ length }) => length), [250, 250, 100]);
     assert.deepEqual(calls.flat().sort((a, b) => a - b), range(600));
+  });
+
+  it("gives the last retry of a job its own call, within the concurrency", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(6), { maxAttempts: 2 });
+    let [running, most] = [0, 0];
+    const handler = index.handleMany(async (payloads) => {
+      most = Math.max(most, ++running);
+      await sleep(50);
+      running--;
+      assert.ok(!payloads.includes(0));
+    }, { concurrency: 2 });
+    await work(jobs, [handler], ONCE);
+    for (const handle of handles) await handle.retry();
+    handles.push(await index.enqueue(6));
+    await work(jobs, [handler], ONCE);
+    assert.deepEqual(await states(), ["dead", ...Array(6).fill("succeeded")]);
+    assert.ok(most <= 2);
   });
 
   it("gives each job its own outcome, and fails a payload that does not fit alone", async (t) => {

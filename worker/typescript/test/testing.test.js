@@ -5,10 +5,12 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
+import { Windlass } from "windlass-queue";
 import { fake, startServer } from "windlass-queue/testing";
 import { work } from "windlass-queue/worker";
 import { z } from "zod";
 import { node, project } from "./support/project.js";
+import { HELPERS, quiet } from "./support/rules.js";
 import { range, server, until } from "./support/server.js";
 
 test("the fake records jobs and messages, after validation and hooks, until it is restored", async (t) => {
@@ -102,3 +104,17 @@ test("startServer finds the binary in the package or the PATH, and the server en
   // A process that has ended stays listed with the state Z until it is collected.
   await until(() => /^\s*(Z|$)/.test(spawnSync("ps", ["-o", "stat=", "-p", pid], { encoding: "utf8" }).stdout));
 });
+
+for (const [helper, start] of Object.entries(HELPERS)) {
+  test(`an expired job runs only after a retry in the ${helper}`, async (t) => {
+    const { runAll, advance } = await start(t);
+    const late = new Windlass({ logger: quiet }).define("late");
+    const handles = [await late.enqueue(0, { expiresIn: "1h" }), await late.enqueue(1, { expiresAt: new Date(Date.now() + 3_600_000) })];
+    await advance("2h");
+    for (const state of ["expired", "succeeded"]) {
+      await runAll([late.handle(() => {})]);
+      for (const handle of handles) assert.equal((await handle.status()).state, state);
+      if (state === "expired") for (const handle of handles) await handle.retry();
+    }
+  });
+}

@@ -7,7 +7,7 @@ import { noOptions } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
 import { messageOf, WindlassError } from "../errors.js";
 import type { JobState } from "../handle.js";
-import type { Handler } from "../handler.js";
+import { type Handler, runsAlone } from "../handler.js";
 import type { JobType } from "../job-type.js";
 import { logTo } from "../log.js";
 import type { OutgoingJob } from "../producer.js";
@@ -40,6 +40,8 @@ interface Entry {
   recorded: Recorded;
   job: JobJson;
   enqueuedAt: number;
+  /** The time on the fake's clock from which the job no longer starts for the first time. */
+  expiry: number;
   /** A purged job is still recorded, but can no longer be found or run. */
   isPurged?: boolean;
   steps?: MemorySteps;
@@ -68,9 +70,18 @@ class MemoryBackend implements Backend {
 
   record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
     const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
-    const entry = { recorded: { ...outgoing, id, payload: decode(payload) }, job, membership, enqueuedAt: Date.now() };
+    const { expiresIn, expiresAt } = outgoing;
+    // A date is fixed, and the fake's clock is ahead of the real one by `now`.
+    const expiry = expiresIn === undefined ? (expiresAt?.getTime() ?? Infinity) - Date.now() : this.now + milliseconds("expiresIn", expiresIn);
+    const entry = { recorded: { ...outgoing, id, payload: decode(payload) }, job, membership, expiry, enqueuedAt: Date.now() };
     this.entries.set(id, entry);
     return entry;
+  }
+
+  expireIfDue(entry: Entry): void {
+    if (entry.job.state !== "ready" || entry.expiry > this.now) return;
+    entry.expiry = Infinity;
+    Object.assign(entry.job, { state: entry.membership ? "dead" : "expired", reason: "the job expired before it started" });
   }
 
   member(id: string): Entry {
@@ -169,7 +180,7 @@ class MemoryBackend implements Backend {
   }
 
   async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
-    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled"]);
+    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled", "expired"]);
     if (job.state === "cancelled" && (steps || membership)) throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
   }
@@ -292,14 +303,14 @@ export class Fake {
         const handler = handlerOf(entry);
         if (!handler) continue;
         if (++count > RUN_JOBS_MAX) throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
-        const entries = handler.many ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler) : [entry];
+        const entries = handler.many && sharesCall(entry) ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler && sharesCall(other)) : [entry];
         await run(this.#backend, handler, entries.slice(0, handler.many?.maxJobs));
       }
     }
   }
 
   /**
-   * Moves the clock of sleeps, waits, deadlines and the backoff of `tryStep` forward. The jobs whose time has come run at the
+   * Moves the clock of sleeps, waits, deadlines, expiries and the backoff of `tryStep` forward. The jobs whose time has come run at the
    * next {@link runAll}.
    *
    * @example
@@ -326,7 +337,10 @@ export class Fake {
    */
   async advance(duration: Duration): Promise<void> {
     this.#backend.now += milliseconds("the duration", duration);
-    for (const { steps } of this.#backend.entries.values()) steps?.wakeIfDue(this.#backend.now);
+    for (const entry of this.#backend.entries.values()) {
+      entry.steps?.wakeIfDue(this.#backend.now);
+      this.#backend.expireIfDue(entry);
+    }
     this.#backend.workflows.updateAll();
   }
 
@@ -341,6 +355,10 @@ export class Fake {
   [Symbol.dispose](): void {
     this.restore();
   }
+}
+
+function sharesCall({ job, recorded: { maxAttempts = 20 } }: Entry): boolean {
+  return !runsAlone({ attempt: job.attempt + 1, maxAttempts });
 }
 
 async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): Promise<void> {
@@ -370,6 +388,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
 function start(backend: MemoryBackend, entry: Entry): RunningJob {
   const { recorded, job, steps, membership } = entry;
   const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
+  entry.expiry = Infinity;
   job.state = "running";
   job.attempt += 1;
   const own = Object.entries(recorded.headers).filter(([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER].includes(name));

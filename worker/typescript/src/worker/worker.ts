@@ -7,7 +7,7 @@ import { isTransient } from "../connection.js";
 import type { Declaration } from "../declarations.js";
 import { sleep } from "../duration.js";
 import { hasCode, messageOf, StoreFull } from "../errors.js";
-import type { Handler, ManyLimits } from "../handler.js";
+import { type Handler, type ManyLimits, runsAlone } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Log } from "../log.js";
 import { Snooze } from "../outcomes.js";
@@ -295,8 +295,14 @@ export class Worker {
       const fetched = await this.#fetch(feed, count, waitMs);
       feed.hasBacklog = fetched !== undefined && fetched.jobs.length > 0;
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
-      if (fetched && feed.hasBacklog && reserved > 0) await this.#start(lane, lane.many ? await this.#gather(feed, lane.many, fetched) : fetched.jobs);
+      let alone: RunningJob[] = [];
+      if (fetched && feed.hasBacklog && reserved > 0) {
+        const jobs = lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
+        if (lane.many) alone = jobs.filter(runsAlone);
+        await this.#start(lane, lane.many ? jobs.filter((job) => !runsAlone(job)) : jobs);
+      }
       lane.slots.unreserve(reserved);
+      for (const job of alone) await this.#startAlone(lane, job);
       // The limits must be stored before the first job runs.
       await this.#restoring.get(feed.namespace);
       if (feed.hasBacklog) {
@@ -372,6 +378,13 @@ export class Worker {
     return runOneByOne(this.#callsFor(jobs).map(([handler, own]) => () => void this.#dispatcher.call(lane.slots, handler, own)));
   }
 
+  /** The job needs a slot of its own. The network thread releases it if that takes too long. */
+  async #startAlone(lane: Lane, job: RunningJob): Promise<void> {
+    if ((await lane.slots.reserve(1)) === 0) return this.#dispatcher.release(job);
+    await this.#start(lane, [job]);
+    lane.slots.unreserve(1);
+  }
+
   #callsFor(jobs: RunningJob[]): [Handler, RunningJob[]][] {
     const calls: [Handler, RunningJob[]][] = [];
     const latest = new Map<Handler, RunningJob[]>();
@@ -381,6 +394,10 @@ export class Worker {
       if (!handler) {
         this.#log("warn", `no handler for the kind ${job.kind} in the queue ${job.queue}; job ${job.id} waits for a worker that has one`);
         this.#dispatcher.end(job, { ok: false, error: new Snooze(NO_HANDLER_DELAY_MS) });
+        continue;
+      }
+      if (runsAlone(job)) {
+        calls.push([handler, [job]]);
         continue;
       }
       let own = latest.get(handler);
