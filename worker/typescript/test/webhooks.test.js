@@ -31,6 +31,13 @@ describe("a webhook service", { concurrency: 4 }, () => {
       assert.deepEqual(await ends(), Array(3).fill("succeeded 1"));
     });
 
+    it(`runs jobs while the disk of its log is full (${where})`, { skip: process.platform !== "linux" }, async (t) => {
+      const { site, ends } = await setUp(t, 3, {}, "log");
+      const command = [process.execPath, join(import.meta.dirname, "programs/webhooks.js"), where];
+      launch(t, "sh", ["-c", 'exec "$@" >/dev/full 2>&1', "sh", ...command], { env: { WINDLASS_URL: site.url } });
+      assert.deepEqual(await ends(), Array(3).fill("succeeded 1"));
+    });
+
     it(`times out only the job whose own promise is late (${where})`, async (t) => {
       const { site, ends } = await setUp(t, 3, { timeout: "3s" }, "digest");
       start(t, site);
@@ -61,6 +68,19 @@ describe("a webhook service", { concurrency: 4 }, () => {
     await until(() => handler.mock.callCount() === ways.length);
     await stop();
     assert.deepEqual(await states(), ["ready 0", "ready 0", "ready 0", "retrying 1", "dead 1"]);
+  });
+
+  it("does not save the abort of job.stopping as a failure of tryStep", async (t) => {
+    const { jobs, send, handles, states } = await setUp(t, 2);
+    const [post, undo] = [t.mock.fn(hang), t.mock.fn()];
+    const handler = send.handle((n, job) => job.tryStep("post", () => post(job.stopping)).catch((error) => (n ? job.step("undo", undo) : Promise.reject(error))));
+    const stop = startWorker(t, jobs, [handler], { stopTimeout: "1m" });
+    await until(() => post.mock.callCount() === 2);
+    await stop();
+    assert.deepEqual([await states(), undo.mock.callCount()], [["ready 0", "ready 0"], 0]);
+    post.mock.mockImplementation(() => "sent");
+    startWorker(t, jobs, [handler]);
+    for (const handle of handles) assert.equal(await handle.result(), "sent");
   });
 
   it("cancels a gathered job without waiting for its call", async (t) => {

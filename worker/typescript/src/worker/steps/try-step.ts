@@ -8,6 +8,7 @@ import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
 import type { TryStepOptions } from "../../steps.js";
 import { describe } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
+import { Interrupted } from "../stop-reasons.js";
 import { encodeFailure, failureIn } from "./failure.js";
 import type { StepRun } from "./run.js";
 import { claimStep, runStep, savedJson } from "./saving.js";
@@ -33,6 +34,9 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     /** The delay after the last failure, if that was in this run. */
     let delayMs: number | undefined;
     const record = (failures: number, error: unknown): string => {
+      // The job is interrupted here, so that a handler that catches the error cannot go on as if the step had failed.
+      const isChosen = error instanceof Dead || error instanceof Retry || error instanceof Snooze;
+      if (!run.job.stopReason && !isChosen && run.job.isCausedByStopping(error)) run.job.abort(new Interrupted());
       // These end the run, and say nothing about the step.
       if (run.job.stopReason || hasCode(error, "stale_lease")) throw error;
       if (error instanceof Snooze || waitsForRoom(run.job, error)) {
