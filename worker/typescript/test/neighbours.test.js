@@ -54,7 +54,7 @@ describe("a job", { concurrency: 4 }, () => {
       const { jobs, job, start, errorOf } = await incidents(t, { stuckTimeout: returns ? "1h" : 100 });
       const [handle] = await jobs.enqueueMany([job("act", ["convert", returns])]);
       const worker = start();
-      assert.match(await errorOf(handle), /subprocess \d+ was killed/);
+      assert.match(await errorOf(handle), /subprocess \d+(, \d+)* was killed/);
       await gone(await subprocessOf(worker));
     });
   }

@@ -295,14 +295,8 @@ export class Worker {
       const fetched = await this.#fetch(feed, count, waitMs);
       feed.hasBacklog = fetched !== undefined && fetched.jobs.length > 0;
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
-      let alone: RunningJob[] = [];
-      if (fetched && feed.hasBacklog && reserved > 0) {
-        const jobs = lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
-        if (lane.many) alone = jobs.filter(runsAlone);
-        await this.#start(lane, lane.many ? jobs.filter((job) => !runsAlone(job)) : jobs);
-      }
-      lane.slots.unreserve(reserved);
-      for (const job of alone) await this.#startAlone(lane, job);
+      if (fetched && feed.hasBacklog && reserved > 0) await this.#startFetched(feed, fetched, reserved);
+      else lane.slots.unreserve(reserved);
       // The limits must be stored before the first job runs.
       await this.#restoring.get(feed.namespace);
       if (feed.hasBacklog) {
@@ -371,6 +365,15 @@ export class Worker {
       length += more?.length ?? 0;
     }
     return jobs;
+  }
+
+  /** Starts the jobs, and frees the reserved slots. In the variables of the fetching loop, they would stay in memory after their end. */
+  async #startFetched(feed: Feed, fetched: Fetched, reserved: number): Promise<void> {
+    const { lane } = feed;
+    const jobs = lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
+    await this.#start(lane, lane.many ? jobs.filter((job) => !runsAlone(job)) : jobs);
+    lane.slots.unreserve(reserved);
+    if (lane.many) for (const job of jobs.filter(runsAlone)) await this.#startAlone(lane, job);
   }
 
   /** Starts one call at a time, because a handler that blocks the event loop would delay the reports of those before it. */
