@@ -2,11 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rustix::process::Pid;
+use rustix::process::{Pid, test_kill_process_group};
 
 struct Process {
     parent: i32,
     group: i32,
+    is_zombie: bool,
+}
+
+/// Returns whether a process of the group still runs. In a container without an init process, orphans that
+/// have exited stay in their group for ever.
+pub(super) fn is_running(group: Pid) -> bool {
+    let is_member = |process: &Process| process.group == group.as_raw_nonzero().get() && !process.is_zombie;
+    test_kill_process_group(group).is_ok() && processes().values().any(is_member)
 }
 
 /// Returns the other process groups to which descendants of the group of `leader` belong.
@@ -33,8 +41,9 @@ fn processes() -> BTreeMap<i32, Process> {
         let pid = entry.file_name().to_str()?.parse().ok()?;
         let stat = String::from_utf8_lossy(&std::fs::read(entry.path().join("stat")).ok()?).into_owned();
         // The name is in parentheses and may contain spaces. The state, the parent and the group follow it.
-        let mut numbers = stat.rsplit_once(')')?.1.split_whitespace().skip(1).map(str::parse);
-        Some((pid, Process { parent: numbers.next()?.ok()?, group: numbers.next()?.ok()? }))
+        let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+        let (is_zombie, mut numbers) = (fields.next()? == "Z", fields.map(str::parse));
+        Some((pid, Process { parent: numbers.next()?.ok()?, group: numbers.next()?.ok()?, is_zombie }))
     };
     std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(read).collect()
 }
@@ -50,7 +59,7 @@ fn processes() -> BTreeMap<i32, Process> {
         // Processes of the kernel have no parent and no group.
         let (pid, parent) = (id(process.pid())?, id(process.parent()?).filter(|parent| *parent > 0)?);
         let group = rustix::process::getpgid(Some(Pid::from_raw(pid)?)).ok()?.as_raw_nonzero().get();
-        Some((pid, Process { parent, group }))
+        Some((pid, Process { parent, group, is_zombie: process.status() == sysinfo::ProcessStatus::Zombie }))
     };
     system.processes().values().filter_map(read).collect()
 }

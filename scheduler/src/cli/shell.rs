@@ -26,7 +26,7 @@ use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
-use super::process_tree::groups_below;
+use super::process_tree::{groups_below, is_running};
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
 
 /// The job kind of shell jobs.
@@ -43,8 +43,9 @@ const KILL_AFTER: Duration = Duration::from_secs(3);
 /// Interval at which a process group is polled, after a signal, to see whether all its processes have exited.
 /// No system call can wait for a whole process group.
 const GROUP_POLL: Duration = Duration::from_millis(20);
-/// How long the pipes are read after the command has exited. A daemon that the command started may keep them
-/// open indefinitely.
+/// Interval at which the background processes of a command are looked for. That reads all processes.
+const BACKGROUND_POLL: Duration = Duration::from_millis(200);
+/// How long background processes may go on by default after the command has exited.
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// The payload of a shell job: either a JSON string with the command, or an object with these fields.
@@ -59,7 +60,7 @@ struct ShellPayload {
     /// Additional environment variables for the command.
     #[serde(default)]
     env: BTreeMap<String, String>,
-    /// Whether the job lasts until all processes have closed the command's stdout and stderr, as under cron.
+    /// Whether the job lasts until its process group has exited and its stdout and stderr are closed.
     /// It is not the default, because a command may start a tunnel or a server that never exits.
     #[serde(default)]
     wait_for_background: bool,
@@ -94,7 +95,7 @@ pub(crate) async fn handle(job: JobCtx) -> Verdict {
         token: format!("{}-{}", job.token().epoch, job.token().delivery),
         nominal_ms: job.header(HEADER_NOMINAL).map(str::to_owned),
     };
-    run(job.payload(), &context, job.cancelled()).await
+    run(job.payload(), &context, job.cancelled(), |line| job.log(line)).await
 }
 
 /// The job details that the command receives in environment variables.
@@ -114,7 +115,12 @@ struct ShellContext {
 }
 
 /// Runs the command until it exits or `stop` resolves. Dropping the future kills the process group.
-async fn run(payload: &Payload, context: &ShellContext, stop: impl Future<Output = ()>) -> Verdict {
+async fn run(
+    payload: &Payload,
+    context: &ShellContext,
+    stop: impl Future<Output = ()>,
+    log: impl Fn(&str),
+) -> Verdict {
     let line = match ShellPayload::read(&payload.data) {
         Ok(line) => line,
         // Retrying cannot fix an invalid payload.
@@ -124,7 +130,7 @@ async fn run(payload: &Payload, context: &ShellContext, stop: impl Future<Output
     let failure = |why| format!("could not start the command{}: {why}", place.unwrap_or_default());
     let waits_for_background = line.wait_for_background;
     match spawn(line, context) {
-        Ok(spawned) => watch(spawned, (waits_for_background, context), stop).await,
+        Ok(spawned) => watch(spawned, (waits_for_background, context), stop, log).await,
         Err(why) if why.kind() == std::io::ErrorKind::ArgumentListTooLong => {
             Verdict::dead(format!("{}; put a long command into a script", failure(why)))
         }
@@ -225,6 +231,7 @@ async fn watch(
     (mut child, mut group): (Child, ProcessGroup),
     (waits_for_background, context): (bool, &ShellContext),
     stop: impl Future<Output = ()>,
+    log: impl Fn(&str),
 ) -> Verdict {
     let stop_reading = CancellationToken::new();
     let stdout =
@@ -232,11 +239,21 @@ async fn watch(
     let stderr = child.stderr.take().map(|pipe| tokio::spawn(read(pipe, 0, stop_reading.clone())));
     let _readers_end = stop_reading.clone().drop_guard();
     let output = async { (join(stdout).await, join(stderr).await) }.shared();
+    let leader = group.leader;
+    let background_ended = || {
+        output.clone().then(move |_| async move {
+            // A process whose output is redirected does not keep the pipes open.
+            while leader.is_some_and(is_running) {
+                tokio::time::sleep(BACKGROUND_POLL).await;
+            }
+        })
+    };
     let ended = async {
+        let status = child.wait().await;
         if waits_for_background {
-            output.clone().await;
+            background_ended().await;
         }
-        child.wait().await
+        status
     };
     let status = tokio::select! {
         status = ended => status,
@@ -244,11 +261,17 @@ async fn watch(
             group.signal(Signal::TERM);
             // If the command ignores SIGTERM, it is killed when `group` is dropped.
             let _ = timeout(KILL_AFTER, group.ended(&mut child)).await;
+            stop_reading.cancel();
+            // The worker replaces the error after a timeout, but keeps the log of the attempt.
+            let (stdout, stderr) = output.await;
+            for end in [stdout.end, stderr.end] {
+                String::from_utf8_lossy(&end).lines().for_each(&log);
+            }
             return Verdict::retry("the command was stopped");
         }
     };
     group.has_exited = true;
-    if timeout(DRAIN, output.clone()).await.is_err() {
+    if timeout(DRAIN, background_ended()).await.is_err() {
         tracing::warn!(
             job_id = context.id,
             "the command has exited, and its background processes are killed; to let them finish, set \
@@ -390,7 +413,7 @@ mod tests {
             token: "1-3".into(),
             nominal_ms: Some("7".into()),
         };
-        run(&Payload::json(payload.to_owned()), &context, std::future::pending()).await
+        run(&Payload::json(payload.to_owned()), &context, std::future::pending(), |_| {}).await
     }
 
     fn text(ended: Verdict) -> String {
@@ -412,6 +435,12 @@ mod tests {
         let waits = r#"{"command":"(sleep 2; echo b) & echo a","wait_for_background":true}"#;
         assert_eq!(text(sh(waits).await), "a\nb\n");
         assert_eq!(text(sh(r#""(sleep 600; echo b) & echo a""#).await), "a\n");
+        let dir = tempfile::tempdir().expect("a directory");
+        let command = "(sleep 2; touch done) >/dev/null 2>&1 &";
+        sh(&serde_json::json!({"command": command, "dir": dir.path(), "wait_for_background": true})
+            .to_string())
+        .await;
+        assert!(dir.path().join("done").exists());
     }
 
     /// The last line of a traceback states the reason, and many tools write their errors to stdout.
@@ -511,7 +540,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let ended = run(&payload, &context, begun).await;
+        let ended = run(&payload, &context, begun, |_| {}).await;
         assert_eq!(ended, Verdict::retry("the command was stopped"));
         drop(held);
         let mut opened = write_end(&fifo);

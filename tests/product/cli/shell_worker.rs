@@ -151,6 +151,26 @@ fn child_processes_of_a_timed_out_shell_job_get_time_to_clean_up() {
 }
 
 #[test]
+fn timed_out_shell_job_keeps_the_end_of_its_output() {
+    let server = Server::start();
+    let _worker = server.worker(&[]);
+    let line = "\"echo waiting for lock $((6 * 7)) >&2; exec sleep 600\"";
+    let job = [
+        "job",
+        "enqueue",
+        "shell",
+        "--payload",
+        line,
+        "--timeout=2s",
+        "--max-attempts=1",
+        "--wait=60s",
+        "--json",
+    ];
+    let ended = server.run(&job).out;
+    assert!(ended.contains("waiting for lock 42"), "{ended}");
+}
+
+#[test]
 fn stopped_worker_requeues_its_job_without_consuming_an_attempt() {
     let server = Server::start();
     let worker = server.worker(&["--stop-timeout", "200ms"]);
