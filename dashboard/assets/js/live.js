@@ -81,6 +81,8 @@ function open() {
 async function checkGone(address) {
   const response = await fetch(address).catch(() => null);
   if (response?.status === 404) down("gone");
+  // The session has ended, as at a restart. The page then redirects to the sign-in form, which returns here.
+  if (response?.status === 401) location.reload();
   await response?.body?.cancel();
 }
 

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use windlass_core::job::JobState;
+use windlass_scheduler::access::AdminToken;
+use windlass_scheduler::testing::TestServer;
+use windlass_tests::process::ReservedPort;
 
 use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
@@ -132,6 +135,23 @@ async fn dashboard_shows_that_the_connection_is_lost_and_reconnects() -> Result<
     // Skip the console check, because the lost connection logs an expected error.
     browser.driver.clone().close().await?;
     again.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_page_asks_to_sign_in_if_the_restarted_server_refuses_it() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let port = ReservedPort::loopback()?;
+    let site = Site::with(|config| config.http = Some(port.address)).await?;
+    browser.goto(&site.page("/queues")).await?;
+    browser.until("document.querySelector('#live').innerText.includes('Live')").await?;
+    site.stop().await?;
+    let mut config = TestServer::config();
+    (config.http, config.admin_token) =
+        (Some(port.address), AdminToken::new("a-long-secret-for-a-test").ok());
+    let _again = TestServer::with(config)?;
+    browser.until("location.pathname === '/login' && location.search.includes('queues')").await?;
+    // Skip the console check, because the refused stream logs an expected error.
+    Ok(browser.driver.clone().close().await?)
 }
 
 #[tokio::test(flavor = "multi_thread")]
