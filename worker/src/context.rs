@@ -233,7 +233,12 @@ impl JobCtx {
     }
 
     pub(crate) fn job_client(&self) -> &JobClient {
-        self.0.job_client.get_or_init(|| Box::new(JobClient::new(self.0.client.of_job(&self.0))))
+        self.0.job_client.get_or_init(|| Box::new(JobClient::new(self.bind(&self.0.client))))
+    }
+
+    /// Returns a copy of `client` whose requests wait through an outage while this job runs.
+    pub(crate) fn bind(&self, client: &Client) -> Client {
+        client.of_job(&self.0)
     }
 
     /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. Progress is

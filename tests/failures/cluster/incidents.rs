@@ -134,7 +134,7 @@ async fn step_that_ends_during_a_database_outage_is_saved_afterwards() -> Result
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
-async fn enqueue_and_start_of_a_workflow_in_a_handler_wait_through_a_database_outage() -> Result<()> {
+async fn requests_of_a_handler_wait_through_a_database_outage() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
     let (servers, address) = (fleet.addresses().join(","), fleet.nodes["n1"].http);
     let (stage, mut stages) = watch::channel("enqueued");
@@ -145,12 +145,14 @@ async fn enqueue_and_start_of_a_workflow_in_a_handler_wait_through_a_database_ou
         let _ = stages.wait_for(|stage| *stage == "outage").await;
         let enqueue = async { job.enqueue(Job::of_kind("child")).await };
         let start = job.client().start(Workflow::new().then(Job::of_kind("first")));
-        tokio::try_join!(enqueue, start).map(|(child, _)| child.id)
+        let add = async { job.batch()?.add([Job::of_kind("sibling")]).await };
+        tokio::try_join!(enqueue, start, add).map(|(child, ..)| child.id)
     };
     let _worker = Worker::builder(&servers).handle("parent", handler).build().start()?;
     let client = Client::connect(&servers).await?;
-    let id = client.enqueue(once("parent")?).await?.id;
+    client.start(Workflow::new().batch("all")).await?.batch("all").add([once("parent")?]).await?;
     tokio::time::timeout(TIMEOUT, seen.wait_for(|stage| *stage == "running")).await??;
+    let id = client.list_jobs(windlass_core::requests::JobQuery::default()).await?.jobs[0].id;
     fleet.postgres.kill()?;
     let is_refused = async || {
         let is_away = http::get(address, "/readyz").is_ok_and(|(status, _)| status == 503);

@@ -62,7 +62,7 @@ impl JobCtx {
             return Err(Error::Invalid(format!("job {} does not belong to a batch", self.id())));
         };
         let node = NodeRef { workflow: workflow.to_string(), node: node.to_string() };
-        Ok(BatchHandle::new(self.own_client(), node, Some(self.clone())))
+        Ok(BatchHandle::new(self.bind(&self.own_client()), node, Some(self.clone())))
     }
 }
 
