@@ -205,8 +205,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             let is_idle = session.out.is_empty() && session.stream_reads.page.is_none();
             let (writable, turn_end) =
                 (session.stream_reads.writable(&session.out, session.written), session.turn_ends_at());
-            let (may_reply, must_retry) =
-                (session.out.len() < OUT_BYTES_HIGH, session.must_retry(&self.buffer));
+            let must_retry = session.must_retry(&self.buffer);
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
             if !may_read || session.purge.is_some() {
                 // Reset the heartbeat timeout. Heartbeats cannot be read during back-pressure, and some
@@ -242,7 +241,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                         }
                     }
                 },
-                event = events.next(may_reply) => session.handle_event(event).await,
+                event = events.next(session.out.len() < OUT_BYTES_HIGH) => session.handle_event(event).await,
                 purged = purged(&mut session.purge) => if let Err(error) = session.end_purge(purged).await {
                     return Some(error);
                 },

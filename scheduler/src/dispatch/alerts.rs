@@ -45,12 +45,16 @@ fn unnamed(code: AlertCode, count: usize) -> Option<Alert> {
     Some(Alert::new(code, format!("other queues with the same problem: {more}")))
 }
 
-fn advice_on_stop(writer: &StoreWriter) -> &'static str {
+fn describe_stop(queue: &QueueName, writer: &StoreWriter) -> String {
     if writer.has_found_damage() {
-        "the store is damaged and would not open again, so do not restart the server; let the other queues \
-         finish their jobs, and then restore a backup"
+        format!(
+            "queue {queue} has stopped because the store is damaged; do not restart the server, which would \
+             refuse to open it; let the other queues finish their jobs, and then restore a backup"
+        )
     } else {
-        "check the server's log, then restart the server"
+        format!(
+            "queue {queue} has stopped writing to the store; check the server's log, then restart the server"
+        )
     }
 }
 
@@ -144,14 +148,9 @@ impl DispatcherParts {
         }
         let queues = self.visible_queues(grant);
         let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
-        let stopped = stopped.take(NAMED_MAX).map(|queue| {
-            let text = format!(
-                "queue {} has stopped writing to the store; {}",
-                queue.name(),
-                advice_on_stop(&self.writer)
-            );
-            about(queue.name(), AlertCode::Server, text)
-        });
+        let stopped = stopped
+            .take(NAMED_MAX)
+            .map(|queue| about(queue.name(), AlertCode::Server, describe_stop(queue.name(), &self.writer)));
         let held = queues.iter().filter(|queue| queue.shortage().is_some()).take(NAMED_MAX);
         let held = held.filter_map(|queue| {
             Some(about(queue.name(), AlertCode::Server, self.why_short_of_space(queue.name())?))
@@ -231,7 +230,7 @@ mod tests {
             (ReadError::Damaged(String::new()), "do not restart"),
         ] {
             writer.read::<()>(|_| Err(error)).await.unwrap_err();
-            assert!(advice_on_stop(&writer).contains(advice), "{advice}");
+            assert!(describe_stop(&QueueName::default(), &writer).contains(advice), "{advice}");
         }
     }
 }

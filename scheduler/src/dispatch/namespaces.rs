@@ -141,7 +141,8 @@ impl DispatcherParts {
         let (places, catalog) = (scope.places()?, scope.catalog.get());
         let described: Vec<_> = catalog.namespaces().map(|record| places.describe(record)).collect();
         let mut views = join_all(described).await;
-        views.sort_by_key(|view| (!view.name.is_default(), view.name.clone()));
+        // Clients take the first view with a name, which must not be that of an unfinished deletion.
+        views.sort_by_key(|view| (!view.name.is_default(), view.name.clone(), view.state));
         Ok(views)
     }
 

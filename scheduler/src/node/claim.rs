@@ -94,6 +94,10 @@ impl SharedNode {
             tracing::error!(namespace = %name, %error, "failed to start as owner");
             error.to_string()
         };
+        let is_early = tokio::time::Instant::now() < self.first_claim_at;
+        if is_early && tokio::time::timeout_at(self.first_claim_at, claim.release.cancelled()).await.is_ok() {
+            return Ok(TermEnd::Orderly);
+        }
         let nonce = Nonce(host.config.chance.u128());
         let Some(store) = self.claim(&record, &claim, nonce).await? else { return Ok(TermEnd::Orderly) };
         if claim.row.seat.owner.is_some() {

@@ -6,9 +6,12 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout};
+
 use super::leadership::SharedNode;
+use crate::clock::Clock;
 use crate::cluster::facts;
-use crate::store::postgres::database::DbConnection;
+use crate::store::postgres::database::{Database, DbConnection};
 use crate::store::postgres::nodes;
 
 /// The difference from which a clock counts as wrong, in milliseconds.
@@ -22,6 +25,22 @@ fn is_outvoted(database_ms: i64, nodes_ms: &[i64]) -> bool {
     // The smaller tolerance ensures that the other node does not yield too.
     database_ms.unsigned_abs() > SKEW_MS_MAX
         && nodes_ms.iter().any(|ms| ms.abs_diff(database_ms) < SKEW_MS_MAX / 2)
+}
+
+/// Returns by how many milliseconds the database's clock is ahead, or `None` if it does not answer in time.
+async fn database_skew_ms(database: &Database, clock: &Clock) -> Option<i64> {
+    let mut session = DbConnection::new(database.clone());
+    let read = database.run(async move { nodes::database_time(&mut session).await });
+    let time = timeout(CHECK_INTERVAL, read).await.ok()?.ok()?;
+    Some(time.0.wrapping_sub(clock.system_wall().0).cast_signed())
+}
+
+/// Returns when a starting node may first claim a namespace. If the database disagrees with its clock, it must
+/// learn the clocks of the other nodes before.
+pub(super) async fn first_claim_at(database: &Database, clock: &Clock) -> Instant {
+    let is_doubtful =
+        database_skew_ms(database, clock).await.is_some_and(|ms| ms.unsigned_abs() > SKEW_MS_MAX);
+    Instant::now() + if is_doubtful { 4 * CHECK_INTERVAL } else { Duration::ZERO }
 }
 
 impl SharedNode {
@@ -53,10 +72,7 @@ impl SharedNode {
         if nodes_ms.iter().all(|ms| ms.unsigned_abs() < SKEW_MS_MAX / 2) {
             return None;
         }
-        let database = self.databases.main();
-        let mut session = DbConnection::new(database.clone());
-        let time = database.run(async move { nodes::database_time(&mut session).await }).await.ok()?;
-        let database_ms = time.0.wrapping_sub(self.host.table.clock.system_wall().0).cast_signed();
+        let database_ms = database_skew_ms(self.databases.main(), &self.host.table.clock).await?;
         let yields = is_outvoted(database_ms, &nodes_ms) && !self.is_last(self.name.as_str()).await;
         yields.then_some(-database_ms)
     }

@@ -30,6 +30,7 @@ use windlass_core::requests::{ApiError, ErrorCode, NodeState};
 use windlass_core::store::Epoch;
 
 use super::claim::Claim;
+use super::clock_check::first_claim_at;
 use super::compose::{JoinedCluster, gossip, own_facts};
 use super::descriptors::{ConnectionShares, raise_limit};
 use super::host::Host;
@@ -71,6 +72,7 @@ pub(super) struct SharedNode {
     pub(super) owners: OwnerHistory,
     pub(super) peers: PeerAddresses,
     pub(super) takeovers: Takeovers,
+    pub(super) first_claim_at: tokio::time::Instant,
     /// For each shard that this node claims or serves, the signal to release it.
     pub(super) releases: RefCell<BTreeMap<ShardNo, CancellationToken>>,
     /// For each shard whose last term failed to start, the delay that followed.
@@ -153,6 +155,7 @@ impl SharedNode {
             relays.close().await;
         }
         prepared?;
+        let first_claim_at = first_claim_at(databases.main(), &clock).await;
         actix_rt::spawn(clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
         let cluster = gossip(&config, name.as_str(), own_facts(&presence)).await?;
@@ -180,6 +183,7 @@ impl SharedNode {
             delays: RefCell::default(),
             shown: Cell::default(),
             takeovers: Takeovers::default(),
+            first_claim_at,
             ready: Cell::new(Some(ready)),
             host,
             name,

@@ -49,6 +49,21 @@ async fn namespace_is_restored_into_a_running_cluster_with_its_settings_and_data
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn namespace_whose_database_is_lost_is_restored_under_its_name() -> Result<()> {
+    let Some((mut fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().display();
+    windlass(&fleet, &format!("backup {backup} --namespace shop"))?;
+    fleet.node("a").stop()?;
+    fleet.postgres.sql("DROP DATABASE eu WITH (FORCE)")?;
+    fleet.node("a").restart()?;
+    windlass(&fleet, "namespace delete shop --force")?;
+    windlass(&fleet, &format!("namespace restore shop {backup} --database main"))?;
+    assert_eq!(queues(&through(fleet.nodes["a"].native, "shop").await?).await?, ["orders"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shards() -> Result<()> {
     let Some((mut old, eu)) = fleet_with_shop().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -68,7 +83,11 @@ async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shar
     delete("eu/1")?;
     store(&format!("orphans --store {url} --adopt eu/2 --as later"))?;
     assert!(store(&format!("orphans --store {url}"))?.contains("every shard belongs"));
-    let with_alias = store(&format!("orphans --store {url} --database also-{eu}"))?;
+    let (names, line) = (tempfile::NamedTempFile::new()?, eu.replacen('=', " ", 1));
+    std::fs::write(&names, format!("{line}\nalso-{line}\n"))?;
+    let with_alias = run(Command::new(binary())
+        .args(["store", "orphans", "--store", &url, "--database-file"])
+        .arg(names.path()))?;
     assert!(with_alias.contains("every shard belongs"), "{with_alias}");
     let new = Fleet::over(old.postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
     assert_eq!(queues(&through(new.nodes["a"].native, "later").await?).await?, ["newer"]);

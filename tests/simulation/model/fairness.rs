@@ -91,13 +91,16 @@ fn every_group_gets_a_turn_if_a_load_has_room_for_the_jobs_of_only_a_few() {
 
 #[test]
 fn fast_queue_reads_more_jobs_of_a_group_at_a_time_unless_the_group_has_a_limit() {
-    for (jobs_per_10_ms, at_once, most) in [(1, None, 16), (1_000, None, 64), (1_000, Some(5), 16)] {
+    // The fast queue starts all 35,000 jobs within the time of one round, which allows 87 for each group.
+    for (jobs_per_10_ms, at_once, expected) in
+        [(1, None, 16..=16), (1_000, None, 33..=87), (1_000, Some(5), 16..=16)]
+    {
         let mut queue = stored_backlog(400, 128, 1);
         queue.limit("*", GroupLimits { at_once, ..GroupLimits::default() });
         queue.longest_group_read = 0;
         assert_eq!(groups_served(&mut queue, 128, 35_000, jobs_per_10_ms), 400);
         let longest = queue.longest_group_read;
-        assert!((most..most * 2).contains(&longest), "{longest} at {jobs_per_10_ms}, {at_once:?}");
+        assert!(expected.contains(&longest), "{longest} at {jobs_per_10_ms}, {at_once:?}");
     }
 }
 
