@@ -76,8 +76,9 @@ class NpmLauncher(EmptyProject):
 
     def test_signals_and_exit_status_are_passed_on(self):
         self.assertIn("--no such", self.run_command(self.windlass, "--no such", status=2).stderr)
-        # The server stops gracefully after the first two signals, and has no handler for the third.
-        for sent, status in ((signal.SIGTERM, 0), (signal.SIGINT, 0), (signal.SIGHUP, -signal.SIGHUP)):
+        # The server stops gracefully, but has a handler for SIGHUP only on Linux.
+        after_hangup = 0 if sys.platform == "linux" else -signal.SIGHUP
+        for sent, status in ((signal.SIGTERM, 0), (signal.SIGINT, 0), (signal.SIGHUP, after_hangup)):
             with self.subTest(sent.name):
                 launcher = self.start_dev(self.windlass)
                 launcher.send_signal(sent)

@@ -49,6 +49,8 @@ fn child_process_entry_point() {
         if role == "dropped" {
             ended.abort();
             assert!(ended.await.expect_err("dropped").is_cancelled());
+            // The worker listens on another thread, which ends shortly afterwards and reports that to nobody.
+            tokio::time::sleep(Duration::from_secs(1)).await;
         } else {
             ended.await.expect("no panic").expect("an orderly end");
         }

@@ -35,8 +35,8 @@ async fn database_skew_ms(database: &Database, clock: &Clock) -> Option<i64> {
     Some(time.0.wrapping_sub(clock.system_wall().0).cast_signed())
 }
 
-/// Returns when a starting node may first claim a namespace. If the database disagrees with its clock, it must
-/// learn the clocks of the other nodes before.
+/// Returns when a starting node may first claim a namespace. If the database disagrees with its clock, it
+/// must learn the clocks of the other nodes before.
 pub(super) async fn first_claim_at(database: &Database, clock: &Clock) -> Instant {
     let is_doubtful =
         database_skew_ms(database, clock).await.is_some_and(|ms| ms.unsigned_abs() > SKEW_MS_MAX);
