@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
 import sys
 import threading
 
@@ -15,7 +17,8 @@ log = logging.getLogger("windlass")
 class Allowance:
     """Counts the jobs of all fetchers of a worker."""
 
-    def __init__(self, options: WorkerOptions) -> None:
+    def __init__(self, options: WorkerOptions, *, is_replaceable: bool) -> None:
+        self._is_replaceable = is_replaceable
         # If all jobs are isolated, the limits apply only to the processes of the pool.
         self._jobs_max = sys.maxsize if options.max_jobs is None or options.isolate else options.max_jobs
         self._memory_max = None if options.isolate else options.max_memory_bytes
@@ -33,6 +36,8 @@ class Allowance:
                 log.info("this process uses %d MiB of memory; it finishes its jobs and is replaced", used >> 20)
             elif self._taken >= self._jobs_max:
                 log.info("this process has taken %d jobs; it finishes them and is replaced", self._taken)
+            elif self._is_replaceable and self._taken and _lacks_descriptors():
+                log.warning("this process has too many open files; it finishes its jobs and is replaced")
             else:
                 return self._jobs_max - self._taken
             self._is_used = True
@@ -45,3 +50,12 @@ class Allowance:
                 return False
             self._taken += 1
             return True
+
+
+def _lacks_descriptors() -> bool:
+    """A handler that leaks files would make every later job of the process fail."""
+    try:
+        os.close(os.open(os.devnull, os.O_RDONLY))
+    except OSError as error:
+        return error.errno == errno.EMFILE
+    return False

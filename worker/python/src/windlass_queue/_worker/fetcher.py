@@ -163,6 +163,9 @@ class Fetcher:
 
     def _fetch(self, request: Mapping[str, Any], count: int, wait: float) -> int:
         """Returns the number of jobs that have arrived."""
+        if not self.leases.confirm_arrivals(self.namespace, self.calls.interrupt):
+            time.sleep(TICK)
+            return 0
         body = encode_json({**request, "count": count, "wait_ms": round(wait * 1000)})
         started, earlier_doubt = time.monotonic(), self.server.in_doubt_until
         self.server.in_doubt_until = started + wait + max(self.leases.duration, (self.options.lease_ms or 0) / 1000)

@@ -68,6 +68,10 @@ class State(NamedTuple):
     jobs: list[JobState]
     #: `None` until the handler has ended.
     outcomes: list[Outcome] | None
+    #: It is sent before the handler is called, so that an earlier end of the process costs no attempt.
+    has_started: bool
+    #: Whether the process takes no further call, because its lifespan has failed.
+    is_ending: bool
     #: Whether the handler has left work behind that is going to end, and that could crash the next job.
     has_leftovers: bool = False
     #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
@@ -88,7 +92,7 @@ class _Call:
 
     def __init__(self, handler: Handler, jobs: list[Job]) -> None:
         self.handler, self.jobs = handler, jobs
-        self.is_stopped = self.should_raise = self.has_ended = False
+        self.has_started = self.is_stopped = self.should_raise = self.has_ended = False
         #: The task of the handler's coroutine. Only the event loop uses it.
         self.task: asyncio.Task[Any] | None = None
         self.sent: State | None = None
@@ -110,6 +114,7 @@ class _Process:
         self._sending = threading.Lock()
         self._started: Future[None] = Future()
         self._finished: Future[None] = Future()
+        self._is_ending = False
 
     def run(self) -> None:
         # A service manager may signal every process of the worker, which then decides when the job stops.
@@ -117,7 +122,7 @@ class _Process:
         # A new thread lacks the context variables that the application has set at import, such as decimal's rounding.
         context = contextvars.copy_context()
         # It is no daemon, because the threads that coroutines start would inherit that.
-        loop_thread = threading.Thread(target=context.run, args=(run_loop, self._keep_lifespan()), name="windlass")
+        loop_thread = threading.Thread(target=context.run, args=(run_loop, self._keep_loop()), name="windlass")
         loop_thread.start()
         try:
             self._serve()
@@ -131,6 +136,8 @@ class _Process:
         self._first_threads = set(threading.enumerate())
         self._worker.send({handler.kinds for handler in self._app_of})
         while (call := self._calls.get()) is not None:
+            call.has_started = True
+            self._send_state(call, None)
             try:
                 outcomes = self._execute(call)
                 call.should_raise = False
@@ -150,7 +157,15 @@ class _Process:
             if has_events and not is_interrupted:
                 _sentry.flush()
 
-    async def _keep_lifespan(self) -> None:
+    async def _keep_loop(self) -> None:
+        """The last call needs the event loop even if the lifespan has ended before it."""
+        finished = asyncio.wrap_future(self._finished)
+        try:
+            await self._keep_lifespan(finished)
+        finally:
+            await finished
+
+    async def _keep_lifespan(self, finished: asyncio.Future[None]) -> None:
         async with contextlib.AsyncExitStack() as stack:
             try:
                 for app in self._apps:
@@ -162,7 +177,14 @@ class _Process:
             self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
             stack.enter_context(leftovers.tracking_executors(self._loop))
             self._started.set_result(None)
-            await asyncio.wrap_future(self._finished)
+            try:
+                await asyncio.shield(finished)
+            except asyncio.CancelledError:
+                # A task group of the lifespan has a failed task. The lifespan stays open for the current call.
+                self._is_ending = True
+                self._calls.put(None)
+                await asyncio.shield(finished)
+                raise
 
     def _execute(self, call: _Call) -> list[Outcome]:
         async def cancellable(coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -228,7 +250,8 @@ class _Process:
                 return
             call.has_ended = outcomes is not None
             jobs = [_state_of(job) for job in call.jobs]
-            state = State([(job.id, job._lease) for job in call.jobs], jobs, outcomes)
+            leases = [(job.id, job._lease) for job in call.jobs]
+            state = State(leases, jobs, outcomes, call.has_started, self._is_ending)
             if outcomes is not None:
                 has_leftovers, resident = self._left_behind(call)
                 state = state._replace(has_leftovers=has_leftovers, resident=resident)

@@ -12,7 +12,7 @@ from typing import Any
 
 from .._errors import WindlassError
 from .._flows import Flows
-from .._http import Connection
+from .._http import Connection, is_from_proxy
 from .._job import Job
 from .._outcome import Outcome
 from .connection import HEARTBEAT_TIMEOUT, heartbeat
@@ -21,6 +21,8 @@ from .status import SharedLease, SharedStatus
 
 #: The interval at which background threads look for work, in seconds.
 TICK = 0.2
+#: The part of a lease after which a job must have been in a heartbeat before the next fetch. The server allows 1/4.
+_UNLISTED_PART_MAX = 1 / 5
 
 log = logging.getLogger("windlass")
 
@@ -52,6 +54,8 @@ class LeasedJob(Job):
         self.unconfirmed_since: float | None = None
         #: The monotonic time at which the job arrived, or at which its last successful heartbeat was sent.
         self.confirmed_at = time.monotonic()
+        #: Whether a heartbeat has shown the server that the job has arrived.
+        self.is_listed = False
 
     @property
     def _deadline(self) -> float:
@@ -104,19 +108,36 @@ class Leases:
 
     def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
         """Sends one heartbeat, and interrupts the jobs that must stop. Returns whether the server responded."""
+        return self._renew(namespace, jobs, interrupt) is None
+
+    def confirm_arrivals(self, namespace: int, interrupt: Callable[[LeasedJob], None]) -> bool:
+        """Lists the jobs whose first heartbeat is overdue. Returns whether the worker may fetch.
+
+        If a worker fetches but has never listed a job, the server concludes that the job has not arrived. It would
+        deliver the job again without counting an attempt, although the handler has run.
+        """
+        limit = time.monotonic() - self.duration * _UNLISTED_PART_MAX
+        jobs = [job for job in self.held(namespace) if not job.is_listed and job.confirmed_at < limit]
+        error = self._renew(namespace, jobs, interrupt)
+        # The fetch reports a refused token or a deleted namespace.
+        return error is None or (error.status in (401, 403, 404) and not is_from_proxy(error))
+
+    def _renew(
+        self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]
+    ) -> WindlassError | None:
         sent_at = time.monotonic()
         try:
             states = heartbeat(self._servers[namespace], [{"id": job.id, "lease": job.lease} for job in jobs])
-        except WindlassError:
+        except WindlassError as error:
             for job in jobs:
                 job.unconfirmed_since = job.unconfirmed_since or sent_at - self.interval
-            return False
+            return error
         for job, state in zip(jobs, states, strict=True):
-            job.unconfirmed_since, job.confirmed_at = None, sent_at
+            job.unconfirmed_since, job.confirmed_at, job.is_listed = None, sent_at, True
             is_suspending = state == "lost" and job._expects_lost_lease()
             if state != "held" and not is_suspending:
                 interrupt(job)
-        return True
+        return None
 
     def unconfirmed(self, namespace: int | None = None) -> list[LeasedJob]:
         """Returns the running jobs whose leases have ended, unless the server or its database is away as well.

@@ -17,3 +17,10 @@ def resident_bytes(pid: int | None = None) -> int:
         import resource  # Windows lacks this module, and the command refuses `--max-memory` there.
 
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def describe_excess(used: int, limit: int | None) -> str | None:
+    """Returns the error for a process of isolated jobs that exceeds its memory limit before its first job."""
+    if limit is None or used <= limit:
+        return None
+    return f"the application needs {used >> 20} MiB before its first job; raise --max-memory above {limit >> 20} MiB"

@@ -20,7 +20,7 @@ from .._sentry import OF_ATTEMPT, filter_logs
 from .endings import ProcessEnded, describe_exit
 from .isolated import POLL, Orders, Run, State, main
 from .leases import LeasedJob
-from .memory import resident_bytes
+from .memory import describe_excess, resident_bytes
 from .options import STOP_GRACE
 from .process import Plan, processes
 from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked
@@ -46,6 +46,8 @@ class _Process:
         self.jobs_taken = 0
         #: As in the `State` after its last call.
         self.has_leftovers, self.resident = False, ""
+        #: As in the latest `State`.
+        self.has_started_call = self.is_ending = False
         self._is_killed = False
 
     def is_alive(self) -> bool:
@@ -97,6 +99,8 @@ class Pool:
         #: Limits the processes that only finish the threads of a job that has succeeded.
         self._lingering = threading.Semaphore(self._options.concurrency)
         self._is_closed = False
+        #: Set when a process could not be started for a handler, and no other process has that handler.
+        self.is_broken = False
 
     def run(
         self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]], decide: Callable[[list[Outcome]], None]
@@ -111,12 +115,19 @@ class Pool:
             if self._is_closed:
                 return [RELEASED for _ in begin(False)]
             log.error("%s cannot be isolated, and its jobs return to their queue: %s", handler.name, error)
+            with self._lock:
+                self.is_broken |= not any(handler.kinds in it.kinds for it in self._all)
             return [_NO_PROCESS for _ in begin(False)]
         jobs = begin(True)
         try:
             outcomes = self._follow(process, jobs) if jobs else []
         except ProcessEnded as error:
             self._discard(process)
+            if not process.has_started_call:
+                log.warning(
+                    "job %s (%s) had not started, and returns to its queue: %s", jobs[0].id, jobs[0].kind, error
+                )
+                return [RELEASED] * len(jobs)
             filter_logs()
             log.error("job %s (%s) failed: %s", jobs[0].id, jobs[0].kind, error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
@@ -151,9 +162,11 @@ class Pool:
         try:
             while (kinds := process.receive()) is None:
                 pass
-            process.kinds = kinds
             if handler.kinds not in kinds:
                 raise ProcessEnded("the application's files no longer declare it; restart the worker")
+            if problem := describe_excess(resident_bytes(process.pid), self._options.max_memory_bytes):
+                raise ProcessEnded(problem)
+            process.kinds = kinds
         except ProcessEnded:
             self._discard(process)
             raise
@@ -162,6 +175,7 @@ class Pool:
     def _follow(self, process: _Process, jobs: Sequence[LeasedJob]) -> list[Outcome]:
         """Passes changes in both directions until the handler has ended."""
         process.jobs_taken += len(jobs)
+        process.has_started_call = False
         process.send(Run([(job._namespace, job._delivery) for job in jobs]))
         sent, kill_at, limit = Orders([False] * len(jobs), False), math.inf, self._options.max_memory_bytes
         while True:
@@ -171,6 +185,7 @@ class Pool:
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
             state: State | None = process.receive()
             if state is not None and state.leases == [(job.id, job.lease) for job in jobs]:
+                process.has_started_call, process.is_ending = state.has_started, state.is_ending
                 for job, (progress, entries, outages, is_captured, is_waiting) in zip(jobs, state.jobs, strict=True):
                     job._progress, job._outages.past = progress, outages
                     job._is_captured, job._result_waits = is_captured, [None] * is_waiting
@@ -180,7 +195,7 @@ class Pool:
                     return state.outcomes
             if time.monotonic() > kill_at:
                 raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")
-            if limit is not None and resident_bytes(process.pid) > limit:
+            if limit is not None and process.has_started_call and resident_bytes(process.pid) > limit:
                 ending = describe_exit(process.kill())
                 raise ProcessEnded(f"its process exceeded the memory limit of {limit >> 20} MiB and {ending}")
 
@@ -196,7 +211,7 @@ class Pool:
         limit = self._options.max_memory_bytes
         # A job must not reach the memory limit because of what earlier jobs have leaked.
         is_too_large = limit is not None and resident_bytes(process.pid) > limit / 2
-        return is_too_large or process.jobs_taken >= (self._options.max_jobs or math.inf)
+        return is_too_large or process.is_ending or process.jobs_taken >= (self._options.max_jobs or math.inf)
 
     def _retire(self, process: _Process) -> None:
         """Ends the process without delaying the caller."""

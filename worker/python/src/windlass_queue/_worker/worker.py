@@ -35,6 +35,7 @@ from .fetcher import Fetcher
 from .green_threads import refuse_green_threads
 from .leases import TICK, Leases
 from .leftovers import tracking_executors
+from .memory import describe_excess, resident_bytes
 from .options import STOP_GRACE, WorkerOptions, stop_seconds
 from .reporter import Reporter
 from .spread_fetcher import SpreadFetcher
@@ -119,6 +120,13 @@ class Worker:
         if isolated and self._options.max_memory_bytes is not None and sys.platform != "linux":
             raise ValueError("--max-memory can be combined with isolated jobs only on Linux; use --max-jobs")
 
+    def _check_memory(self) -> None:
+        """The process of an isolated job has the same imports and lifespan as this one, and so the same size."""
+        limit = self._options.max_memory_bytes
+        is_isolated = self._options.isolate or all(handler.isolate for handler in self._app_of)
+        if is_isolated and limit is not None and (problem := describe_excess(resident_bytes(), limit)):
+            raise WindlassError(f"isolated jobs cannot run: {problem}", "invalid")
+
     async def __aenter__(self) -> Self:
         if self._exit_stack is not None:
             raise RuntimeError("a worker can run only once; call jobs.worker() again")
@@ -126,6 +134,7 @@ class Worker:
             for app in self._apps:
                 if app.lifespan is not None:
                     await stack.enter_async_context(open_lifespan(app, app.lifespan))
+            self._check_memory()
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
             for namespace in range(len(self._servers)):
                 await in_thread(self._declare, namespace)
@@ -234,7 +243,7 @@ class Worker:
             self._status.heartbeat_interval, self._status.alive_at = self._leases.interval, time.monotonic()
             self._status.omits_isolated_kinds = not options.isolate and len(own) < len(handlers)
             self._status.has_started = True
-        allowance = Allowance(options)
+        allowance = Allowance(options, is_replaceable=self._supervision is not None)
         self._fetch_threads = [self._serve(namespace, request, allowance) for namespace in range(len(self._servers))]
         threading.Thread(target=self._control, name="windlass-control", daemon=True).start()
 
@@ -336,6 +345,10 @@ class Worker:
                 self._on_stuck(call)
         if self._calls.has_killed and not self._calls.is_closed:
             log.warning("the subprocesses of a job were killed; this process finishes its other jobs and is replaced")
+            self._retire()
+        if self._supervision is not None and self._supervision.pool.is_broken and not self._calls.is_closed:
+            # A replacement fetches only if it can start. Until then, the server reports the jobs as without a worker.
+            log.warning("no process for isolated jobs can be started; this process finishes its jobs and is replaced")
             self._retire()
 
     def _check_deadlock(self, calls: list[Call]) -> None:
