@@ -705,7 +705,7 @@ def test_loop_keeps_only_the_current_turn(runner, app, declare, effects):
             await job.astep("copy", lambda: current_job().step("inner", effects.append, day.day))
             await job.asave("latest", day.day)
             await job.asleep("pause", "1m")
-            assert stored_names() == ["before", "copy", "latest", *["pages"] * (day.day > 1), "pause"]
+            assert stored_names() == ["before", "copy", "latest", "pages", "pause"]
             return day.replace(day=day.day + 1) if day.day < 4 else None
 
         await job.astep("before", effects.append, "before")
@@ -872,10 +872,6 @@ def test_loop_of_a_compensation_does_not_inherit_the_interrupted_turn(runner, ap
     runner.run_all(app)
     runner.advance(1)
     handle.cancel()
-    with pytest.raises(Dead, match=f"another name, or run `windlass job reset {handle.id} --wait pause`"):
-        runner.run_all(app)
-    handle.reset_wait("pause")
-    handle.retry()
     runner.run_all(app)
     expected = [f"{action} {n}" for action in ("charge", "refund") for n in range(last + 1)]
     assert (handle.status().state, effects) == ("cancelled", expected)

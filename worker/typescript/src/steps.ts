@@ -255,8 +255,9 @@ export interface FlowMethods {
    * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves the
    * new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
    *
-   * A turn ignores a step that was saved before it began, and runs it again. A loop in the function of `onCancel` therefore does
-   * not inherit the steps of the interrupted turn. If it has the name of the interrupted loop, it continues that loop and its turn.
+   * `start` is saved before the first turn. A turn ignores a step that was saved before it began, and runs it again.
+   * A loop in the function of `onCancel` therefore does not inherit the steps of the interrupted turn. If it has the name of the
+   * interrupted loop, it continues that loop and its turn.
    */
   loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
   /** Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON. */

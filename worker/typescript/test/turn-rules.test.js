@@ -51,10 +51,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await runAll([handler]);
       await advance("1s");
       await handle.cancel();
-      await runAll([handler]);
-      await assert.rejects(handle.result(WAIT), new RegExp(`is dead: .*another name.*windlass job reset ${handle.id} --wait pause`));
-      await handle.resetWait("pause");
-      await handle.retry();
       for (const time of ["1s", "1s", 0]) await runAll([handler]).then(() => advance(time));
       assert.deepEqual([ledger, (await handle.status()).state], [["charge 0", "refund 0", "refund 1"], "cancelled"]);
     });
@@ -75,6 +71,81 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         await handle.cancel();
         for (const time of ["1d", 0]) await runAll([handler]).then(() => advance(time));
         assert.deepEqual([ledger, (await handle.status()).state], [[0, 1], "cancelled"]);
+      });
+    }
+
+    const runDays = async ({ runAll, advance }, handler, days) => {
+      for (let day = 0; day < days; day++) await runAll([handler]).then(() => advance("1d"));
+    };
+
+    for (const change of ["reset", "rename"]) {
+      it(`inherits nothing from the interrupted turn after a ${change} of its loop`, async (t) => {
+        const [runner, written] = [await start(t), []];
+        const version = (name) =>
+          main.handle((_, job) => job.loop(name, upTo(2, async (page) => {
+            const rows = await job.step("fetch", () => page);
+            await job.sleep("pause", "1d");
+            written.push(rows);
+          }), 0));
+        const handle = await main.enqueue();
+        await runDays(runner, version("pages"), 2);
+        if (change === "reset") await handle.resetStep("pages");
+        await runDays(runner, version(change === "reset" ? "pages" : "parts"), 4);
+        assert.deepEqual([await handle.result(WAIT), written], [2, [0, 0, 1, 2]]);
+      });
+    }
+
+    it("runs a step that was removed before the loop", async (t) => {
+      const [runner, charged] = [await start(t), []];
+      const version = (hasFee) =>
+        main.handle(async (_, job) => {
+          if (hasFee) await job.step("charge", () => charged.push("fee"));
+          await job.sleep("trial", "1d");
+          await job.loop("months", upTo(0, (month) => job.step("charge", () => charged.push(month))), 0);
+        });
+      await main.enqueue();
+      for (const hasFee of [true, false]) await runDays(runner, version(hasFee), 1);
+      assert.deepEqual(charged, ["fee", 0]);
+    });
+
+    it("keeps the first state, and the changes that the last turn makes to it", async (t) => {
+      const runner = await start(t);
+      let today = 0;
+      const handler = main.handle((_, job) => job.loop("months", (state) => job.sleep("pause", "1d").then(() => void state.total++), { day: today++, total: 0 }));
+      const handle = await main.enqueue();
+      await runDays(runner, handler, 2);
+      assert.deepEqual(await handle.result(WAIT), { day: 0, total: 1 });
+    });
+
+    for (const [method, ...args] of [["sleep", "1d"], ["waitForFirst", ["stop"], { timeout: "1d" }]]) {
+      it(`begins a ${method} again that the turn before has skipped once it was due`, async (t) => {
+        const [runner, reached, billed] = [await start(t), new Set(), []];
+        const handler = main.handle((_, job) => job.loop("months", upTo(2, async (month) => {
+          if (!reached.has(month)) await (reached.add(month), job[method]("due", ...args));
+          billed.push(month);
+        }), 0));
+        const handle = await main.enqueue();
+        for (let day = 0; day < 4; day++) await runDays(runner, handler, 1).then(() => assert.equal(billed.length, day));
+        assert.equal(await handle.result(WAIT), 2);
+      });
+    }
+
+    it("does not delete an open wait for a signal", async (t) => {
+      const runner = await start(t);
+      const version = (name) => main.handle((_, job) => job.loop(name, () => job.waitFor("paid"), 0));
+      const handle = await main.enqueue();
+      await runDays(runner, version("months"), 1);
+      await handle.retry();
+      await runner.runAll([version("weeks")]);
+      await assert.rejects(handle.result(WAIT), new RegExp(`is dead: .*another name.*windlass job reset ${handle.id} --wait paid`));
+    });
+
+    for (const method of ["step", "tryStep"]) {
+      it(`is not taken for the value of a ${method} with the name of its loop`, async (t) => {
+        const [runner, handle] = [await start(t), await main.enqueue()];
+        await runDays(runner, main.handle((_, job) => job.loop("rows", () => job.sleep("pause", "1d"), 0)), 1);
+        await runner.runAll([main.handle((_, job) => job[method]("rows", () => 7))]);
+        await assert.rejects(handle.result(WAIT), /has the name of a loop/);
       });
     }
 

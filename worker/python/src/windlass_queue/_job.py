@@ -23,7 +23,7 @@ from ._step_children import Children
 from ._step_compensation import Compensation
 from ._step_loops import Loop
 from ._step_retries import TriedStep
-from ._step_signals import Receive, Signal, Wait, WaitForFirst
+from ._step_signals import Receive, Signal, Sleep, Wait, WaitForFirst
 from ._step_values import TimedOut
 from ._steps import Steps
 
@@ -298,8 +298,9 @@ class Job:
         signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
         `contextvars.copy_context().run`, or the job is dead.
 
-        A step that was saved before the turn began runs again. The job is dead if a turn reaches a wait that began
-        before it and has no signal, or if the loop goes on after taking a signal that a wait outside it also uses.
+        `start` is saved before the first turn. A step or wait from before a turn begins again in that turn. The job is
+        dead if that wait is a `wait_for` that is still open, or if the loop goes on after taking a signal that a wait
+        outside it also uses.
         """
         state: T = Loop(self._blocking("loop"), name, function, start).run()
         return state
@@ -344,14 +345,14 @@ class Job:
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Suspends the job until `duration` after the first call. The handler then runs again from its start."""
-        Wait(self._blocking("sleep"), name, Any, milliseconds(duration, "duration", clamp=True)).run()
+        Sleep(self._blocking("sleep"), name, Any, milliseconds(duration, "duration", clamp=True)).run()
 
     def asleep(self, name: str, duration: Duration) -> Async[None]:
         """Like `sleep`."""
         steps, duration_ms = self._durable(), milliseconds(duration, "duration", clamp=True)
 
         async def sleep() -> None:
-            await Wait(steps, name, Any, duration_ms).arun()
+            await Sleep(steps, name, Any, duration_ms).arun()
 
         return steps.tracked(f"asleep({name!r})", sleep)
 

@@ -22,9 +22,6 @@ from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
 from ._unfinished import refuse_unfinished
 
-#: Marks a record of turn 0 whose time is not the beginning of that turn. An older version may have run a part of it.
-_PLACEHOLDER = "placeholder"
-
 
 class Loop:
     """One call of `loop`."""
@@ -35,8 +32,8 @@ class Loop:
         self._codec = result_codec(function, steps.app.strict_values)
         #: The value of the loop's step. `series` has the positions of the series that the finished turns have read.
         self._record: dict[str, Any] = {"turn": 0, "state": encode(self._codec, start)[0], "done": False, "series": {}}
-        #: The server's time at which the current turn began.
-        self._began_at = -math.inf
+        #: The server's time at which the current turn began. It is infinite if that was during this run.
+        self._began_at = math.inf
 
     def run(self) -> Any:
         steps, subject = self._steps, f"the loop {self._name!r}"
@@ -73,32 +70,22 @@ class Loop:
 
     def _resume(self) -> bool:
         """Reads the loop's record. Returns whether one must be saved before the first turn."""
-        steps, scope = self._steps, self._steps.scope()
+        steps = self._steps
         steps.check_count(key := Key("steps", self._name))
-        self._began_at = scope.began_at
-        if (step := steps.table.get(key)) is None:
-            # The record tells a compensation whether it continues the job's own loop or begins another one.
-            return steps.has_compensation and not scope.turns
-        if steps.is_stale(key):
-            # The server would delete nothing at the end of a turn whose record equals the stale one.
+        if (step := steps.table.get(key)) is None or steps.is_stale(key):
             return True
         if not isinstance(record := step["value"], dict) or not record.keys() >= self._record.keys():
             raise TypeError(f"the job has saved {self._name!r} as a step and not as a loop; give the loop another name")
-        if _PLACEHOLDER not in record:
-            self._record, self._began_at = record, step.get("at", math.inf)
+        self._record, self._began_at = record, step.get("at", math.inf)
         for series, (calls, received) in record["series"].items():
             steps.advance_series(series, calls, received)
         return False
 
     def _save_start(self) -> None:
-        """A new loop of a compensation begins now, so that it does not inherit the steps of an interrupted turn."""
-        steps = self._steps
-        begins_now = steps.is_compensating() and not steps.scope().turns
-        record = self._record if begins_now else self._record | {_PLACEHOLDER: True}
-        with steps.turn():
-            steps.store(self._name, record, encode_json(record))
-        if begins_now:
-            self._began_at = math.inf
+        """Keeps the first state, and marks the start of the first turn, so that it inherits no earlier step."""
+        self._steps.check_not_cancelled(self._name)
+        with self._steps.turn():
+            self._steps.store(self._name, self._record, encode_json(self._record))
 
     def _state(self) -> Any:
         return decode(self._name, self._codec, self._record["state"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import secrets
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -20,6 +21,8 @@ T_co = TypeVar("T_co", covariant=True)
 _SIGNALS_MAX = 16
 #: The step in which a compensation saves how far each series had come when the job was cancelled.
 _SERIES_STEP = Key("steps", "windlass:series")
+#: The step that a turn saves in order to delete a wait that an earlier turn has left.
+_CLEANUP_STEP = Key("steps", "windlass:cleanup")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -33,18 +36,27 @@ class Signal(Generic[T_co]):
 
 
 class Wait:
-    """One call of `sleep` or `wait_for`."""
+    """One call of `wait_for`."""
+
+    #: Whether applications send signals to the wait's own name.
+    _is_signal = True
 
     def __init__(self, steps: Steps, name: str, of: Any, timeout_ms: int | None) -> None:
         self._steps, self._name, self._codec, self._timeout_ms = steps, name, codec_of(of), timeout_ms
 
     def run(self) -> Any:
         with self._claim() as (name, signals):
+            self._steps.load()
+            if self._is_left_over(name):
+                self._delete(name)
             answer = self._steps.wait(name, self._timeout_ms, signals)
         return self._outcome(answer)
 
     async def arun(self) -> Any:
         with self._claim() as (name, signals):
+            await self._steps.aload()
+            if self._is_left_over(name):
+                await in_thread(self._delete, name)
             answer = await self._steps.await_(name, self._timeout_ms, signals)
         return self._outcome(answer)
 
@@ -53,6 +65,20 @@ class Wait:
         """Yields the name of the wait, and the signals that it waits for in place of that name."""
         with self._steps.claim(Key("waits", self._name)):
             yield self._name, []
+
+    def _is_left_over(self, name: str) -> bool:
+        """Whether an earlier turn has left the wait, and deleting it cannot lose a signal that is just arriving."""
+        if not self._steps.is_stale(key := Key("waits", name)):
+            return False
+        state = (self._steps.table.get(key) or {}).get("state")
+        return state == "timed_out" or (state == "suspended" and not self._is_signal)
+
+    def _delete(self, name: str) -> None:
+        """The server deletes only together with the save of a new value."""
+        steps, value = self._steps, secrets.token_hex(8)
+        with steps.turn():
+            steps.scope().use(_CLEANUP_STEP)
+            steps.store(_CLEANUP_STEP.name, value, encode_json(value), {Key("waits", name)})
 
     def _outcome(self, answer: dict[str, Any]) -> Any:
         return TIMED_OUT if answer["state"] == "timed_out" else self._signalled(answer["value"])
@@ -70,8 +96,16 @@ class Wait:
         return Signal(value["signal"], value["value"])
 
 
+class Sleep(Wait):
+    """One call of `sleep`."""
+
+    _is_signal = False
+
+
 class WaitForFirst(Wait):
     """One call of `wait_for_first`."""
+
+    _is_signal = False
 
     def __init__(self, steps: Steps, name: str, signals: Iterable[str], of: Any, timeout_ms: int | None) -> None:
         super().__init__(steps, name, of, timeout_ms)

@@ -12,6 +12,7 @@ from ._step_series import UnreadSignals, positions_in
 
 #: The member of the value that `try_step` saves in place of a result.
 FAILED = "windlass_failed"
+_LOOP_MEMBERS = {"turn", "state", "done", "series"}
 
 
 class Key(NamedTuple):
@@ -62,6 +63,10 @@ class StepTable:
         failure = value[FAILED]
         is_record = isinstance(failure, dict) and failure.keys() | {"due"} == set(Failure._fields)
         return Failure(**failure) if is_record else None
+
+    def is_loop(self, name: str) -> bool:
+        value = (self.get(Key("steps", name)) or {}).get("value")
+        return isinstance(value, dict) and value.keys() == _LOOP_MEMBERS and isinstance(value["series"], dict)
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
         """Returns the calls of `receive` and the last signal that they have returned, as loops and waits show them."""

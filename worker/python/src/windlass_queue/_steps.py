@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import inspect
 import logging
+import math
 import shlex
 import threading
 import time
@@ -189,6 +190,8 @@ class Steps:
         return None if self.is_stale(Key("steps", name)) else self.table.failure(name)
 
     def result(self, name: str, function: Callable[..., Any]) -> Any:
+        if self.table.is_loop(name) and self.table.is_older(Key("steps", name), math.inf):
+            raise Dead(f"the job has saved {name!r} as a loop and not as a step; give the step another name")
         return self._decode(name, result_codec(function, self.app.strict_values))
 
     def has_running(self) -> bool:
@@ -459,7 +462,7 @@ class Steps:
         # A signal may arrive before its turn. Any other entry has the deadline or the timeout of another wait.
         if wait is not None and wait["state"] != "signalled" and self.is_stale(key):
             reset = f"windlass job reset {self.job.id} --wait {shlex.quote(name)}"
-            advice = f"give the wait another name, or run `{reset}` and retry"
+            advice = f"reach the wait in every run of a turn, give it another name, or run `{reset}` and retry"
             raise Dead(f"the wait {name!r} began before this turn of its loop; {advice}")
         if wait is not None and wait["state"] in ("signalled", "timed_out"):
             return wait

@@ -6,7 +6,6 @@ import { watchStep } from "../transactions.js";
 import { isPosition, type SeriesPosition, Turn } from "./names.js";
 import type { Operation, StepRun } from "./run.js";
 import { encode, savedStep, store } from "./saving.js";
-import type { Known } from "./values.js";
 
 /** The value of the loop's step, in the format of all Windlass libraries. Here `state` is still JSON. */
 interface Progress {
@@ -22,41 +21,30 @@ export function loop(run: StepRun, name: string, work: (state: unknown) => unkno
     run.claim(operation, "steps", name);
     if (typeof work !== "function") run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
     const record = await run.exclusiveOfWaits(operation, () => savedStep(run, name, operation.turn));
-    const isNew = !record || isPlaceholder(record);
-    let progress = isNew ? { turn: 0, state: encode(run, name, start), done: false, series: {} } : decodeProgress(run, name, record.json);
-    if (!record) await saveStart(run, operation, name, progress);
+    let progress = record ? decodeProgress(run, name, record.json) : await saveStart(run, operation, name, start);
     for (const [series, position] of Object.entries(progress.series)) run.names.advance(series, position, operation.turn);
     while (!progress.done) progress = await runTurn(run, operation, name, work, progress);
     return run.decode(name, progress.state);
   });
 }
 
-/** A placeholder shows that the loop has begun. Its time is not the beginning of the first turn, of which an older version may have run a part. */
-function isPlaceholder({ json }: Known): boolean {
-  return json.includes('"placeholder"') && Object(JSON.parse(json)).placeholder === true;
-}
-
-/** Saves a record before the first turn, in the cases that need one. */
-async function saveStart(run: StepRun, operation: Operation, name: string, { state, ...rest }: Progress): Promise<void> {
-  // A compensation must know whether it continues the job's own loop. An inner loop has the record of the enclosing one for that.
-  const mayBeContinued = run.hasCalledOnCancel && !operation.turn;
-  // If the first turn's record were equal to one that an earlier turn has left, the server would take it for a resent request and delete nothing.
-  if (!mayBeContinued && !run.values.hasStep(name)) return;
+/** Keeps the first state, and marks the start of the first turn, so that it inherits no earlier step. */
+async function saveStart(run: StepRun, operation: Operation, name: string, start: unknown): Promise<Progress> {
+  const [rest, state] = [{ turn: 0, done: false, series: {} }, encode(run, name, start)];
   run.checkMayWork(operation);
-  // A new loop of a compensation begins now, so that it does not inherit the interrupted turn.
-  const record = operation.isCompensation && !operation.turn ? rest : { ...rest, placeholder: true };
-  await run.exclusiveOfWaits(operation, () => store(run, operation, name, withMember(record, "state", state)));
+  await run.exclusiveOfWaits(operation, () => store(run, operation, name, withMember(rest, "state", state)));
+  return { ...rest, state };
 }
 
 async function runTurn(run: StepRun, operation: Operation, name: string, work: (state: unknown) => unknown, before: Progress): Promise<Progress> {
   const record = await savedStep(run, name, operation.turn);
-  run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
-  const turn = new Turn(operation.turn, name, before.turn, record && !isPlaceholder(record) ? record : undefined);
+  const turn = new Turn(operation.turn, name, before.turn, record?.at);
   const checkTransactions = watchStep(run, operation, turn);
+  const given = run.decode(name, before.state);
   let next: unknown;
   try {
-    next = await run.within(operation, { turn }, async () => work(run.decode(name, before.state)));
+    next = await run.within(operation, { turn }, async () => work(given));
     if (errorIn(next)) throw errorIn(next);
     checkTransactions();
   } catch (error) {
@@ -74,7 +62,8 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
     const cause = `every turn of ${operation.label} would get the signal ${JSON.stringify(turn.keptSignal)} again, because a wait outside of the turn has that name`;
     run.refuse(`${cause}; use a series with send() and receive(), or another name for the signal`);
   }
-  const state = done ? before.state : encode(run, name, next);
+  // The last turn may have changed its state in place.
+  const state = encode(run, name, done ? given : next);
   const series = Object.fromEntries([...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]));
   const rest = { turn: before.turn + 1, done, series };
   const { steps, waits } = turn.used;

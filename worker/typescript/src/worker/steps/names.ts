@@ -22,11 +22,10 @@ export class Turn {
   hasEnded = false;
   readonly #beganAt: number;
 
-  /** `record` is the step of the loop, if it has one. */
-  constructor(outer: Turn | undefined, loop: string, number: number, record: Known | undefined) {
+  /** `beganAt` is the time of the loop's record. One that this run has saved has none, and is newer than all loaded entries. */
+  constructor(outer: Turn | undefined, loop: string, number: number, beganAt = Infinity) {
     this.outer = outer;
-    // A record that this run has saved is newer than all loaded entries.
-    this.#beganAt = record ? (record.at ?? Infinity) : outer ? outer.#beganAt : -Infinity;
+    this.#beganAt = beganAt;
     this.suffix = `${outer?.suffix ?? ""}@${loop}:${number}`;
   }
 

@@ -16,7 +16,7 @@ export function step(run: StepRun, name: string, work: () => unknown): Promise<u
   return run.begin("step", name, async (operation) => {
     claimStep(run, operation, name, work);
     try {
-      const json = await run.exclusiveOfWaits(operation, async () => (await savedValue(run, name, operation.turn)) ?? runStep(run, operation, name, work));
+      const json = await run.exclusiveOfWaits(operation, async () => checkedNotLoop(run, operation, await savedValue(run, name, operation.turn)) ?? runStep(run, operation, name, work));
       run.failedSteps.delete(name);
       return run.decode(name, json);
     } catch (error) {
@@ -53,6 +53,13 @@ export function saved(run: StepRun, name: string): Promise<unknown> {
 export function claimStep(run: StepRun, operation: Operation, name: string, work: unknown): void {
   run.claim(operation, "steps", name);
   if (typeof work !== "function") run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
+}
+
+/** A deployment may have replaced a loop with a step of the same name. */
+export function checkedNotLoop(run: StepRun, { label }: Operation, json: string | undefined): string | undefined {
+  const record = json?.includes('"series":{') ? Object(JSON.parse(json)) : {};
+  if (Object.keys(record).sort().join() === "done,series,state,turn") run.refuse(`${label} has the name of a loop that the job has saved; give the step another name`);
+  return json;
 }
 
 /** With `turn`, a step from before that turn counts as absent. */

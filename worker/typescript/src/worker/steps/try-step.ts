@@ -11,7 +11,7 @@ import { waitsForRoom } from "../no-room.js";
 import { Interrupted } from "../stop-reasons.js";
 import { encodeFailure, failureIn } from "./failure.js";
 import type { StepRun } from "./run.js";
-import { claimStep, runStep, savedJson } from "./saving.js";
+import { checkedNotLoop, claimStep, runStep, savedJson } from "./saving.js";
 import { outcomeOf } from "./waits.js";
 
 const ATTEMPTS_MAX = 1_000_000;
@@ -49,7 +49,7 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       const next = isLast ? { wait: null } : { wait: `retry-${crypto.randomUUID().slice(0, 8)}`, due: Date.now() + delayMs };
       return encodeFailure({ failures, error: textOf(error), ...next });
     };
-    for (let json = await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn)); ; ) {
+    for (let json = checkedNotLoop(run, operation, await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn))); ; ) {
       const failure = failureIn(json);
       if (json !== undefined && !failure) return run.decode(name, json);
       if (failure?.wait === null) {

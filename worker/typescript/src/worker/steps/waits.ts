@@ -11,11 +11,15 @@ import { checkSchema, validate } from "../../schema.js";
 import type { WaitOptions } from "../../steps.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+import { store } from "./saving.js";
 import { nextCall, positionInCompensation } from "./series.js";
 import { numberIn } from "./stored-series.js";
+import type { Known } from "./values.js";
 
 /** The server's limit for one wait. */
 const SIGNALS_MAX = 16;
+/** The step that a turn saves in order to delete a wait that an earlier turn has left. */
+const CLEANUP_STEP = "windlass:cleanup";
 
 /** The kinds for which a caught error of a step has been logged. */
 const warnedKinds = new WeakMap<Producer, Set<string>>();
@@ -78,15 +82,24 @@ export async function outcomeOf(run: StepRun, operation: Operation, name: string
   const known = await run.values.get("waits", name);
   if (known?.state === "signalled") return run.decode(name, known.json);
   // The server would return the old timeout, or keep the old deadline.
-  if (known && operation.turn?.isNewerThan(known)) {
-    const advice = `give it another name, or use \`windlass job reset ${run.job.id} --wait ${shellWord(name)}\`, and retry the job`;
-    run.refuse(`${operation.label} has the name of a wait from before this turn of the loop; ${advice}`);
-  }
-  if (known?.state === "timed_out") return undefined;
+  if (known && operation.turn?.isNewerThan(known)) await deleteLeftOver(run, operation, name, known);
+  else if (known?.state === "timed_out") return undefined;
   run.checked(() => run.values.checkRoom("waits", name, ""));
   run.checkMayWait(operation);
   if (wait.prepare) await run.track(operation, wait.prepare());
   return run.exclusiveOfSteps(operation, () => send(run, operation, name, wait));
+}
+
+/** Deletes a wait that an earlier turn has left, unless that could lose a signal that is just arriving. */
+async function deleteLeftOver(run: StepRun, operation: Operation, name: string, { state }: Known): Promise<void> {
+  if (state !== "timed_out" && operation.method !== "sleep" && operation.method !== "waitForFirst") {
+    const advice = `reach it in every run of a turn, give it another name, or use \`windlass job reset ${run.job.id} --wait ${shellWord(name)}\`, and retry the job`;
+    run.refuse(`${operation.label} has the name of a wait from before this turn of the loop; ${advice}`);
+  }
+  run.checkMayWait(operation);
+  run.checked(() => operation.turn?.add("steps", CLEANUP_STEP));
+  // The server deletes only together with the save of a new value.
+  await run.exclusiveOfWaits(operation, () => store(run, operation, CLEANUP_STEP, JSON.stringify(crypto.randomUUID()), { steps: [], waits: [name] }));
 }
 
 async function firstOf(run: StepRun, operation: Operation, name: string, signals: string[], timeoutMs: number | undefined): Promise<{ signal: string; value: unknown } | undefined> {
