@@ -1,6 +1,6 @@
 // The options of a worker.
 
-import { resolve } from "node:path";
+import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { checkKeys, flag, nameList, trimmedName, wholeNumber } from "../check.js";
 import { type Duration, milliseconds } from "../duration.js";
@@ -149,8 +149,14 @@ function readIsolation(all: readonly Handler[], { isolate, isolateProgram, maxMe
     if ((isolateProgram ?? maxMemory) === undefined) return undefined;
     throw new TypeError("isolateProgram and maxMemory apply only to isolated jobs; set isolate for the worker or for a handler");
   }
-  const given = isolateProgram ?? process.argv[1];
+  const given = isolateProgram ?? mainFile();
   if (given === undefined) throw new TypeError("this process has no main file, so isolate needs the option isolateProgram");
   const program = String(given).startsWith("file:") ? fileURLToPath(given) : resolve(trimmedName("isolateProgram", given as string));
   return { handlers, program, maxMemoryBytes: maxMemory === undefined ? undefined : bytes("maxMemory", maxMemory) };
+}
+
+/** In pm2's cluster mode the main file is a wrapper, which cannot run again in a child process. */
+function mainFile(): string | undefined {
+  const file: string | undefined = process.argv[1];
+  return (basename(file ?? "") === "ProcessContainer.js" && process.env.pm_exec_path) || file;
 }

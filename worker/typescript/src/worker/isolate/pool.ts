@@ -42,7 +42,10 @@ export class Pool {
     const how = await Promise.race([started.ready, started.ended]);
     limit.cancel();
     warning.cancel();
-    if (how !== undefined) throw new Error(`cannot run an isolated job: ${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms, but ${how}`);
+    if (how !== undefined) {
+      const rule = `${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms and keep running`;
+      throw new Error(`cannot run an isolated job: ${rule}, but ${how}; if the program also listens on a port, for example, set isolateProgram to a file that only calls work()`);
+    }
     this.hasWorked = true;
     return started;
   }

@@ -1,0 +1,39 @@
+// Tests of a worker that shares its process with a framework or a process manager.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { project } from "./support/project.js";
+import { launch, server, until } from "./support/server.js";
+
+const PRELUDE = `
+  import { Windlass } from "windlass-queue";
+  import { work } from "windlass-queue/worker";
+  const jobs = new Windlass();
+  const main = jobs.define("main");
+`;
+
+/** Enqueues a job, and runs `file`. The file `app.js` consists of the prelude and `code`. */
+async function application(t, code, { file = "app.js", files, env, maxAttempts = 1 } = {}) {
+  const site = await server(t);
+  const main = site.client().define("main", { maxAttempts, retention: "1h" });
+  const handle = await main.enqueue();
+  const cwd = project(t, { "app.js": PRELUDE + code, ...files });
+  const worker = launch(t, process.execPath, [file], { cwd, env: { WINDLASS_URL: site.url, ...env } });
+  const logged = (pattern) => until(() => worker.errors.some((line) => pattern.test(line)));
+  return { site, main, handle, worker, logged };
+}
+
+describe("a process for isolated jobs", () => {
+  it("runs the application instead of the wrapper of pm2's cluster mode", async (t) => {
+    // The real wrapper also removes a variable that it needs, and so cannot run again in a child process.
+    const wrapper = "JSON.parse(process.env.pm2_env); delete process.env.pm2_env; await import('./app.js');";
+    const options = { file: "ProcessContainer.js", files: { "ProcessContainer.js": wrapper }, env: { pm2_env: "{}", pm_exec_path: "app.js" } };
+    const { handle, worker } = await application(t, "await work(jobs, [main.handle(() => 7)], { isolate: true });", options);
+    assert.equal(await Promise.race([handle.result(), worker.ended]), 7);
+  });
+
+  it("names isolateProgram if the rest of the program ends it", async (t) => {
+    const { logged } = await application(t, "work(jobs, [main.handle(() => {})], { isolate: true }); if (process.send) process.exit(1);");
+    await logged(/and keep running, but its process exited with status 1; .*isolateProgram/);
+  });
+});
