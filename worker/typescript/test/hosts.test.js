@@ -36,4 +36,19 @@ describe("a process for isolated jobs", () => {
     const { logged } = await application(t, "work(jobs, [main.handle(() => {})], { isolate: true }); if (process.send) process.exit(1);");
     await logged(/and keep running, but its process exited with status 1; .*isolateProgram/);
   });
+
+  it("takes no job if the program alone exceeds maxMemory", async (t) => {
+    const { site, handle, worker, logged } = await application(t, "await work(jobs, [main.handle(() => {})], { isolate: true, maxMemory: '10MiB' });");
+    await logged(/before its first job, so maxMemory must be higher/);
+    await worker.ended;
+    assert.equal((await site.state(handle, "ready")).attempt, 0);
+  });
+
+  it("costs the next job no attempt if it is killed while idle", async (t) => {
+    const { main, handle } = await application(t, `
+      const dieAtNextCall = () => process.prependListener("message", () => process.kill(process.pid, "SIGKILL"));
+      await work(jobs, [main.handle(() => (dieAtNextCall(), 7))], { isolate: true, concurrency: 1 });`);
+    await handle.result();
+    assert.equal(await (await main.enqueue()).result(), 7);
+  });
 });

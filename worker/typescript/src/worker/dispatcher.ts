@@ -110,6 +110,11 @@ export class Dispatcher {
       const startedAt = new Date();
       const reports = await host.run(handler, jobs, this.#isStopping);
       cancel();
+      if (typeof reports === "string" && host.hasMissedCall) {
+        this.#log("warn", `${subjectOf(jobs)} has not started and returns to its queue, because ${reports}`);
+        for (const job of jobs) this.release(job);
+        return;
+      }
       // A process that has ended could not record the outcome itself.
       const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease)) : [];
       const telemetry = unrecorded.length > 0 ? Telemetry.of(handler, unrecorded, startedAt) : undefined;

@@ -28,6 +28,8 @@ export class JobProcess {
   #onReady!: () => void;
   #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
   #isAlive = true;
+  #sentCalls = 0;
+  #begunCalls = 0;
   /** Resolves when the work that the last call has left has ended. */
   #idle: Promise<void> | undefined;
   #onIdle: (() => void) | undefined;
@@ -62,11 +64,20 @@ export class JobProcess {
     return this.#isAlive;
   }
 
+  /**
+   * Whether the process has ended while it was idle after an earlier call, so that the current call never began. That excludes the
+   * first call, because its own payload may end every process, and the job would then be delivered for ever.
+   */
+  get hasMissedCall(): boolean {
+    return this.#begunCalls > 0 && this.#begunCalls < this.#sentCalls;
+  }
+
   /** Returns the reports by lease, or how the process has ended without them. */
   async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Map<string, Report | undefined> | string> {
     this.#jobs = jobs;
     this.recorded.clear();
     this.decided.clear();
+    this.#sentCalls++;
     this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
     const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>((resolve) => (this.#onCallEnd = resolve));
     this.#jobs = [];
@@ -112,6 +123,8 @@ export class JobProcess {
   #receive(message: FromProcess | undefined): void {
     if (message?.type === "ready") {
       this.#onReady();
+    } else if (message?.type === "begun") {
+      this.#begunCalls++;
     } else if (message?.type === "decided") {
       this.decided = message.reports;
     } else if (message?.type === "done") {

@@ -38,6 +38,8 @@ export type ToProcess =
 
 export type FromProcess =
   | { type: "ready" }
+  /** The call has arrived, and its handler runs next. */
+  | { type: "begun" }
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
   /** The worker kills these when the process ends. It could not find them itself once they have left the session and lost their parent. */

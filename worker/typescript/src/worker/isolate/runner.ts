@@ -2,6 +2,7 @@
 
 import type { ChildProcess } from "node:child_process";
 import { subscribe } from "node:diagnostics_channel";
+import { writeSync } from "node:fs";
 import { sleep } from "../../duration.js";
 import type { Handler } from "../../handler.js";
 import { Snooze } from "../../outcomes.js";
@@ -15,7 +16,7 @@ import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
 import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, type StopCause, type ToProcess } from "./protocol.js";
+import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
 /** A process is replaced if its jobs have left more than this share of the memory limit in it. */
@@ -84,12 +85,17 @@ class Runner {
     // The watchdog's own memory is not left by a job.
     await isWatched;
     this.#freshBytes = process.memoryUsage.rss();
-    send({ type: "ready" });
+    const { maxMemoryBytes = Infinity } = this.#assignment;
+    if (this.#freshBytes <= maxMemoryBytes) return send({ type: "ready" });
+    // The watchdog would otherwise fail every job for the memory of the program.
+    writeSync(REASON_FD, `the program uses ${this.#freshBytes} bytes before its first job, so maxMemory must be higher than that`);
+    process.exit(1);
   }
 
   async #run(handler: Handler, deliveries: Delivery[], isStopping: boolean): Promise<void> {
     const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
     const resources = process.getActiveResourcesInfo();
+    send({ type: "begun" });
     const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
     for (const job of jobs) {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
