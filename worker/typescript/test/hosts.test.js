@@ -52,3 +52,55 @@ describe("a process for isolated jobs", () => {
     assert.equal(await (await main.enqueue()).result(), 7);
   });
 });
+
+/** Code for a job that runs until the test writes to stdin or its signal is aborted. A timer keeps the process alive. */
+const WAITING = `
+  setInterval(() => {}, 1_000);
+  const wait = main.handle((_, job) => new Promise((resolve, reject) => {
+    process.stdin.once("data", () => resolve("done"));
+    job.signal.addEventListener("abort", reject);
+    console.error("begun");
+  }));
+`;
+
+describe("a worker in an application", () => {
+  it("finishes its jobs when the application raises the signal again, and then ends the process", async (t) => {
+    const { handle, worker, logged } = await application(t, `${WAITING}
+      process.once("SIGTERM", () => setTimeout(() => {
+        process.kill(process.pid, "SIGTERM");
+        setTimeout(() => console.error("raised"), 500);
+      }, 1_000));
+      await work(jobs, [wait], { stopTimeout: "never" });`);
+    await logged(/begun/);
+    worker.kill("SIGTERM");
+    await logged(/raised/);
+    worker.stdin.write("end");
+    assert.deepEqual([await handle.result(), await worker.ended], ["done", [null, "SIGTERM"]]);
+  });
+
+  it("stops gracefully at SIGHUP", async (t) => {
+    const { handle, worker, logged } = await application(t, `${WAITING} await work(jobs, [wait], { stopTimeout: "never" }); process.exit(0);`);
+    await logged(/begun/);
+    worker.kill("SIGHUP");
+    await logged(/stopping/);
+    worker.stdin.write("end");
+    assert.deepEqual([await handle.result(), await worker.ended], ["done", [0, null]]);
+  });
+
+  it("leaves SIGHUP to a listener of the application", async (t) => {
+    const { main, handle, worker, logged } = await application(t, `process.on("SIGHUP", () => console.error("reloaded")); await work(jobs, [main.handle(() => 7)]);`);
+    await handle.result();
+    worker.kill("SIGHUP");
+    await logged(/reloaded/);
+    assert.equal(await Promise.race([(await main.enqueue()).result(), worker.ended]), 7);
+  });
+
+  it("causes no warning about listeners together with ten others", async (t) => {
+    const { worker } = await application(t, `
+      const all = Array.from({ length: 11 }, () => work(jobs, [main.handle(() => {})], { untilEmpty: true }));
+      await Promise.all(all);
+      console.log(process.listenerCount("SIGTERM"));`);
+    await worker.ended;
+    assert.deepEqual([worker.errors, worker.lines], [[], ["0"]]);
+  });
+});

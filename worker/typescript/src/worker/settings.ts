@@ -67,7 +67,10 @@ export interface WorkOptions {
   maxMemory?: Size | undefined;
   /** Stops the worker gracefully when it is aborted. */
   signal?: AbortSignal | undefined;
-  /** Whether the worker stops at SIGTERM and SIGINT. With `false`, it installs no listeners for them. Defaults to `true`. */
+  /**
+   * Whether the worker stops at SIGTERM and SIGINT, and in Node at a SIGHUP for which the application has no listener. With `false`,
+   * it installs no listeners for them. Defaults to `true`.
+   */
   handleSignals?: boolean | undefined;
   /**
    * Stops as soon as no job that this worker can run is ready or running. It waits for jobs that a rate limit holds back only if

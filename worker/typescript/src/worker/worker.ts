@@ -16,6 +16,7 @@ import { stopMeasuringBlocking } from "./blocking.js";
 import { currentCall } from "./call-context.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Network } from "./network.js";
+import { addSharedListener } from "./process-events.js";
 import type { Delivery } from "./protocol.js";
 import { Router } from "./router.js";
 import type { RunningJob } from "./running-job.js";
@@ -181,11 +182,7 @@ export class Worker {
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
     const stopWatching = watchUncaught();
     const stopWatchingSubprocesses = watchSubprocesses(this.#dispatcher);
-    const onExit = (status: number): void => {
-      void this.#dispatcher.killProcesses();
-      this.#network.reportExit(exitReason(status));
-    };
-    process.on("exit", onExit);
+    const stopWatchingExit = addSharedListener("exit", (status: number) => this.#onExit(status));
     try {
       this.#feeds = this.#lanes.flatMap((lane) => members.map((_, namespace) => this.#feed(lane, namespace)));
       const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
@@ -193,13 +190,18 @@ export class Worker {
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
       await this.#drain(feeds);
     } finally {
-      process.off("exit", onExit);
+      stopWatchingExit();
       await this.#network.close();
       stopWatching();
       stopWatchingSubprocesses();
       if (!isWatchingUncaught()) stopMeasuringBlocking();
     }
     if (this.#failure) throw this.#failure;
+  }
+
+  #onExit(status: number): void {
+    void this.#dispatcher.killProcesses();
+    this.#network.reportExit(exitReason(status));
   }
 
   #feed(lane: Lane, namespace: number): Feed {

@@ -74,7 +74,7 @@ class Runner {
     // A subprocess has no id yet when it is announced.
     subscribe("child_process", (message) => process.nextTick(reportIfDetached, (message as { process: ChildProcess }).process));
     // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
-    for (const signal of ["SIGTERM", "SIGINT"]) process.on(signal, () => {});
+    for (const signal of ["SIGTERM", "SIGINT", "SIGHUP"]) process.on(signal, () => {});
     process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
       if (!message) return;
       if (message.type === "reply") this.#replies.settle(message);
