@@ -78,6 +78,16 @@ describe("a worker in an application", () => {
     assert.deepEqual([await handle.result(), await worker.ended], ["done", [null, "SIGTERM"]]);
   });
 
+  for (const [maxAttempts, state, attempt] of [[2, "ready", 0], [1, "dead", 1]]) {
+    it(`leaves its job ${state} when the application exits during the stop, and logs the remedy`, async (t) => {
+      const { site, handle, worker, logged } = await application(t, `${WAITING} process.on("SIGTERM", () => process.exit(143)); await work(jobs, [wait]);`, { maxAttempts });
+      await logged(/begun/);
+      worker.kill("SIGTERM");
+      await logged(/status 143 while the worker was stopping; await work\(\)/);
+      assert.equal((await site.state(handle, state)).attempt, attempt);
+    });
+  }
+
   it("stops gracefully at SIGHUP", async (t) => {
     const { handle, worker, logged } = await application(t, `${WAITING} await work(jobs, [wait], { stopTimeout: "never" }); process.exit(0);`);
     await logged(/begun/);

@@ -58,11 +58,14 @@ export class Network {
     this.#thread.postMessage({ type: "report", lease, action, body } satisfies ToThread);
   }
 
-  /** Sends the pending reports, and gives the running jobs this reason for their loss. It blocks, as a listener of `exit` must. */
-  reportExit(reason: string): void {
+  /**
+   * Sends the pending reports, and gives the running jobs this reason for their loss. With `isInterruption` they are released instead,
+   * as after the stop timeout. It blocks, as a listener of `exit` must.
+   */
+  reportExit(reason: string, { isInterruption = false } = {}): void {
     if (this.#crash) return;
     const done = new Int32Array(new SharedArrayBuffer(4));
-    this.#thread.postMessage({ type: "exit", reason, done } satisfies ToThread);
+    this.#thread.postMessage({ type: "exit", reason, isInterruption, done } satisfies ToThread);
     Atomics.wait(done, 0, 0, EXIT_WAIT_MS);
   }
 

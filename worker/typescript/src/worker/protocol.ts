@@ -91,7 +91,7 @@ export type ToThread =
   /** The answer to `overdue`. */
   | { type: "alive" }
   /** The process is exiting, and waits until the thread notifies `done`. */
-  | { type: "exit"; reason: string; done: Int32Array };
+  | { type: "exit"; reason: string; isInterruption: boolean; done: Int32Array };
 
 export type FromThread =
   | Reply

@@ -201,7 +201,11 @@ export class Worker {
 
   #onExit(status: number): void {
     void this.#dispatcher.killProcesses();
-    this.#network.reportExit(exitReason(status));
+    if (!this.#isStopping || currentCall.getStore() || this.#dispatcher.size === 0) return this.#network.reportExit(exitReason(status));
+    // A framework's own listener for the signal has usually ended the process, which is no fault of the jobs.
+    const reason = `the process exited with status ${status} while the worker was stopping; await work() before process.exit(), and in Next.js set NEXT_MANUAL_SIG_HANDLE=true`;
+    this.#network.reportExit(reason, { isInterruption: true });
+    this.#log("warn", `the running jobs were interrupted, because ${reason}`);
   }
 
   #feed(lane: Lane, namespace: number): Feed {

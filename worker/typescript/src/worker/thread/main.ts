@@ -33,7 +33,7 @@ parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
-    await Promise.all(sessions.map((session) => session.reportExit(message.reason)));
+    await Promise.all(sessions.map((session) => (message.isInterruption ? session.interruptAll(message.reason) : session.reportExit(message.reason))));
     Atomics.store(message.done, 0, 1);
     return void Atomics.notify(message.done, 0);
   }
