@@ -13,7 +13,7 @@ import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
-import { laterCallback } from "./turns.js";
+import { rejectionsReported } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
 
 export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknown };
@@ -58,7 +58,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   for (const job of jobs) job.markReturned();
   for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new Interrupted());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
-  if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await laterCallback();
+  if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await rejectionsReported();
   context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
   if (resultSchema) {

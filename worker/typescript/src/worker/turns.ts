@@ -9,8 +9,13 @@ function resumeWaiting(): void {
 }
 
 /** Resolves in a later callback of the event loop. Node has reported the pending unhandled rejections by then. */
-export function laterCallback(): Promise<void> {
+function laterCallback(): Promise<void> {
   return new Promise((resolve) => waiting.push(resolve) === 1 && setImmediate(resumeWaiting));
+}
+
+/** Resolves once the runtime has reported the pending unhandled rejections. Bun does so only after all callbacks of a turn. */
+export function rejectionsReported(): Promise<void> {
+  return "bun" in process.versions ? new Promise((resolve) => setImmediate(resolve)) : laterCallback();
 }
 
 /** Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may block. */

@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { it } from "node:test";
 import { count, incidents } from "../support/incidents.js";
-import { launch, until } from "../support/server.js";
+import { project } from "../support/project.js";
+import { launch, server, until } from "../support/server.js";
 
 it("in Bun, an unhandled rejection fails its job, and is still reported if it belongs to no job", async (t) => {
   const { site, jobs, job, errorOf } = await incidents(t);
@@ -14,4 +15,16 @@ it("in Bun, an unhandled rejection fails its job, and is still reported if it be
   await until(() => count(worker, "healthy") > 0);
   worker.kill("SIGHUP");
   await until(() => worker.errors.some((line) => line.includes("error: not of a job")));
+});
+
+it("in Bun, a handler that returns at once fails for the rejection that it has left", async (t) => {
+  const site = await server(t);
+  const handle = await site.client().define("main", { maxAttempts: 1 }).enqueue();
+  const code = `
+    import { Windlass } from "windlass-queue";
+    import { work } from "windlass-queue/worker";
+    const jobs = new Windlass();
+    await work(jobs, [jobs.define("main").handle(() => void Promise.reject(new Error("no await")))]);`;
+  launch(t, "bun", ["app.js"], { cwd: project(t, { "app.js": code }), env: { WINDLASS_URL: site.url } });
+  await assert.rejects(handle.result(), /no await/);
 });
