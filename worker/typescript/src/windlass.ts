@@ -25,6 +25,7 @@ import type { Sentry } from "./sentry.js";
 import type { OpenTelemetry } from "./spans.js";
 import { listStreams, Stream, type StreamStatus } from "./stream.js";
 import { lacksKey, tooOld } from "./versions.js";
+import { StoredSettings } from "./worker/stored-settings.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
@@ -504,7 +505,11 @@ export class Windlass {
       if (other && this.declarations.hasSchedule(schedule.name)) log("warn", `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`);
     }
     for (const [index, member] of members.entries()) {
-      for (const declaration of this.declarations.list(index === 0)) await this.store(declaration, member);
+      const [all, stored] = [this.declarations.list(index === 0), new StoredSettings(member, (message) => log("warn", message))];
+      for (const declaration of all) {
+        const change = await stored.changeIn(declaration, all);
+        if (change) await this.store(change, member);
+      }
     }
     if (!prune || name === undefined) return;
     for (const schedule of await members[0].schedules()) {

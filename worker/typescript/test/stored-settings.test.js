@@ -27,7 +27,7 @@ describe("stored settings", { concurrency: 3 }, () => {
     assert.deepEqual(await read("a"), [DAY, null, 2 * DAY, null, 1e9]);
   });
 
-  it("keep their pauses and throttles at the start of a worker, but not in apply()", async (t) => {
+  it("keep their pauses at the start of a worker, and their throttles also in apply()", async (t) => {
     const site = await server(t);
     await site.api("PUT", "/queues/a/kinds", { kind: "paused", at_once: 0 });
     for (const groups of ["paused", "zero"]) await site.api("PUT", "/queues/a/groups", { groups, at_once: 0 });
@@ -43,7 +43,17 @@ describe("stored settings", { concurrency: 3 }, () => {
     assert.deepEqual(sent(), ["read", "changed", "zero"]);
     assert.deepEqual(site.logged.map((line) => /the (\w+ \w+) in .*pause.*apply\(\) stores it/.exec(line)?.[1]), ["kind paused", "group paused"]);
     await jobs.apply();
-    assert.deepEqual(sent(), ["paused", "paused", "same", "changed", "zero"]);
+    assert.deepEqual(sent(), ["paused", "read", "paused"]);
+  });
+
+  it("cause a warning in apply() if a narrower pattern ends the order of its groups", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    jobs.limit("a", { group: "gold/*", weight: 3 });
+    jobs.limit("a", { group: "*", inOrder: true });
+    jobs.limit("a", { group: "bulk/*", inOrder: false });
+    await jobs.apply();
+    assert.deepEqual(site.logged.map((line) => /group (\S+) in .* does not inherit inOrder from the groups \*/.exec(line)?.[1]), ["gold/*"]);
   });
 
   it("stay unlimited at the start of a worker if the queue has jobs to lose", async (t) => {
@@ -79,7 +89,7 @@ describe("stored settings", { concurrency: 3 }, () => {
     assert.deepEqual(sent(), ["c", "d", "z"]);
     assert.deepEqual(site.logged.map((line) => /(draining|turn off \w+).*apply\(\) stores it/.exec(line)?.[1]), ["draining", "draining", "turn off in_order", "turn off dead_blocks"]);
     await jobs.apply();
-    assert.deepEqual(sent(), [..."abcdxyz"]);
+    assert.deepEqual(sent(), [..."abcdxy"]);
   });
 
   it("keep the pause and the order that a wider pattern gives to a new one", async (t) => {

@@ -1,5 +1,5 @@
 // Compares declarations with the stored settings, so that a starting worker deletes no jobs or topics, and ends no pause,
-// drain, order or throttle.
+// drain, order or throttle. `apply()` uses it too, for the limits of groups.
 
 import type { Backend } from "../backend.js";
 import type { Declaration } from "../declarations.js";
@@ -41,6 +41,22 @@ export class StoredSettings {
     if (route === "limits") return withRemovals(declaration, await this.#read<Limits>(declaration.path));
     if (route === "length") return this.#safeLength(declaration);
     return route === "retention" ? this.#safeRetention(declaration, queue) : this.#safeLimits(declaration, `${queue}/groups`);
+  }
+
+  /** Returns the declaration that `apply()` stores, or undefined for unchanged limits of a group. `all` has the client's declarations. */
+  async changeIn(declaration: Declaration, all: Declaration[]): Promise<Declaration | undefined> {
+    if (!/^\/queues\/[^/]+\/groups$/.test(declaration.path)) return declaration;
+    const declared: Limits = JSON.parse(declaration.body);
+    const group = declared.groups?.trim() ?? "";
+    const stored = (await this.#read<{ limits?: Limits[] }>(declaration.path))?.limits;
+    const own = stored?.find(({ groups }) => groups === group);
+    // Storing the limits of a group ends its throttle, even if they are unchanged.
+    if (own && textOf(own) === textOf(declared)) return undefined;
+    if (own || declared.in_order !== undefined) return declaration;
+    const others = all.filter((other) => other.path === declaration.path && other.name !== declaration.name).map(({ body }): Limits => JSON.parse(body));
+    const wider = coveringLimits([...others, ...(stored ?? [])], group);
+    if (!wider?.in_order) return declaration;
+    return { ...declaration, warning: `${declaration.name} does not inherit inOrder from the groups ${wider.groups}, so its jobs are not ordered; give it the option inOrder` };
   }
 
   async #safeRetention(declaration: Declaration, queue: string): Promise<Declaration | undefined> {
