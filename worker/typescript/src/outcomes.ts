@@ -6,6 +6,9 @@ import { type Duration, milliseconds } from "./duration.js";
 import { isError } from "./errors.js";
 import { tagOf } from "./json.js";
 
+/** Replaces a delay with which a job would run again at once, without end. */
+const FALLBACK_DELAY_MS = 1_000;
+
 /** Throw this in a handler to fail the job permanently, without further attempts: `throw new Dead("no such customer")`. */
 export class Dead extends Error {
   static { brand(this, "Dead"); }
@@ -81,13 +84,14 @@ export class Snooze extends Error {
     // A subclass may pass on its own options.
     if ([Snooze, Throttle].includes(new.target) && tagOf(options) === "Object") checkKeys(new.target === Snooze ? "Snooze" : "Throttle", options as object, ["cause"]);
     super(`the job runs again after ${typeof delay === "number" ? `${delay} ms` : delay}`, options);
-    this.delayMs = delayOf("the delay", delay);
+    // A missing `Retry-After` easily becomes 0, and the job would then call the overloaded service in a tight loop.
+    this.delayMs = delayOf("the delay", delay) || (this instanceof Throttle ? FALLBACK_DELAY_MS : 0);
   }
 }
 
 /**
  * Like {@link Snooze}, but the job's whole group starts no jobs for that time, and for at most a day. Use it when a service
- * rate-limits a customer. A job without a group is snoozed.
+ * rate-limits a customer. A job without a group is snoozed. A delay of 0 or less counts as 1 s.
  */
 export class Throttle extends Snooze {
   static { brand(this, "Throttle"); }
@@ -121,5 +125,5 @@ export class RunEnded extends Error {
 
 /** A delay until a date, as from `Retry-After`, is negative once that date has passed. It becomes 1 s, so that the job cannot spin. */
 function delayOf(name: string, delay: Duration): number {
-  return typeof delay === "number" && Number.isFinite(delay) && delay < 0 ? 1_000 : milliseconds(name, delay);
+  return typeof delay === "number" && Number.isFinite(delay) && delay < 0 ? FALLBACK_DELAY_MS : milliseconds(name, delay);
 }

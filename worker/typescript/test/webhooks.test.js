@@ -136,6 +136,7 @@ describe("a webhook service", { concurrency: 4 }, () => {
 
   it("waits a second for a date that has passed", () => {
     assert.deepEqual([new Throttle(-5).delayMs, new Snooze(-5).delayMs, new Retry({ after: -5 }).afterMs], [1_000, 1_000, 1_000]);
+    assert.deepEqual([new Throttle(0).delayMs, new Throttle("0s").delayMs, new Snooze(0).delayMs], [1_000, 1_000, 0]);
     assert.throws(() => new Throttle(NaN), TypeError);
   });
 
