@@ -18,10 +18,17 @@ export type Query = (sql: string, values: string[]) => PromiseLike<unknown>;
 
 /**
  * An open PostgreSQL transaction: an object with a method `query(sql, values)`, such as a client of `pg`; a transaction of
- * postgres.js; or a function that takes `sql` and `values`. A pool is refused, because it would insert the row outside the
- * transaction.
+ * postgres.js or Prisma; or a function that takes `sql` and `values`. A pool is refused, because it would insert the row outside
+ * the transaction.
  */
-export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never } | { unsafe: Query; savepoint: unknown };
+export type Transaction = Query | { query: Query; /** A pool is not a transaction. */ idleCount?: never } | { unsafe: Query; savepoint: unknown } | PrismaTransaction;
+
+/** @inline */
+interface PrismaTransaction {
+  $executeRawUnsafe(sql: string, ...values: string[]): PromiseLike<unknown>;
+  /** The client itself is not a transaction. */
+  $connect?: never;
+}
 
 /** The option with which `enqueue`, `enqueueMany` and `publish` join a transaction. Other methods refuse it. */
 export interface TransactionOption {
@@ -56,6 +63,10 @@ export interface OutboxRow {
 
 /** Returns the function that runs statements in `tx`, or throws if `tx` is not a transaction. */
 export function queryOf(tx: Transaction): Query {
+  if (isPrisma(tx)) {
+    if (tx.$connect) throw new TypeError("tx is the Prisma client, which would insert the job outside your transaction; pass the parameter of the function in $transaction");
+    return (sql, values) => tx.$executeRawUnsafe(sql, ...values);
+  }
   // In postgres.js only a transaction has `savepoint`.
   if (typeof tx === "function" && "savepoint" in tx && "unsafe" in tx) return (sql, values) => (tx.unsafe as Query)(sql, values);
   // The other objects of postgres.js and those of Knex are functions too, but calling them does not run a statement.
@@ -67,6 +78,11 @@ export function queryOf(tx: Transaction): Query {
     throw new TypeError("tx is a pool, which would insert the job outside your transaction; pass the client that ran BEGIN");
   }
   return (sql, values) => tx.query(sql, values);
+}
+
+/** Recognises Prisma's client and its transactions. */
+export function isPrisma(tx: Transaction): tx is PrismaTransaction {
+  return typeof (tx as Partial<PrismaTransaction> | null)?.$executeRawUnsafe === "function";
 }
 
 /** Recognises the pools of `pg`, pg-promise and Sequelize, and TypeORM's data source and its shared manager. */

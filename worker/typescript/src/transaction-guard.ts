@@ -1,7 +1,7 @@
 // Keeps a row out of the outbox if its transaction has ended during the call. The row would commit on its own.
 
 import type { Log } from "./log.js";
-import { type Query, queryOf, type Transaction } from "./outbox.js";
+import { isPrisma, type Query, queryOf, type Transaction } from "./outbox.js";
 
 interface Client {
   query(...args: unknown[]): unknown;
@@ -31,7 +31,7 @@ const warned = new WeakSet<Log>();
  */
 export async function inTransaction<Value>(tx: Transaction, log: Log, run: (query: Query) => Promise<Value>): Promise<Value> {
   const query = queryOf(tx);
-  if (typeof tx === "function") return run(query);
+  if (typeof tx === "function" || isPrisma(tx)) return run(query);
   const client = tx as Client;
   const call: Call = { hasEnded: false, savepoints: new Set() };
   const wasOpen = (statusOf(client) ?? IDLE) !== IDLE;

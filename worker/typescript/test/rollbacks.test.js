@@ -4,7 +4,7 @@ import postgresJs from "postgres";
 import { Windlass } from "windlass-queue";
 import { z } from "zod";
 import { postgres } from "./support/postgres.js";
-import { defer, gate, range } from "./support/server.js";
+import { defer, gate, range, server } from "./support/server.js";
 
 test("a rollback during a call with tx", async (t) => {
   const { url, pool } = await postgres(t);
@@ -83,4 +83,14 @@ test("a rollback during a call with tx", async (t) => {
     assert.equal(await takeRows(), 5);
     assert.match(logged.join("\n"), /^tx has no open transaction.*$/);
   });
+});
+
+test("tx takes a transaction of Prisma, but not its client", async (t) => {
+  const send = (await server(t)).client().define("send");
+  const inserted = [];
+  // A statement of Prisma runs only when it is awaited. A model named `query` is a property too.
+  const tx = { query: {}, $executeRawUnsafe: (_, id) => ({ then: (resolve) => resolve(inserted.push(id)) }) };
+  const { id } = await send.enqueue(7, { tx });
+  await assert.rejects(send.enqueue(8, { tx: { ...tx, $connect() {} } }), /tx is the Prisma client/);
+  assert.deepEqual(inserted, [id]);
 });
