@@ -213,3 +213,15 @@ export function withMember(fields: object, key: string, json: string): string {
   const members = JSON.stringify(fields).slice(1, -1);
   return `{${members}${members && ","}"${key}":${json}}`;
 }
+
+/**
+ * Copies plain objects, arrays and dates. An instance of another class keeps its methods, which `structuredClone` would drop.
+ * That function is also missing in Jest's jsdom environment.
+ */
+export function copyOf(value: unknown): unknown {
+  if (value instanceof Date) return new Date(value);
+  if (typeof value !== "object" || value === null || "toJSON" in value) return value;
+  if (Array.isArray(value)) return value.map(copyOf);
+  const isPlain = Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) === null;
+  return isPlain ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, copyOf(item)])) : value;
+}

@@ -5,6 +5,7 @@ import type { JobJson } from "./backend.js";
 import { isTransient } from "./connection.js";
 import { TIMER_MS_MAX } from "./duration.js";
 import { hasCode, Unreachable, WindlassError } from "./errors.js";
+import { copyOf } from "./json.js";
 import type { Pool } from "./pool.js";
 import { canShareRequests, inNextTurn } from "./runtime.js";
 
@@ -188,6 +189,6 @@ function distribute({ jobs, errors = [] }: Reply, waiters: Set<Waiter>): void {
     settle(id, (own) => own === (queue ?? undefined), outcome);
   }
   for (const job of jobs) {
-    settle(job.id, (own) => own === undefined || own === job.queue, (index) => ({ job: index === 0 ? job : structuredClone(job) }));
+    settle(job.id, (own) => own === undefined || own === job.queue, (index) => ({ job: index === 0 ? job : (copyOf(job) as JobJson) }));
   }
 }

@@ -2,7 +2,7 @@
 
 import { checkKeys, flag, texts, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds } from "./duration.js";
-import { tagOf } from "./json.js";
+import { copyOf, tagOf } from "./json.js";
 import { backoff, boundedDuration, checkHeaders, DELAY_MS_MAX, groupName, labelNames, sizedText, tagNames, UNIQUE_KEY_BYTES_MAX } from "./limits.js";
 
 /** The options that a job type can set for all of its jobs. */
@@ -118,7 +118,7 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   for (const [key, value] of Object.entries(options)) {
     if (value !== undefined) (merged as Record<string, unknown>)[key] = value;
   }
-  if (typeof merged.unique === "object") merged.unique = structuredClone(merged.unique);
+  if (typeof merged.unique === "object") merged.unique = copyOf(merged.unique) as Unique;
   for (const key of ["runAt", "expiresAt"] as const) {
     const date = merged[key];
     if (date && tagOf(date) === "Date") merged[key] = new Date(date.getTime());

@@ -10,7 +10,7 @@ import { isTooLarge, messageOf, PartlyEnqueued, WindlassError } from "./errors.j
 import { type HandleType, JobHandle } from "./handle.js";
 import { derivedId, timeOrderedId } from "./ids.js";
 import { Draft, draftOf, type JobRequest, type MessageRequest } from "./job-type.js";
-import { byteLength, parseValue, toJson } from "./json.js";
+import { byteLength, copyOf, parseValue, toJson } from "./json.js";
 import { checkQueue, checkUniquePaths } from "./limits.js";
 import { type Log, logTo } from "./log.js";
 import { encodeOptions, JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS } from "./options.js";
@@ -474,15 +474,6 @@ function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
 /** The caller may have reused the payload's object for its next job, or may do so while a hook waits. */
 function sentPayload(draft: Draft): unknown {
   return isPayloadOf(draft, draft.payload) ? copyOf(draft.payload) : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
-}
-
-/** Copies plain objects, arrays and dates. An instance of another class keeps its methods, which `structuredClone` would drop. */
-function copyOf(value: unknown): unknown {
-  if (value instanceof Date) return new Date(value);
-  if (typeof value !== "object" || value === null || "toJSON" in value) return value;
-  if (Array.isArray(value)) return value.map(copyOf);
-  const isPlain = Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) === null;
-  return isPlain ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, copyOf(item)])) : value;
 }
 
 function refuseNewPayload(): never {

@@ -114,3 +114,14 @@ describe("a worker in an application", () => {
     assert.deepEqual([worker.errors, worker.lines], [[], ["0"]]);
   });
 });
+
+it("the client and the fake work without structuredClone, as in Jest's jsdom environment", async (t) => {
+  const { worker } = await application(t, `
+    import { fake } from "windlass-queue/testing";
+    delete globalThis.structuredClone;
+    const queue = fake();
+    await main.enqueue({ seat: 7 }, { unique: { by: ["seat"] } });
+    await queue.runAll([main.handle(({ seat }) => console.log(String(seat)))]);`);
+  await worker.ended;
+  assert.deepEqual([worker.errors, worker.lines], [[], ["7"]]);
+});

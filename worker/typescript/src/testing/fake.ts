@@ -9,6 +9,7 @@ import { messageOf, WindlassError } from "../errors.js";
 import type { JobState } from "../handle.js";
 import { type Handler, runsAlone } from "../handler.js";
 import type { JobType } from "../job-type.js";
+import { copyOf } from "../json.js";
 import { logTo } from "../log.js";
 import type { OutgoingJob } from "../producer.js";
 import type { ScheduleJson } from "../pruning.js";
@@ -395,7 +396,7 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   const added = { ...(group && { "windlass-group": group }), ...(membership && { "windlass-workflow": membership }), ...(steps && { "windlass-steps": "" }) };
   const headers = { ...Object.fromEntries(own), ...added, ...(steps?.onCancel && { [ON_CANCEL_HEADER]: steps.onCancel }) };
   const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: job.attempt, enqueued_at: Date.now(), timeout_ms: null };
-  const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: structuredClone(recorded.payload) };
+  const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: copyOf(recorded.payload) };
   return new RunningJob(delivery, {
     async progress(_, percent, message) {
       job.progress = [percent, message];
