@@ -22,6 +22,8 @@ export interface Caller {
   isRunning(): boolean;
   /** Postpones the timeouts of its jobs while the server does not answer. */
   waitForServer<Value>(request: Promise<Value>): Promise<Value>;
+  /** Notes that the call awaits a job of this queue. A worker from an older copy of the package lacks the method. */
+  waitForResult?<Value>(queue: string, wait: Promise<Value>): Promise<Value>;
 }
 
 const PAUSE_MS_MIN = 100;
@@ -43,6 +45,11 @@ export function noteEnqueue(callers: Caller["jobs"], kind: string, { hasKey, isD
     if (isDuplicate && hasKey) (job.repeatedKinds ??= new Set()).add(kind);
     else if (!isDuplicate && !(hasKey && job.repeatedKinds?.has(kind))) job.hasEnqueued = true;
   }
+}
+
+/** Returns `wait`. Inside a handler it lets the worker notice that its slots wait for jobs that need these slots. */
+export function noteResultWait<Value>(queue: string, wait: Promise<Value>): Promise<Value> {
+  return callerFinders.map((find) => find()).find((caller) => caller?.isRunning())?.waitForResult?.(queue, wait) ?? wait;
 }
 
 /** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */

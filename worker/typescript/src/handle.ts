@@ -1,6 +1,7 @@
 // The handle of an enqueued job.
 
 import type { JobJson } from "./backend.js";
+import { noteResultWait } from "./caller.js";
 import { checkKeys, flag, noMoreOptions, noOptions, trimmedName } from "./check.js";
 import { isTransient, pauseMs } from "./connection.js";
 import { type Duration, milliseconds, sleep } from "./duration.js";
@@ -126,7 +127,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   async result(options: ResultOptions = {}): Promise<Result> {
     checkKeys("result()", options, ["timeout", "signal"]);
     const timeoutMs = options.timeout === undefined ? Infinity : milliseconds("timeout", options.timeout);
-    const { state, kind, reason, result } = await this.#ended(timeoutMs, options.signal);
+    const { state, kind, reason, result } = await noteResultWait(this.queue, this.#ended(timeoutMs, options.signal));
     this.#checkKind(kind);
     if (state !== "succeeded") throw new JobFailed(this.id, state, reason);
     // A job has no kind once the server keeps only its final state.

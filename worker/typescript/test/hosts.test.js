@@ -105,6 +105,11 @@ describe("a worker in an application", () => {
     assert.equal(await Promise.race([(await main.enqueue()).result(), worker.ended]), 7);
   });
 
+  it("warns if all its slots await results of jobs in its own queues", async (t) => {
+    const { logged } = await application(t, `await work(jobs, [main.handle(async () => (await main.enqueue()).result())], { concurrency: 2 });`);
+    await logged(/all 2 slots await result\(\) .*job\.runAll/);
+  });
+
   it("causes no warning about listeners together with ten others", async (t) => {
     const { worker } = await application(t, `
       const all = Array.from({ length: 11 }, () => work(jobs, [main.handle(() => {})], { untilEmpty: true }));

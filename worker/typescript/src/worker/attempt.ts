@@ -7,7 +7,7 @@ import { Dead, errorIn, Retry, Snooze } from "../outcomes.js";
 import { validate } from "../schema.js";
 import { unfinishedIn } from "../unfinished.js";
 import { runAs } from "./blocking.js";
-import { CallContext, subjectOf } from "./call-context.js";
+import { CallContext, type CallOwner, subjectOf } from "./call-context.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
@@ -22,7 +22,7 @@ export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknow
  * Calls a handler once, and passes the outcome of each job to `end`. A job is left out of the call if its payload does
  * not fit or if it should already stop. `owner` identifies the worker in the context of the call.
  */
-export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: object): Promise<void> {
+export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: CallOwner): Promise<void> {
   const { payloadSchema, resultSchema, producer } = handler.source;
   if (all.length === 0) return;
   const telemetry = Telemetry.of(handler, all);

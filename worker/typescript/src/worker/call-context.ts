@@ -12,7 +12,16 @@ callerFinders.push(() => currentCall.getStore());
 /** The running calls that have written to a socket that another call has opened. */
 export const socketBorrowers = new Set<CallContext>();
 
+/** The worker is told of a wait for another job's result after this time. */
+const LONG_WAIT_MS = 5_000;
+
 let begunCalls = 0;
+
+/** The worker that has made a call. */
+export interface CallOwner {
+  /** A call has added an entry to its `longWaits`. */
+  onLongWait(): void;
+}
 
 export class CallContext implements Caller {
   /** Empty once the call has ended, because a connection that the handler has opened keeps its context for ever. */
@@ -21,7 +30,7 @@ export class CallContext implements Caller {
   readonly subject: string;
   readonly producer: Producer;
   /** Tells the calls of several workers in one process apart. */
-  readonly owner: object | undefined;
+  readonly owner: CallOwner | undefined;
   /** Whether the handler was told to stop, so that it may have left work unfinished. */
   wasStopped = false;
   /** Whether another call has written to a socket that this one has opened. */
@@ -29,9 +38,11 @@ export class CallContext implements Caller {
   /** How long its own code has blocked the event loop. */
   blockedMs = 0;
   subprocesses: Subprocesses | undefined;
+  /** The pending waits for results of other jobs that have lasted `LONG_WAIT_MS`. */
+  readonly longWaits = new Set<{ queue: string }>();
   readonly #number = ++begunCalls;
 
-  constructor(jobs: RunningJob[], producer: Producer, owner: object | undefined) {
+  constructor(jobs: RunningJob[], producer: Producer, owner: CallOwner | undefined) {
     this.jobs = jobs;
     this.subject = subjectOf(jobs);
     this.producer = producer;
@@ -59,6 +70,19 @@ export class CallContext implements Caller {
 
   waitForServer<Value>(request: Promise<Value>): Promise<Value> {
     return this.jobs.reduce((waiting, job) => job.waitForServer(waiting), request);
+  }
+
+  waitForResult<Value>(queue: string, wait: Promise<Value>): Promise<Value> {
+    const entry = { queue };
+    const onTime = (): void => {
+      this.longWaits.add(entry);
+      this.owner?.onLongWait();
+    };
+    const timer = setTimeout(onTime, LONG_WAIT_MS);
+    return wait.finally(() => {
+      clearTimeout(timer);
+      this.longWaits.delete(entry);
+    });
   }
 
   end(): void {

@@ -5,7 +5,7 @@ import { messageOf } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Log } from "../log.js";
 import { attempt, type Outcome } from "./attempt.js";
-import { subjectOf } from "./call-context.js";
+import { type CallOwner, subjectOf } from "./call-context.js";
 import { type Claim, take } from "./claim.js";
 import type { JobProcess } from "./isolate/job-process.js";
 import { Pool } from "./isolate/pool.js";
@@ -23,7 +23,7 @@ import { UNWIND_MS } from "./unwinding.js";
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
 
-export class Dispatcher {
+export class Dispatcher implements CallOwner {
   /** Whether jobs were released or abandoned while their handlers were running. */
   hasLeftHandlers = false;
   /** Increases whenever a job ends, which may make other jobs ready. */
@@ -38,6 +38,7 @@ export class Dispatcher {
   readonly #held = new Map<string, { job: RunningJob; claim: Claim; isIsolated?: boolean }>();
   #onEnd = (): void => {};
   #isStopping = false;
+  #hasWarnedOfWaits = false;
 
   /** `onFailure` gets an error after which the worker cannot go on. */
   constructor(network: Network, settings: Settings, log: Log, onFailure: (error: unknown) => void) {
@@ -68,6 +69,18 @@ export class Dispatcher {
     // A gathered job would otherwise stay until its call begins.
     if (job.stopReason instanceof Cancelled) this.end(job, { ok: false, error: job.stopReason });
     else if (state === "unconfirmed") this.release(job);
+  }
+
+  /** Warns once if all slots wait for jobs that may need one of these slots. */
+  onLongWait(): void {
+    const { concurrency, fetch } = this.#settings;
+    if (this.#hasWarnedOfWaits || this.size < concurrency) return;
+    const calls = new Set([...this.#held.values()].flatMap(({ job }) => job.context ?? []));
+    const waiting = [...calls].filter(({ longWaits }) => [...longWaits].some(({ queue }) => fetch.queues.includes(queue)));
+    if (waiting.length < concurrency) return;
+    this.#hasWarnedOfWaits = true;
+    const problem = `all ${concurrency} slots await result() of jobs in this worker's own queues, as ${waiting[0].subject} does`;
+    this.#log("warn", `${problem}; those jobs start only if another worker has a free slot; use job.runAll, which frees the slot while it waits`);
   }
 
   /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
