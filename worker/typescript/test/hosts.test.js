@@ -110,6 +110,22 @@ describe("a worker in an application", () => {
     await logged(/all 2 slots await result\(\) .*job\.runAll/);
   });
 
+  it("runs beside a worker from another copy of the package while the application listens for rejections", async (t) => {
+    const { worker } = await application(t, `
+      const folder = new URL("cjs/", import.meta.resolve("windlass-queue"));
+      const [other, otherWorker] = [await import(folder + "index.js"), await import(folder + "worker.js")];
+      const otherJobs = new other.Windlass();
+      let changes = 0;
+      // An endless exchange of microtasks would block every timer.
+      process.on("newListener", (event) => event === "unhandledRejection" && ++changes > 100 && process.exit(1));
+      process.on("unhandledRejection", () => {});
+      await Promise.all([
+        work(jobs, [main.handle(() => {})], { untilEmpty: true }),
+        otherWorker.work(otherJobs, [otherJobs.define("other").handle(() => {})], { untilEmpty: true }),
+      ]);`);
+    assert.deepEqual([await worker.ended, worker.errors], [[0, null], []]);
+  });
+
   it("causes no warning about listeners together with ten others", async (t) => {
     const { worker } = await application(t, `
       const all = Array.from({ length: 11 }, () => work(jobs, [main.handle(() => {})], { untilEmpty: true }));

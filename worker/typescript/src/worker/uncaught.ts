@@ -3,6 +3,7 @@
 // A permanent listener for either event would also keep the process alive after errors that belong to no job. This file
 // therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
 
+import { callerFinders } from "../caller.js";
 import { isError } from "../errors.js";
 import { RunEnded } from "../outcomes.js";
 import { type CallContext, currentCall, socketBorrowers } from "./call-context.js";
@@ -11,6 +12,10 @@ import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
 
 /** In Bun, an unhandled rejection never reaches the monitor. */
 const IS_BUN = "bun" in process.versions;
+
+/** The listeners for rejections of all copies of this file. A bundler or a hot reload can load it more than once. */
+const ownListeners = ((globalThis as Record<symbol, unknown>)[Symbol.for("windlass-queue.rejections")] ??= new WeakSet()) as WeakSet<object>;
+ownListeners.add(onRejection);
 
 let watchers = 0;
 let isJobProcess = false;
@@ -73,8 +78,9 @@ function onFatalError(error: unknown, origin: string): void {
 }
 
 function onRejection(reason: unknown): void {
-  // If this is the only listener, it must not hide an error that belongs to no job.
-  if (!blame(reason, true) && IS_BUN && process.listenerCount("unhandledRejection") === 1) throw reason;
+  if (blame(reason, true) || !IS_BUN || isApplicationListening()) return;
+  // This listener must not hide an error that belongs to no job of any copy.
+  if (!callerFinders.some((find) => find())) throw reason;
 }
 
 function onListenerChange(event: string, listener: unknown): void {
@@ -83,8 +89,15 @@ function onListenerChange(event: string, listener: unknown): void {
 
 /** Rejections do not reach the monitor while the application listens for them, so this file listens for just as long. */
 function followApplication(): void {
-  process.off("unhandledRejection", onRejection);
-  if (watchers > 0 && (IS_BUN || process.listenerCount("unhandledRejection") > 0)) process.prependListener("unhandledRejection", onRejection);
+  const isNeeded = watchers > 0 && (IS_BUN || isApplicationListening());
+  // Each change calls this function in the other copies, so a needless one would start an endless exchange.
+  if (isNeeded === process.listeners("unhandledRejection").includes(onRejection)) return;
+  if (isNeeded) process.prependListener("unhandledRejection", onRejection);
+  else process.off("unhandledRejection", onRejection);
+}
+
+function isApplicationListening(): boolean {
+  return process.listeners("unhandledRejection").some((listener) => !ownListeners.has(listener));
 }
 
 /** Returns false if no handler has caused the error. */
