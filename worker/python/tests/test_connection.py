@@ -4,6 +4,7 @@ import asyncio
 import socket
 import threading
 import time
+from datetime import datetime, timezone
 
 import pytest
 import trustme
@@ -118,3 +119,21 @@ def test_tls_needs_the_authority_of_the_server(tmp_path, monkeypatch, request):
     job_type = jobs.job(echo)
     with running_worker(jobs):
         assert job_type.enqueue("secret").result(DEADLINE) == "secret"
+
+
+def test_node_with_an_expired_certificate_is_skipped(tmp_path, request):
+    authority, urls = trustme.CA(), []
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    expired = authority.issue_cert("127.0.0.1", not_after=datetime(2001, 1, 1, tzinfo=timezone.utc))
+    for n, certificate in enumerate([expired, authority.issue_cert("127.0.0.1")]):
+        certificate.cert_chain_pems[0].write_to_path(cert := tmp_path / f"cert-{n}.pem")
+        certificate.private_key_pem.write_to_path(key := tmp_path / f"key-{n}.pem")
+        server = ServerProcess("--tls-cert", cert, "--tls-key", key)
+        request.addfinalizer(server.kill)
+        urls.append(f"https://{server.address}")
+    with pytest.raises(WindlassError, match="has expired.*renew it"):
+        Windlass([urls[0], urls[0]], tls_ca=tmp_path / "ca.pem").job(echo).enqueue("x")
+    jobs = Windlass(urls, tls_ca=tmp_path / "ca.pem", timeout=DEADLINE)
+    handle = jobs.job(echo).enqueue("x")
+    with running_worker(jobs):
+        assert handle.result(DEADLINE) == "x"

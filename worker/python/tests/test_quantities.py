@@ -1,5 +1,6 @@
 """The parsers of the package."""
 
+import base64
 import itertools
 import json
 import random
@@ -10,8 +11,8 @@ import pytest
 
 from windlass_queue._handlers import topic_matches, topics_overlap
 from windlass_queue._http import Settings
+from windlass_queue._json import UNREADABLE_PAYLOAD, parse_response
 from windlass_queue._quantities import comma_separated, milliseconds, size_bytes, start_rate
-from windlass_queue._worker.deliveries import parse_fetched
 from windlass_queue._worker.options import WorkerOptions
 
 
@@ -82,7 +83,7 @@ def test_unreadable_payload_leaves_the_other_jobs_of_a_fetch_intact():
         bad = rng.randrange(3)
         jobs[bad]["payload"] = "BAD"
         data = json.dumps({"jobs": jobs}, separators=(",", ":")).replace('"BAD"', "9" * 5_000)
-        parsed = parse_fetched(data.encode())["jobs"]
-        assert "digits" in parsed[bad].pop("unreadable")
-        jobs[bad]["payload"] = None
+        parsed = parse_response(data.encode())["jobs"]
+        assert "digits" in parsed[bad].pop(UNREADABLE_PAYLOAD)
+        jobs[bad]["payload"] = {"content_type": "application/json", "base64": base64.b64encode(b"9" * 5_000).decode()}
         assert parsed == jobs

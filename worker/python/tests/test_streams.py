@@ -1,6 +1,7 @@
 """Streams are managed and read through a real server, and `publish_many` publishes all messages or none."""
 
 import asyncio
+import base64
 import contextlib
 import itertools
 import signal
@@ -433,14 +434,25 @@ def test_publish_many_reaches_subscribers_in_both_fixtures(runner):
     assert seen == [1, 2]
 
 
-def test_unparsable_payload_is_named_after_the_messages_before_it(server, jobs, orders, read):
+def test_payload_that_python_cannot_parse_is_delivered_in_base64(server, jobs, orders, read):
     publish(jobs, range(3))
     urllib.request.urlopen(f"{server.url}/api/v1/publish/orders.eu", b"9" * 5_000).close()
-    reader = read(orders, consumer="audit", start="first", follow=False)
-    assert [message.offset for message in itertools.islice(reader, 3)] == [0, 1, 2]
-    with pytest.raises(WindlassError, match="at offset 3 "):
-        next(reader)
-    assert orders.get().consumers[0].offset == 3
+    publish(jobs, [4])
+    *before, unparsable, after = read(orders, consumer="audit", start="first", follow=False)
+    assert numbers([*before, after]) == [0, 1, 2, 4]
+    assert base64.b64decode(unparsable.payload["base64"]) == b"9" * 5_000
+    assert orders.get().consumers[0].offset == 5
+
+
+def test_result_that_python_cannot_parse_fails_only_the_call_that_reads_it(server, jobs):
+    handle = jobs.job(kind="count")(lambda: None).enqueue()
+    [job] = server.request("POST", "/fetch", {"queues": ["default"]})["jobs"]
+    server.request(
+        "POST", f"/jobs/{handle.id}/ack", b'{"lease":"%b","result":%b}' % (job["lease"].encode(), b"9" * 5_000)
+    )
+    with pytest.raises(WindlassError, match="succeeded, but its result cannot be read.*digits"):
+        handle.result(DEADLINE)
+    assert handle.status().state == "succeeded"
 
 
 def test_chosen_uuid7_is_recognised_in_another_batch(jobs, orders):

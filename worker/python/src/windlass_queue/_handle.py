@@ -18,6 +18,7 @@ from ._backend import Backend
 from ._errors import JobFailed, ResultGone, WindlassError
 from ._hints import CeleryHints
 from ._http import in_thread, is_transient
+from ._json import UNREADABLE_RESULT
 from ._options import Changes, OutgoingJob, refuse_tx, refuse_unknown
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result, warn_if_blocking_worker
@@ -324,6 +325,10 @@ class Handle(CeleryHints, Generic[R_co]):
             raise _gone(f"job {self.id} succeeded, but the server no longer has its result")
         if job["result"] is None and reason.startswith(RESULT_NOT_KEPT):
             raise ResultGone(f"job {self.id} succeeded, but {reason}", "result_gone")
+        if cause := job.get(UNREADABLE_RESULT):
+            raise WindlassError(
+                f"job {self.id} succeeded, but its result cannot be read: {cause}", "malformed_response"
+            )
         return self._decode(job["result"])
 
 

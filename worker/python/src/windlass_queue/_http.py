@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from ._errors import QueueFull, StoreFull, Unreachable, WindlassError, in_doubt
+from ._json import parse_response
 from ._node import ConnectError, Node, encode_headers
 from ._options import encode_json, without_none
 from ._quantities import comma_separated
@@ -51,6 +52,13 @@ _DOWNLOAD_STALL_MAX = 300
 PROXY_REFUSAL_TIME = 60.0
 #: A segment of a path with a character that has a meaning once a proxy has decoded it: one of `/\%?#;`, or a leading `+`.
 _FRAGILE_SEGMENT = re.compile(r"(?<=/)(?:%2B|[^/]*%(?:2F|5C|25|3F|23|3B))[^/]*", re.IGNORECASE)
+_AUTHORITY_ADVICE = "for a private certificate authority, name its file in WINDLASS_TLS_CA"
+#: The advice for other causes, by OpenSSL's code: not yet valid, expired, and another host name or IP address.
+_CERTIFICATE_ADVICE = {
+    9: "check the clock of this machine",
+    10: "renew it, or check the clock of this machine",
+    **dict.fromkeys((62, 64), "use a name or address that the certificate lists"),
+}
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -275,7 +283,7 @@ class Connection:
         """Sends a request once and returns the parsed response."""
         data = self.send_raw(method, path, body, timeout, headers)
         try:
-            response = json.loads(data) if data else None
+            response = parse_response(data) if data else None
         except (ValueError, RecursionError) as error:
             raise malformed(f"the response to {method} {path} cannot be read ({error})") from None
         if (key := expected_key(method, path)) and not (isinstance(response, dict) and key in response):
@@ -337,12 +345,17 @@ class Connection:
         self, lines: str, method: str, path: str, body: bytes | None, timeout: float
     ) -> tuple[Node, socket.socket, Response]:
         self._check_process()
-        node = self._nodes[self._node]
         connect = min(timeout, _FAILOVER_TIMEOUT if len(self._nodes) > 1 else max(self.settings.timeout, _TIMEOUT_MIN))
-        try:
-            connection, response = node.open(method, path, lines, body, timeout, connect)
-        except OSError as cause:
-            raise self._after_error(node, _connection_error(node.url, cause)) from None
+        first = self._node
+        for tries, node in enumerate(self._nodes[first:] + self._nodes[:first], 1):
+            try:
+                connection, response = node.open(method, path, lines, body, timeout, connect)
+                break
+            except OSError as cause:
+                error = self._after_error(node, _connection_error(node.url, cause))
+                # Nothing was sent to a node with a bad certificate, and the error is permanent only if all have one.
+                if error.code != "tls" or tries == len(self._nodes):
+                    raise error from None
         if response.status >= 300:
             raise self._after_error(node, _response_error(node.url, response, self._read(node, connection, response)))
         return node, connection, response
@@ -356,8 +369,8 @@ class Connection:
             node.release(connection, response)
 
     def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
-        """If the node is unreachable, the next request goes to the next node."""
-        if isinstance(error, Unreachable):
+        """If the node is unreachable or not trusted, the next request goes to the next node."""
+        if isinstance(error, Unreachable) or error.code == "tls":
             if node is self._nodes[self._node]:
                 self._node = (self._node + 1) % len(self._nodes)
         elif not is_transient(error):
@@ -375,7 +388,7 @@ def _download_parts(response: Response) -> Iterator[bytes]:
 
 def _connection_error(url: str, error: OSError) -> WindlassError:
     if isinstance(cause := error.__cause__, ssl.SSLCertVerificationError):
-        advice = "for a private certificate authority, name its file in WINDLASS_TLS_CA"
+        advice = _CERTIFICATE_ADVICE.get(cause.verify_code, _AUTHORITY_ADVICE)
         return WindlassError(f"the certificate of {url} is not trusted ({cause.verify_message}); {advice}", "tls")
     failure = Unreachable(f"cannot reach the server at {url}: {str(error) or type(error).__name__}", "unreachable")
     failure._is_unsent = isinstance(error, ConnectError)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import logging
-import re
 import threading
 import time
 import urllib.parse
@@ -47,7 +46,7 @@ class StreamMessage:
     kind: str
     """The topic, unless the publisher chose another kind."""
     payload: Any
-    """Plain JSON values. As in a job, other content is `{"content_type": ..., "base64": ...}`."""
+    """Plain JSON values. Other content, and JSON that Python cannot parse, is `{"content_type": ..., "base64": ...}`."""
     headers: dict[str, str]
     """The headers that it was published with."""
 
@@ -92,7 +91,6 @@ class Reader:
         self._incarnation: dict[str, int] = {}
         self._has_page = False
         self._failures = 0
-        self._page_messages = _PAGE_MESSAGES
 
     def read(self) -> Generator[StreamMessage, None, None]:
         try:
@@ -172,21 +170,12 @@ class Reader:
         parameters = {
             **self._selection,
             **self._origin(),
-            "limit": self._page_messages,
+            "limit": _PAGE_MESSAGES,
             "wait_ms": int(wait * 1000) + 1 if wait else 0,
             "skip_deleted": "false" if self._consumer is None else "true",
         }
         path = f"/streams/{segment(self._stream)}/messages?{urllib.parse.urlencode(parameters, doseq=True)}"
-        try:
-            page = self._request("GET", path, wait=wait)
-        except WindlassError as error:
-            if error.code != "malformed_response":
-                raise
-            # Python refuses some valid JSON. Smaller pages deliver the messages before the one that has it.
-            if self._page_messages == 1:
-                raise self._unreadable(path, error) from None
-            self._page_messages //= 2
-            return
+        page = self._request("GET", path, wait=wait)
         if not self._has_page and "incarnation" in page:
             self._incarnation = {"incarnation": page["incarnation"]}
         self._has_page = True
@@ -204,14 +193,6 @@ class Reader:
             return {"from": self._position, **self._incarnation}
         # The server looks up the position, because the stream may have been created again since it was returned.
         return {"from": self._start} | ({} if self._consumer is None else {"consumer": self._consumer.name})
-
-    def _unreadable(self, path: str, error: WindlassError) -> WindlassError:
-        """Names the offset of the only message in the page at `path`."""
-        found = re.match(rb'{"messages":\[{"offset":(\d+)', self._server.send_raw("GET", path, None, _WAIT))
-        if found is None:
-            return error
-        detail = f"Python cannot parse the payload at offset {int(found[1])} of the stream {self._stream}"
-        return WindlassError(f"{detail}; start or seek after that offset", error.code, 200)
 
     def _store(self, request: Callable[[str, str, Any], object]) -> None:
         if self._consumer is not None and self._has_progress():

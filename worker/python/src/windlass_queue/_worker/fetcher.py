@@ -15,13 +15,13 @@ from .._errors import Unreachable, WindlassError
 from .._flows import ServerFlows
 from .._handlers import Handler, Registry, runs_alone
 from .._http import is_from_proxy, malformed
+from .._json import UNREADABLE_PAYLOAD, parse_response
 from .._options import encode_json
 from .._outcome import RELEASED, Outcome, failure
 from .._sentry import capture
 from .allowance import Allowance
 from .calls import Call, Calls
 from .connection import WorkerConnection
-from .deliveries import parse_fetched
 from .leases import TICK, LeasedJob, Leases
 from .options import WorkerOptions
 from .reporter import Reporter
@@ -194,7 +194,7 @@ class Fetcher:
 
     def _read(self, response: bytes) -> list[LeasedJob]:
         try:
-            fetched = parse_fetched(response)
+            fetched = parse_response(response)
             jobs = [
                 LeasedJob(it, self.namespace, self._flows, self._start_by(it), self.status) for it in fetched["jobs"]
             ]
@@ -239,7 +239,7 @@ class Fetcher:
             log.warning("the queue %s has no handler for the kind %s; job %s waits", job.queue, job.kind, job.id)
             self.reporter.submit(job, _NO_HANDLER)
             return None
-        if cause := job._delivery.get("unreadable"):
+        if cause := job._delivery.get(UNREADABLE_PAYLOAD):
             outcome = failure([job], ValueError(f"the payload cannot be read: {cause}"))
             capture(job, outcome)
             self.reporter.submit(job, outcome)
