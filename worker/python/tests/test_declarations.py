@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Windlass, WindlassError, current_job
+from windlass_queue import Throttle, Windlass, WindlassError, current_job
 
 APP = """
 from windlass_queue import Windlass
@@ -188,3 +188,15 @@ def test_zone_of_a_schedule_may_be_a_zoneinfo(jobs, server):
     report = jobs.job(kind="report")(lambda: None)
     jobs.put_schedule("morning", report.job(), cron="0 8 * * *", zone=ZoneInfo("Europe/Berlin"))
     assert server.request("GET", "/schedules/morning")["zone"] == "Europe/Berlin"
+
+
+def test_apply_does_not_store_an_unchanged_limit_of_a_group_which_would_end_its_throttle(proxy):
+    for rate in ("5/min", "5/min", "6/min"):
+        jobs = Windlass(proxy.url)
+        jobs.limit("api", group="acme", rate=rate)
+        assert jobs.apply() == ["the limit of the group acme in api"]
+    assert [body["rate"]["starts"] for body in proxy.bodies("/queues/api/groups") if body] == [5, 6]
+
+
+def test_throttle_without_a_delay_lasts_a_second():
+    assert [Throttle(delay).delay_ms for delay in (0, -5, "10ms")] == [1_000, 1_000, 10]

@@ -16,6 +16,7 @@ from ._options import OutgoingJob, refuse_unknown, without_none
 from ._origin import Origin
 from ._quantities import Duration, milliseconds, size_bytes, start_rate, timestamp_ms
 from ._rules import check_range, queue_name
+from ._worker.stored_settings import StoredSettings
 from ._workflow import Workflow
 
 #: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
@@ -183,12 +184,13 @@ class Declarations:
 
     def store(self, server: Connection, *, is_first: bool) -> list[str]:
         """Stores the declarations and returns their descriptions."""
-        stored = []
+        stored, settings = [], StoredSettings(server, log.warning)
         if is_first:
             self.warn_about_foreign_schedules(server)
         for description, (path, body) in self.listed(is_first):
             try:
-                server.request("PUT", path, body)
+                if not settings.has_group_limit(path, body):
+                    server.request("PUT", path, body)
                 stored.append(description)
             except WindlassError as error:
                 if is_transient(error):

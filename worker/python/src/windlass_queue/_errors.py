@@ -170,5 +170,10 @@ class Throttle(Snooze):
     """Like `Snooze`, but the job's whole group starts no jobs for that time, as in `raise Throttle(30)`.
 
     Use it when a service rate-limits a customer. A throttle lasts at most a day, and a job without a group is only
-    snoozed.
+    snoozed. A delay of zero or less counts as one second, because the service would be called again without a pause.
     """
+
+    def __init__(self, delay: Duration) -> None:
+        """`delay` is the time for which the group starts no jobs. A number is in seconds."""
+        super().__init__(delay)
+        self.delay_ms = self.delay_ms or 1_000

@@ -50,6 +50,14 @@ class StoredSettings:
         # Storing the limits of a group ends its throttle.
         return None if resource == "groups" and _members(stored) == _members(body) else body
 
+    def has_group_limit(self, path: str, body: dict[str, Any]) -> bool:
+        """Whether this is the limit of a group that is stored already. Storing it again would end a throttle."""
+        queue, _, resource = path.rpartition("/")
+        if not queue.startswith("/queues/") or resource != "groups":
+            return False
+        stored = (self._listed(queue, resource) or {}).get(_name_in(resource, body))
+        return stored is not None and _members(stored) == _members(body)
+
     def describe_removal(self, description: str, path: str, body: dict[str, Any]) -> str | None:
         """Returns a warning if storing the body removes a member of a limit, which an operator may have set."""
         queue, _, resource = path.rpartition("/")
