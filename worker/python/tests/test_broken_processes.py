@@ -1,14 +1,18 @@
 """A worker that can no longer do its work neither charges jobs for that nor repeats them."""
 
 import os
+import shutil
 import signal
+import subprocess
+import sys
 import threading
+from pathlib import Path
 
 import pytest
-from apps import fragile
-from support import DEADLINE, is_running, running_worker, until
+from apps import fragile, sample
+from support import DEADLINE, is_running, running_worker, started, until
 
-from windlass_queue import Windlass
+from windlass_queue import JobFailed, Windlass
 
 APP = "apps.fragile:jobs"
 
@@ -75,3 +79,47 @@ def test_job_is_not_repeated_while_only_fetches_reach_the_server(server, proxy):
         resume.enqueue()
         assert resumed.wait(DEADLINE)
     assert runs == [1]
+
+
+@uses_the_server
+@pytest.mark.parametrize("flags", [[], ["--isolate"]])
+def test_timeout_records_where_the_handler_was(server, start_worker, flags):
+    start_worker(server, APP, *flags)
+    for job_type, function in [(fragile.hang, "wait_for_analyser"), (fragile.hang_in_coroutine, "ask_clinic")]:
+        with pytest.raises(JobFailed, match="timeout"):
+            (handle := job_type.enqueue()).result(DEADLINE)
+        assert f"in {function}" in server.history(handle)[0][1].partition("--- log ---")[2]
+
+
+@uses_the_server
+def test_crash_logs_where_the_handler_was(server, start_worker, trace):
+    worker = start_worker(server, "apps.sample:jobs", "--isolate")
+    with pytest.raises(JobFailed, match="signal 11"):
+        sample.crash.using(max_attempts=1).enqueue(trace).result(DEADLINE)
+    assert " in crash\n" in worker.log()
+
+
+@uses_the_server
+@pytest.mark.parametrize("flags", [[], ["--isolate"]])
+def test_hangup_of_all_processes_lets_jobs_finish(server, start_worker, trace, gate, flags):
+    previous = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # The tests may run under `nohup`.
+    worker = start_worker(server, "apps.sample:jobs", *flags)
+    signal.signal(signal.SIGHUP, previous)
+    handle = sample.wait_for.using(max_attempts=1).enqueue(gate, trace)
+    for pid in (*started(trace), worker.process.pid):
+        os.kill(pid, signal.SIGHUP)
+    until(lambda: "stopping; running jobs have" in worker.log())
+    gate.touch()
+    assert (worker.wait(), handle.status().state) == (0, "succeeded")
+
+
+@uses_the_server
+def test_supervisor_reaps_orphans_as_process_1(server, request):
+    unshare = ["unshare", "--map-root-user", "--pid", "--fork", "--mount-proc", "--kill-child"]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("this user cannot create a PID namespace")
+    command = [*unshare, Path(sys.executable).with_name("windlass-worker"), APP]
+    worker = subprocess.Popen(command, cwd=Path(__file__).parent, env=os.environ | {"WINDLASS_URL": server.url})
+    request.addfinalizer(lambda: (worker.kill(), worker.wait()))
+    orphan = fragile.leave_orphan.enqueue().result(DEADLINE)
+    until(lambda: not fragile.exists.enqueue(orphan).result(DEADLINE))

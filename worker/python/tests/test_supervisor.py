@@ -128,7 +128,8 @@ def test_child_with_a_stuck_thread_finishes_its_other_jobs_and_is_replaced(serve
     assert sample.pid.enqueue().result(DEADLINE) != child
     error = "the job ran longer than its timeout of 2000 ms; its handler had not stopped 1 s later and was abandoned"
     error += "\nIt may still be running; with isolate=True or --isolate, the job has a process to itself."
-    assert (stuck.status().state, server.history(stuck)) == ("dead", [("failed", error)])
+    [(outcome, text)] = server.history(stuck)
+    assert (stuck.status().state, outcome, text.partition("\n--- log ---")[0]) == ("dead", "failed", error)
 
 
 def test_child_that_holds_the_gil_after_a_timeout_is_killed(server, start_worker, trace, gate):

@@ -313,9 +313,12 @@ def test_lost_lease_stops_the_handler_and_its_outcome_does_not_count(jobs, proxy
             return 1
         return 2
 
-    proxy.fault = lambda path, body: (502, {}) if path == "/heartbeat" and len(runs) < 2 else None
+    proxy.fault = lambda path, body: (502, {}) if path == "/heartbeat" else None
     with running_worker(jobs, lease=1):
-        assert work.enqueue().result(DEADLINE) == 2
+        handle = work.enqueue()
+        until(lambda: runs and (len(runs) > 1 or handle.status().state == "ready"))
+        proxy.fault = lambda *_: None
+        assert handle.result(DEADLINE) == 2
         until(lambda: "lost its lease" in caplog.text)
 
 

@@ -4,9 +4,10 @@ import asyncio
 import contextlib
 import os
 import resource
+import subprocess
 from pathlib import Path
 
-from windlass_queue import Windlass
+from windlass_queue import Windlass, current_job
 
 state = {}
 leaked = []
@@ -47,3 +48,31 @@ def leak_files() -> int:
         for _ in range(64):
             leaked.append(Path(os.devnull).open())  # noqa: SIM115
     return os.getpid()
+
+
+def wait_for_analyser() -> None:
+    current_job().stop.wait()
+
+
+async def ask_clinic() -> None:
+    await asyncio.sleep(600)
+
+
+@jobs.job(max_attempts=1, timeout="1s")
+def hang() -> None:
+    wait_for_analyser()
+
+
+@jobs.job(max_attempts=1, timeout="1s")
+async def hang_in_coroutine() -> None:
+    await ask_clinic()
+
+
+@jobs.job
+def leave_orphan() -> int:
+    return int(subprocess.check_output("sleep 0.1 & echo $!", shell=True))
+
+
+@jobs.job
+def exists(pid: int) -> bool:
+    return os.path.exists(f"/proc/{pid}")

@@ -25,6 +25,7 @@ from .leases import LeasedJob, Leases
 from .leftovers import LEFTOVER_POLL, Leftovers
 from .options import WorkerOptions
 from .reporter import Reporter
+from .stacks import log_stack
 from .stalls import Stalls
 from .subprocesses import kill_trees
 
@@ -332,6 +333,9 @@ class Calls:
                 return
             if not call.has_started:
                 self._end(job, RELEASED)
+            # The stack is read first, because the handler may react to the event at once.
+            if call.has_started and not call.is_isolated and not job._stop.is_set():
+                log_stack(job, call.task, job.thread)
             job._stop.set()
             if not call.has_started or call.stopped_at is not None or not all(it._stop.is_set() for it in call.jobs):
                 return

@@ -32,6 +32,7 @@ from .branches import cancel_branches
 from .connection import WorkerConnection
 from .guard import die_with
 from .process import Plan, load_application, on_stop_signals, run_loop
+from .stacks import log_stack
 from .subprocesses import ISOLATED_MARK_VARIABLE
 from .worker import open_lifespan
 
@@ -233,6 +234,8 @@ class _Process:
             job._is_worker_stopping = orders.is_worker_stopping
             # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
             if should_stop and not job._expects_lost_lease():
+                if not job._stop.is_set():
+                    log_stack(job, call.task, threading.main_thread().native_id)
                 job._stop.set()
         if all(job._stop.is_set() for job in call.jobs) and not call.is_stopped:
             call.is_stopped = True

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import faulthandler
 import functools
 import io
 import multiprocessing
@@ -78,6 +79,9 @@ def load_application(plan: Plan) -> list[Windlass]:
     # A spawned process has `spawn` as its default, but handlers expect that of the platform.
     multiprocessing.set_start_method(None, force=True)
     tolerate_unwritable_output()
+    # A crash in native code then logs the Python stack. It precedes the import, so that a JVM can replace the handler.
+    with contextlib.suppress(OSError):
+        faulthandler.enable(2)
     observe_drivers()
     try:
         apps = load(plan.targets)
@@ -90,16 +94,24 @@ def load_application(plan: Plan) -> list[Windlass]:
     return apps
 
 
+def stop_signals() -> tuple[signal.Signals, ...]:
+    """Includes SIGHUP, unless `nohup` ignores it or the application handles it."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        return (*STOP_SIGNALS, signal.SIGHUP)
+    return STOP_SIGNALS
+
+
 def on_stop_signals(function: Callable[[], None]) -> None:
-    for number in STOP_SIGNALS:
+    numbers = stop_signals()
+    for number in numbers:
         signal.signal(number, lambda *_: function())
     if hasattr(os, "register_at_fork"):
         # A process that a handler forks must still end when it is terminated.
-        os.register_at_fork(after_in_child=_reset_signals)
+        os.register_at_fork(after_in_child=functools.partial(_reset_signals, numbers))
 
 
-def _reset_signals() -> None:
-    for number in STOP_SIGNALS:
+def _reset_signals(numbers: Sequence[signal.Signals] = STOP_SIGNALS) -> None:
+    for number in numbers:
         signal.signal(number, signal.SIG_DFL)
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import logging
 import math
 import multiprocessing.connection
 import multiprocessing.resource_tracker
+import os
 import signal
 import sys
 import threading
@@ -17,7 +19,7 @@ from .child_handle import ChildHandle
 from .endings import WORKER_STOPPED, describe_exit
 from .leases import TICK
 from .options import STOP_GRACE
-from .process import STOP_SIGNALS, Plan
+from .process import Plan, stop_signals
 from .worker import REPORT_GRACE
 
 #: Signals within this many seconds count as one, because tools that forward a signal can cause it to arrive twice.
@@ -57,7 +59,7 @@ class Supervisor:
 
     def run(self) -> int:
         """Returns the exit status of the command."""
-        previous = {it: signal.signal(it, lambda *_: self._signals.append(time.monotonic())) for it in STOP_SIGNALS}
+        previous = {it: signal.signal(it, lambda *_: self._signals.append(time.monotonic())) for it in stop_signals()}
         if sys.platform != "win32":
             # The first spawn would start this helper with the child's mark, and it would be killed with that child.
             multiprocessing.resource_tracker.ensure_running()
@@ -74,6 +76,7 @@ class Supervisor:
                     self._stop(self._plan.options.stop_timeout)
                 for child in list(self._children):
                     self._watch(child)
+                self._reap_orphans()
             for thread in self._clean_ups:
                 thread.join()
         finally:
@@ -148,6 +151,17 @@ class Supervisor:
         elif child.is_stuck():
             cause = "the job's process was killed because a job in it did not stop (isolate that job to prevent this)"
             child.kill("does not respond, although its job was cancelled or has timed out", cause)
+
+    def _reap_orphans(self) -> None:
+        """As process 1 of a container, the supervisor inherits the processes that handlers have left behind."""
+        if sys.platform == "linux" and os.getpid() == 1:
+            # `multiprocessing` must collect the status of its own processes.
+            own = {child.pid for child in self._children}
+            with contextlib.suppress(ChildProcessError):
+                while (
+                    ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+                ) and ended.si_pid not in own:
+                    os.waitpid(ended.si_pid, 0)
 
     def _on_exit(self, child: ChildHandle, code: int) -> None:
         self._is_starting = False

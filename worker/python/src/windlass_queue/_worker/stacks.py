@@ -1,0 +1,52 @@
+"""Records where a handler is when its timeout passes."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import traceback
+from types import FrameType
+from typing import Any
+
+from .._attempt_log import log_entry, safe_text
+from .._job import Job
+
+_FRAMES_MAX = 12
+
+
+def log_stack(job: Job, task: asyncio.Task[Any] | None, native_thread: int | None) -> None:
+    """Adds the stack of the task, or else of the thread, to the log of the job if it has timed out.
+
+    Failures are grouped by their error without the log, so timeouts in different places remain one failure.
+    """
+    if not job._has_timed_out():
+        return
+    frames = _frames_of_task(task) if task is not None else []
+    frames = frames or _frames_of_thread(native_thread)
+    # The frames of this package lead to the handler, and those before them belong to the thread or the loop.
+    start = max((n + 1 for n, frame in enumerate(frames) if _is_caller(frame)), default=len(frames))
+    if shown := [(frame, frame.f_lineno) for frame in frames[start:][-_FRAMES_MAX:]]:
+        stack = "".join(traceback.StackSummary.extract(iter(shown)).format())
+        job._log.add(log_entry("WARN", safe_text(f"at the timeout, the handler was here:\n{stack}")))
+
+
+def _is_caller(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") == "windlass_queue._execute"
+
+
+def _frames_of_task(task: asyncio.Task[Any]) -> list[FrameType]:
+    """Returns no frames if the task is running, as when it blocks the event loop."""
+    frames, awaited = [], task.get_coro()
+    if getattr(awaited, "cr_running", False):
+        return []
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        frames.append(frame)
+        awaited = getattr(awaited, "cr_await", None)
+    return frames
+
+
+def _frames_of_thread(native_id: int | None) -> list[FrameType]:
+    ident = next((thread.ident for thread in threading.enumerate() if thread.native_id == native_id), None)
+    frame = sys._current_frames().get(ident or 0)
+    return [] if frame is None else [it for it, _ in traceback.walk_stack(frame)][::-1]
