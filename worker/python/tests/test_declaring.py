@@ -1,8 +1,9 @@
 """Mistakes in a declaration or a call are refused before any request, with their cause."""
 
+import functools
 import math
 import pickle
-from datetime import datetime
+from datetime import datetime, timezone
 
 import pydantic
 import pytest
@@ -121,3 +122,23 @@ def test_job_type_is_pickled_by_name(app, monkeypatch):
     with pytest.raises(pickle.PicklingError):  # The options would be lost.
         pickle.dumps(send.using(queue="other"))
     assert send.queue == "default"
+
+
+def test_wrapper_may_supply_arguments_or_take_them_only_by_position(app, windlass_fake):
+    def invoice(session, sample: int, day: datetime) -> str:
+        return f"{session} {sample} {day.year}"
+
+    @functools.wraps(invoice)
+    def with_session(sample, day):
+        return invoice("session", sample, day)
+
+    @functools.wraps(with_session)
+    def by_position(*args):
+        return with_session(*args)
+
+    types = [app.job(kind=kind)(function) for kind, function in {"a": with_session, "b": by_position}.items()]
+    handles = [job_type.enqueue(7, datetime(2027, 1, 1, tzinfo=timezone.utc)) for job_type in types]
+    windlass_fake.run_all(app)
+    assert [handle.result() for handle in handles] == ["session 7 2027"] * 2
+    with pytest.raises(TypeError, match="missing.*if a decorator supplies it"):
+        app.job(functools.wraps(invoice)(lambda *args, **kwargs: None)).enqueue(7, datetime.now(timezone.utc))

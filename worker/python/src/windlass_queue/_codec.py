@@ -11,7 +11,7 @@ import re
 import sys
 import types
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import PurePath
 from typing import Any
@@ -194,11 +194,34 @@ def _mentions(schema: Any, *types: str) -> bool:
     return isinstance(schema, (list, tuple)) and any(_mentions(it, *types) for it in schema)
 
 
-def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+def signature_of(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Like `inspect.signature`, but accepts annotations with names that are not defined yet."""
     if sys.version_info >= (3, 14):
-        return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
-    return inspect.signature(function)
+        return inspect.signature(
+            function, follow_wrapped=follow_wrapped, annotation_format=annotationlib.Format.FORWARDREF
+        )
+    return inspect.signature(function, follow_wrapped=follow_wrapped)
+
+
+def _signature_for_callers(function: Callable[..., Any]) -> inspect.Signature:
+    """Returns the signature of the decorated function, unless a wrapper supplies some of its arguments."""
+    signature = signature_of(function)
+    for own in _wrapper_signatures(function):
+        is_variadic = any(it.kind in (it.VAR_POSITIONAL, it.VAR_KEYWORD) for it in own.parameters.values())
+        if not is_variadic and not signature.parameters.keys() <= own.parameters.keys():
+            return own
+    return signature
+
+
+def _wrapper_signatures(function: Any) -> Iterator[inspect.Signature]:
+    """Yields the signatures of the `functools.wraps` wrappers, the outermost first."""
+    while inspect.isfunction(function) and hasattr(function, "__wrapped__") and not hasattr(function, "__signature__"):
+        yield signature_of(function, follow_wrapped=False)
+        function = function.__wrapped__
+
+
+def _takes_only_positions(signature: inspect.Signature) -> bool:
+    return [it.kind for it in signature.parameters.values()] == [inspect.Parameter.VAR_POSITIONAL]
 
 
 class Signature:
@@ -210,7 +233,9 @@ class Signature:
     def __init__(self, function: Callable[..., Any], strict: bool = False) -> None:
         self._function, self._strict = function, strict
         self._name = getattr(function, "__name__", type(function).__name__)
-        self._signature = signature_of(function)
+        self._signature = _signature_for_callers(function)
+        #: Arguments are passed by name, unless a wrapper such as `def wrapper(*args)` would refuse that.
+        self._passes_by_position = any(map(_takes_only_positions, _wrapper_signatures(function)))
         self.parameters = self._signature.parameters
         self._positional = [name for name, it in self.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD]
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -287,7 +312,9 @@ class Signature:
         try:
             return {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         except TypeError as error:
-            raise TypeError(f"invalid arguments of {self._name}: {error}") from None
+            is_wrapped = hasattr(self._function, "__wrapped__") and str(error).startswith("missing")
+            advice = "; if a decorator supplies it, call the decorated function from a job that lacks this parameter"
+            raise TypeError(f"invalid arguments of {self._name}: {error}{advice if is_wrapped else ''}") from None
 
     def _encode(self, codec: Codec, value: Any) -> Any:
         try:
@@ -314,7 +341,11 @@ class Signature:
         if isinstance(payload, dict) and (unknown := payload.keys() - self.parameters.keys()):
             self._report_unknown(sorted(unknown))
         # A job that was enqueued without a payload, for example on the command line, has no arguments.
-        return (), self.payload.decode({} if payload is None else payload)
+        arguments = self.payload.decode({} if payload is None else payload)
+        if not self._passes_by_position:
+            return (), arguments
+        bound = self._signature.bind(**arguments)
+        return bound.args, bound.kwargs
 
     def _report_unknown(self, keys: list[str]) -> None:
         """The usual cause is a renamed parameter, which would silently get its default."""
