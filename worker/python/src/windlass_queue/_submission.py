@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any
 
+from . import _transaction
 from ._backend import Backend, Prepared, Receipt, Server
 from ._errors import QueueFull, StoreFull, WindlassError
 from ._handle import Handle, Published, PublishedMany
@@ -21,7 +22,7 @@ from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue
 from ._running import running
 from ._spread import Spread
 from ._tracing import current_spans
-from ._transaction import CustomTransaction, resolve
+from ._transaction import CallersTransaction, CustomTransaction, resolve
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
 #: The outcome is a `Handle`, `Published`, `WorkflowHandle` or exception. A hook need not name those that never occur.
@@ -51,6 +52,7 @@ class Submission:
     ) -> None:
         self._origin, self._strict = origin, strict
         self._backend, self._before, self._after, self._tx = backend, before, after, tx
+        self._callers: CallersTransaction | None = None
         self._results: list[Any] = []
         #: The values of `tx` that the jobs have had so far, by their ids.
         self._transactions: dict[int, object] = {}
@@ -70,8 +72,13 @@ class Submission:
 
     async def asend(self, jobs: Iterable[OutgoingJob[Any]]) -> list[Any]:
         try:
+            if self._tx is None and _transaction.find_callers is not None:
+                self._callers = await _transaction.find_callers()
             for batch in self._batches(jobs):
-                await self._asend_batch(batch)
+                if self._callers is not None and batch[0].job.tx is self._callers.tx:
+                    await self._callers.run(partial(self._send_batch, batch))
+                else:
+                    await self._asend_batch(batch)
         except BaseException as error:
             self._fail(error)
             if isinstance(error, Exception):
@@ -174,7 +181,7 @@ class Submission:
             call_hook(hook, job)
         drop_forwarded_unique(job)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
-        job.tx = resolve(job.tx)
+        job.tx = self._callers.tx if job.tx is None and self._callers is not None else resolve(job.tx)
         self._transactions[id(job.tx)] = job.tx  # A hook may have set it.
         if job.topic is None:
             job.queue = queue_name(job.queue)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -108,6 +108,18 @@ def watching_writes() -> Iterator[_writes.Writes]:
     with _writes.watching(_writes.current.get()) as writes, _sqlalchemy_blocks.watching_objects() as has_unflushed:
         writes.has_unflushed = has_unflushed
         yield writes
+
+
+class CallersTransaction(NamedTuple):
+    """The open transaction of the thread that waits for a coroutine, as with asgiref's `async_to_sync`."""
+
+    tx: object
+    #: Calls a function in that thread, which alone may use the transaction.
+    run: Callable[[Callable[[], None]], Awaitable[None]]
+
+
+#: Django's application sets it, together with `find_current`.
+find_callers: Callable[[], Awaitable[CallersTransaction | None]] | None = None
 
 
 def resolve(tx: object) -> object:

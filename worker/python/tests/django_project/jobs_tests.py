@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import os
 import re
 import subprocess
@@ -9,8 +10,10 @@ import sys
 from importlib import import_module
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.contrib.auth.models import Group
 from django.core import checks
+from django.core.cache import caches
 from django.core.management import CommandError, call_command
 from django.db import connection, connections, transaction
 from shop import tasks
@@ -21,6 +24,7 @@ from support import DEADLINE, ServerProcess, until
 from windlass_queue import JobFailed, QueueFull, Unique, Windlass, WindlassError, current_job
 from windlass_queue.django._checks import check_outbox
 from windlass_queue.django._outbox import watching_outboxes
+from windlass_queue.django._worker import _Connections
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -357,3 +361,24 @@ def test_job_can_be_cancelled_right_after_its_commit(outbox):
             handle = echo.using(delay="1d").enqueue("reminder")
         handle.cancel()
         assert handle.status().state == "cancelled"
+
+
+def test_async_to_sync_follows_the_transaction_of_its_caller(outbox, server):
+    with transaction.atomic():
+        rolled_back = async_to_sync(echo.aenqueue)("rolled back")
+        at_once = async_to_sync(echo.using(tx=False).aenqueue)("at once")
+        transaction.set_rollback(True)
+    with transaction.atomic():
+        committed = async_to_sync(echo.aenqueue)("committed")
+        assert not exists(committed)
+    until(lambda: exists(committed))
+    assert exists(at_once) and not exists(rolled_back)
+    assert exists(async_to_sync(echo.aenqueue)("outside"))
+
+
+def test_jobs_of_one_thread_share_their_caches():
+    def job():
+        with _Connections():
+            return caches["default"]
+
+    assert contextvars.Context().run(job) is contextvars.Context().run(job)

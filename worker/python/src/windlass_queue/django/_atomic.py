@@ -6,12 +6,13 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from asgiref.sync import AsyncToSync, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.transaction import TransactionManagementError
+from django.db.transaction import Atomic, TransactionManagementError
 
 from .._backend import redirected
-from .._transaction import CustomTransaction
+from .._transaction import CallersTransaction, CustomTransaction
 from ._settings import Entry, entries
 
 
@@ -121,3 +122,18 @@ def transaction_for_jobs() -> object:
         if not _open_transactions():
             return None
     return current_transaction(next(iter(entries()), None))
+
+
+async def transaction_of_caller() -> CallersTransaction | None:
+    """Returns the transaction of the thread that runs this coroutine through `async_to_sync`, if it has one."""
+    if getattr(AsyncToSync.executors, "current", None) is None:
+        return None
+    try:
+        tx = await sync_to_async(_transaction_of_block)()
+    except RuntimeError:
+        return None  # That thread has stopped waiting, or is the one that runs this event loop.
+    return None if tx is None else CallersTransaction(tx, lambda function: sync_to_async(function)())
+
+
+def _transaction_of_block() -> object:
+    return transaction_for_jobs() if any(isinstance(it, Atomic) for it in open_blocks()) else None

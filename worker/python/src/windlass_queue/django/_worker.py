@@ -8,12 +8,15 @@ import multiprocessing
 import os
 import runpy
 import sys
+import threading
 from collections.abc import Iterator
+from typing import Any
 
 import django
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext, sync_to_async
 from django.apps import apps
 from django.conf import settings
+from django.core.cache import caches
 from django.core.exceptions import ImproperlyConfigured
 from django.db import close_old_connections, connections, reset_queries
 from django.utils.module_loading import module_has_submodule
@@ -156,11 +159,30 @@ def _connections_of_executor() -> Iterator[None]:
         _close_old_idle_connections()
 
 
+class _ThreadCaches(threading.local):
+    """Django keeps its caches in context variables, so each job would create them and their connections again."""
+
+    def __init__(self) -> None:
+        self._by_alias: dict[str, Any] = {}
+
+    def restore(self) -> None:
+        for alias, cache in self._by_alias.items():
+            caches[alias] = cache
+
+    def save(self) -> None:
+        created = caches._connections  # type: ignore[attr-defined]
+        self._by_alias = {alias: caches[alias] for alias in caches if hasattr(created, alias)}
+
+
+_thread_caches = _ThreadCaches()
+
+
 class _Connections:
     """Treats a job as Django treats a request."""
 
     def __enter__(self) -> None:
         reset_queries()
+        _thread_caches.restore()
         close_old_connections()
         # Under `asyncio.run`, queries would use asgiref's global thread, whose connection is never closed. The context
         # has no synchronous `with`, and starts its thread only at the first query.
@@ -173,6 +195,7 @@ class _Connections:
             close_open_transactions(has_returned=error_type is None)
         finally:
             close_old_connections()
+            _thread_caches.save()
             if (executor := SyncToAsync.context_to_thread_executor.pop(self._thread, None)) is not None:
                 with executor:
                     executor.submit(_close_all, has_returned=error_type is None).result()

@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.core import checks
 
 from .. import _transaction
-from ._atomic import transaction_for_jobs
+from ._atomic import transaction_for_jobs, transaction_of_caller
 from ._checks import check_outbox, check_settings
 
 
@@ -16,5 +16,6 @@ class WindlassConfig(AppConfig):
 
     def ready(self) -> None:
         _transaction.find_current = transaction_for_jobs
+        _transaction.find_callers = transaction_of_caller
         checks.register(check_settings)
         checks.register(check_outbox)
