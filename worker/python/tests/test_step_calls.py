@@ -24,6 +24,7 @@ from windlass_queue import (
     Windlass,
     WindlassError,
     _step_scopes,
+    _step_warnings,
     _steps,
     current_job,
 )
@@ -178,7 +179,7 @@ def test_plain_step_runs_in_place_of_a_saved_failure(runner, app):
 
 
 def test_caught_error_of_a_plain_step_is_logged_once(windlass_fake, app, caplog, monkeypatch):
-    monkeypatch.setattr(_steps, "_warned_kinds", set())
+    monkeypatch.setattr(_step_warnings, "_warned_kinds", set())
 
     @app.job
     def careless():
@@ -499,7 +500,7 @@ def test_cancellation_lets_a_concurrent_step_finish(jobs, effects, caplog):
             await asyncio.sleep(0.1)
             effects.append("slow")
 
-        await job.aon_cancel(lambda: None)
+        await job.aon_cancel(lambda: job.saved("slow"))
         async with asyncio.TaskGroup() as group:
             group.create_task(job.astep("slow", slow))
             group.create_task(job.astep("quick", lambda: effects.append("quick") or is_cancelled.wait(DEADLINE)))

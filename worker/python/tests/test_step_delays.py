@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from functools import partial
 
 import pytest
 
@@ -113,3 +114,23 @@ def test_wait_that_delays_a_timeout_is_reported(windlass_fake, app, caplog, time
     two_approvals.enqueue()
     windlass_fake.run_all(app)
     assert ("'grace' begins only after 'ada'" in caplog.text) == (timeout is not None)
+
+
+@pytest.mark.parametrize("backoffs", [("1d", "1h"), ("1h", "1d")])
+def test_short_backoff_does_not_wait_for_a_long_one(runner, app, backoffs):
+    tries = []
+
+    async def call(backoff):
+        tries.append(backoff)
+        raise OSError("busy")
+
+    @app.job
+    async def book():
+        job = current_job()
+        await asyncio.gather(*(job.atry_step(it, partial(call, it), attempts=9, backoff=it) for it in backoffs))
+
+    book.enqueue()
+    for _ in range(3):
+        runner.run_all(app)
+        runner.advance("1h")
+    assert sorted(tries) == ["1d", "1h", "1h", "1h"]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import sys
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from ._http import in_thread
 from ._iterables import try_read_iterators
 from ._step_table import FAILED, Key
 from ._step_values import check_not_coroutine, encode, result_codec, unwrap
+from ._step_warnings import warn_once
 from ._transaction import watching_writes
 from ._unawaited import check_none_dropped
 from ._unfinished import find_unfinished
@@ -39,6 +41,11 @@ class StepCall:
         self._scope = steps.scope().for_step(name)
         self._value: Any = None
         self._failure: tuple[Any, bytes] | None = None
+        if self._is_outermost and (failed := steps.raised - {name}) and isinstance(sys.exc_info()[1], Exception):
+            advice = "a retry would run the failed step again after this one; to save the error instead, use try_step"
+            warn_once(
+                steps.job.kind, "%s runs the step %r after an error of the step %r; %s", name, min(failed), advice
+            )
 
     def run(self, call: Callable[[], Any]) -> None:
         with self._calling():

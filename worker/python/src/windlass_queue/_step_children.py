@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import shlex
 from collections.abc import Iterator
 from typing import Any
 
@@ -102,7 +103,9 @@ class Children:
     def _results(self, value: Any) -> list[Any]:
         name, signal = self._name, value if isinstance(value, dict) else {}
         if "error" in signal:
-            raise WorkflowFailed(f"the jobs of {name!r} have no results: {value['error']}", "cancelled", value["error"])
+            reset = f"windlass job reset {self._steps.job.id} --wait {shlex.quote(self._key.name)}"
+            detail = f"the jobs of {name!r} have no results: {value['error']}; to run them all again, run `{reset}`"
+            raise WorkflowFailed(detail, "cancelled", value["error"])
         if not isinstance(results := signal.get("result"), list) or len(results) != len(self._jobs):
             raise ValueError(
                 f"the stored results of run_all({name!r}) do not fit its {len(self._jobs)} jobs; {_ADVICE}"

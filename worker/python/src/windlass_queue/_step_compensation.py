@@ -11,6 +11,7 @@ from ._errors import WindlassError
 from ._http import in_thread
 from ._step_calls import call_anywhere
 from ._step_values import check_function, check_not_async, check_not_coroutine
+from ._step_warnings import warn_once
 from ._steps import ON_CANCEL_HEADER, TURN_POLL, Steps
 
 _NAME = "on_cancel"
@@ -34,8 +35,11 @@ class Compensation:
                 time.sleep(TURN_POLL)
             self._steps.wait_for_children()
             self._steps.check_alive()
+            self._steps.load()
+            uses = self._steps.uses
             with self._steps.awaiting_all():
                 check_not_coroutine(self._function(), _NAME, "aon_cancel")
+            self._warn_if_steps_are_ignored(uses)
             while not self._steps.try_end_compensation():
                 time.sleep(TURN_POLL)
         self._steps.check_alive()
@@ -50,11 +54,20 @@ class Compensation:
             # The request ends the turn, so it must be sent even if this task is cancelled.
             await asyncio.shield(in_thread(self._steps.wait_for_children))
             self._steps.check_alive()
+            await self._steps.aload()
+            uses = self._steps.uses
             with self._steps.awaiting_all():
                 await call_anywhere(self._function)
+            self._warn_if_steps_are_ignored(uses)
             while not self._steps.try_end_compensation():
                 await asyncio.sleep(TURN_POLL)
         self._steps.check_alive()
+
+    def _warn_if_steps_are_ignored(self, uses_before: int) -> None:
+        steps = self._steps
+        if steps.uses == uses_before and steps.table.has_steps():
+            advice = "the code after on_cancel does not run again and sets no variable, so read its steps with saved"
+            warn_once(steps.job.kind, "the compensation of %s has used no step; %s", advice)
 
     def _claim(self) -> None:
         steps = self._steps

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import secrets
+import shlex
 from collections.abc import Iterable, Iterator
 from typing import Any, Generic, TypeVar
 
@@ -13,6 +14,7 @@ from ._options import encode_json
 from ._step_series import number_in
 from ._step_table import Key
 from ._step_values import TIMED_OUT, check_name, check_series_name, codec_of, decode
+from ._step_warnings import warn_once
 from ._steps import Steps
 
 T_co = TypeVar("T_co", covariant=True)
@@ -84,7 +86,14 @@ class Wait:
         return TIMED_OUT if answer["state"] == "timed_out" else self._signalled(answer["value"])
 
     def _signalled(self, value: Any) -> Any:
-        return decode(self._name, self._codec, value)
+        return self._decode(self._name, value)
+
+    def _decode(self, signal: str, value: Any) -> Any:
+        try:
+            return decode(signal, self._codec, value)
+        except TypeError as error:
+            replace = f"windlass job signal {self._steps.job.id} {shlex.quote(signal)} --replace --payload JSON"
+            raise TypeError(f"{error}; to correct the signal, run `{replace}`") from None
 
     def _winner(self, value: Any) -> Signal[Any]:
         """Reads the outcome of a wait for other signals."""
@@ -127,8 +136,13 @@ class WaitForFirst(Wait):
 
     def _signalled(self, value: Any) -> Any:
         signal = self._winner(value)
-        self._steps.note_if_kept(Key("waits", signal.name))
-        return Signal(signal.name, decode(signal.name, self._codec, signal.value))
+        steps, key = self._steps, Key("waits", signal.name)
+        steps.note_if_kept(key)
+        earlier = steps.taken_by.setdefault(key, signal.name if steps.is_claimed(key) else self._name)
+        if earlier != self._name:
+            message = "%s: the signal %r has ended the wait %r and now also ends %r; give each wait signals of its own"
+            warn_once(steps.job.kind, message, signal.name, earlier, self._name)
+        return Signal(signal.name, self._decode(signal.name, signal.value))
 
 
 class Receive(Wait):
@@ -182,4 +196,4 @@ class Receive(Wait):
         signal = self._winner(value)
         # The position moves before the value is checked, so that a handler can skip a value of the wrong type.
         self._steps.advance_series(self._name, 0, number_in(self._name, signal.name))
-        return decode(signal.name, self._codec, signal.value)
+        return self._decode(signal.name, signal.value)

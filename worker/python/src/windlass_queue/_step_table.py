@@ -64,6 +64,10 @@ class StepTable:
         is_record = isinstance(failure, dict) and failure.keys() | {"due"} == set(Failure._fields)
         return Failure(**failure) if is_record else None
 
+    def has_steps(self) -> bool:
+        with self._lock:
+            return any(key.space == "steps" for key in self._entries)
+
     def is_loop(self, name: str) -> bool:
         value = (self.get(Key("steps", name)) or {}).get("value")
         return isinstance(value, dict) and value.keys() == _LOOP_MEMBERS and isinstance(value["series"], dict)

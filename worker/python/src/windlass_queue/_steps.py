@@ -36,6 +36,7 @@ from ._step_values import (
     encode,
     result_codec,
 )
+from ._step_warnings import is_under_asyncio_timeout, warn_once
 from ._unawaited import check_none_dropped, close_unstarted
 from ._workflow_handle import WorkflowHandle
 
@@ -58,9 +59,6 @@ _UNWIND_TIME = 5.0
 _BRANCH_WAIT = 60.0
 
 log = logging.getLogger("windlass")
-
-#: Each warning about a suspension is logged once for a kind.
-_warned_kinds: set[tuple[str, str]] = set()
 
 
 class Ending(NamedTuple):
@@ -96,12 +94,16 @@ class Steps:
         #: The turns in progress of the loops that were called in the handler's context.
         self.loop_turns = Calls()
         self.waits = Waits()
-        self._is_waiting = self._has_ended = False
+        self._is_waiting = self._has_ended = self._has_returned = False
         self._unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
         #: The plain steps whose last call has raised an error.
         self.raised: set[str] = set()
         #: The steps whose last call was cancelled, as by `asyncio.timeout` or a task group.
         self.cancelled: set[str] = set()
+        #: The `wait_for_first` that has taken each signal in this run.
+        self.taken_by: dict[Key, str] = {}
+        #: The number of calls that have used or read a step or wait.
+        self.uses = 0
         #: The error with which a `try_step` has snoozed the job.
         self._snooze: Exception | None = None
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
@@ -147,6 +149,7 @@ class Steps:
 
     def check_awaited(self) -> None:
         """Called when the handler has returned."""
+        self._has_returned = True
         unstarted, self._unstarted = self._unstarted.values(), {}
         calls = [call for call, coroutine in unstarted if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED]
         if calls:
@@ -214,6 +217,7 @@ class Steps:
 
     def saved(self, name: str, of: Any) -> Any:
         check_name(name)
+        self.uses += 1
         self.load()
         return self._decode(name, codec_of(of)) if self.table.has_result(name) else None
 
@@ -256,6 +260,8 @@ class Steps:
     def claim(self, key: Key, *, by_save: bool = False, may_wait: bool = False) -> Iterator[None]:
         """Refuses a name that this run has used. After an error the name is free again, for a retry loop."""
         check_name(name := key.name)
+        if self._has_returned and self.ending is None and self.scope().step is None:
+            warn_once(self.job.kind, "%s has returned, so the step or wait %r does not run; await its task", name)
         self.check_alive()
         if any(it not in self.job._outer_transactions for it in _transaction.list_open()):
             cause = "a rollback would undo the work, but not the record that it is done"
@@ -277,6 +283,7 @@ class Steps:
             if not by_save:
                 scope.use(key)
             self._used[key] = by_save
+            self.uses += 1
             for outer in scope.chain():
                 outer.active += 1
         try:
@@ -310,6 +317,7 @@ class Steps:
         with self._lock:
             for key in scope.used:
                 self._used.pop(key, None)
+                self.taken_by.pop(key, None)
             if are_deleted and scope.parent is not None:
                 for outer in scope.parent.chain():
                     outer.used -= scope.used
@@ -474,7 +482,15 @@ class Steps:
         self.check_alive()
         if name in self.waits.aside and any(scope.has_returned for scope in self.scope().chain()):
             raise asyncio.CancelledError
-        return (is_backoff or not self.tried) and self.waits.may_begin(name) and self._try_begin(wait=True)
+        is_next = not self._has_earlier_backoff(name) if is_backoff else not self.tried
+        return is_next and self.waits.may_begin(name) and self._try_begin(wait=True)
+
+    def _has_earlier_backoff(self, wait: str) -> bool:
+        """A suspension for this backoff would also delay the steps whose next try is due sooner."""
+        with self._lock:
+            names = [key.name for key in self._used if key.space == "steps"]
+        dues = {it.wait: it.due for it in map(self.table.failure, names) if it is not None and it.due is not None}
+        return wait in dues and dues[wait] > max(min(dues.values()), time.time() * 1000)
 
     def wait(
         self, name: str, timeout_ms: int | None, signals: Sequence[str] = (), *, is_backoff: bool = False
@@ -498,6 +514,9 @@ class Steps:
             await asyncio.sleep(0)  # The steps that were gathered with this wait begin first.
             while not self._try_begin_wait(name, is_backoff):
                 await asyncio.sleep(TURN_POLL)
+            if not is_backoff and timeout_ms != 0 and is_under_asyncio_timeout(self.job._task):
+                advice = "a suspension ends the run and its timers, so pass timeout= to the wait"
+                self._warn_once("%s: the timeout of asyncio around the wait %r has no effect; %s", name, advice)
             # The request ends the turn, so it must be sent even if this task is cancelled.
             await asyncio.shield(in_thread(self._send_wait, name, timeout_ms, signals))
             self.check_alive()
@@ -535,6 +554,5 @@ class Steps:
             self._warn_once("%s: the time of the wait %r begins only after %r; %s", min(delayed), name, advice)
 
     def _warn_once(self, message: str, *details: str) -> None:
-        if not self._has_ended and (self.job.kind, message) not in _warned_kinds:
-            _warned_kinds.add((self.job.kind, message))
-            log.warning(message, self.job.kind, *details)
+        if not self._has_ended:
+            warn_once(self.job.kind, message, *details)

@@ -6,6 +6,7 @@ import { hasCode, WindlassError } from "../../errors.js";
 import { type Draft, draftOf, type JobRequest } from "../../job-type.js";
 import { byteLength } from "../../json.js";
 import { STEP_NAME_BYTES_MAX, stepName } from "../../limits.js";
+import { shellWord } from "../../outcomes.js";
 import { validate } from "../../schema.js";
 import { lacksKey, refusesLongDigest } from "../../versions.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
@@ -38,7 +39,10 @@ export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], 
     const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts);
     const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
     const { result, digest: earlier, error = "the signal with this name was not sent by the batch" } = Object(signal);
-    if (!Array.isArray(result)) throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}`);
+    if (!Array.isArray(result)) {
+      const advice = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
+      throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
+    }
     if (result.length !== drafts.length) {
       run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${result.length}; compute their data in a step`);
     }

@@ -31,8 +31,13 @@ async function compensate(run: StepRun, operation: Operation, undo: () => unknow
   await run.checkAwaited(operation);
   try {
     await run.withGateClosed(run.track(operation, waitForChildren(run)));
+    const hasSteps = await run.values.hasAnyStep();
+    const { calls } = run;
     const error = errorIn(await run.within(operation, { isCompensation: true }, undo));
     if (error) throw error;
+    if (hasSteps && run.calls === calls) {
+      run.warnOnce("empty compensation", "the compensation has used no step; the code after onCancel() does not run again and sets no variable, so read its steps with saved()");
+    }
     await run.finish(true, true);
   } catch (error) {
     if (error === RUN_HAS_ENDED) throw error;

@@ -53,6 +53,8 @@ export class Names {
   readonly #series = new Map<string, SeriesPosition>();
   /** The method that has used each name. */
   readonly #methods: Record<Table, Map<string, string>> = { steps: new Map(), waits: new Map() };
+  /** The signals that have ended a `waitForFirst`. */
+  readonly #taken = new Set<string>();
 
   /** Throws a `TypeError` if the name is invalid or in use. */
   claim(table: Table, name: string, method: string, turn: Turn | undefined): void {
@@ -74,8 +76,18 @@ export class Names {
     for (let own = turn; own && !own.used.waits.has(signal); own = own.outer) own.keptSignal ??= signal;
   }
 
+  /** Returns false if the signal has already ended another wait of this run. */
+  take(signal: string): boolean {
+    const isNew = !this.#taken.has(signal) && !this.#methods.waits.has(signal);
+    this.#taken.add(signal);
+    return isNew;
+  }
+
   free(table: Table, names: Iterable<string>): void {
-    for (const name of names) this.#methods[table].delete(name);
+    for (const name of names) {
+      this.#methods[table].delete(name);
+      if (table === "waits") this.#taken.delete(name);
+    }
   }
 
   positionOf(series: string): SeriesPosition {

@@ -23,6 +23,8 @@ export interface Operation extends Place {
   wasAbandoned?: boolean;
   /** Whether this is a `tryStep` whose last attempt has failed. */
   hasFailed?: boolean;
+  /** When the next attempt of this `tryStep` is due, while it waits for that. */
+  retryAt?: number | undefined;
   /** Resolves when this step has settled, or when `onFailure` is called. Both are set by the first step that waits for it. */
   outcome?: Promise<unknown>;
   onFailure?: () => void;

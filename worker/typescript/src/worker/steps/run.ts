@@ -34,6 +34,9 @@ const SIBLINGS_WAIT_MS = 60_000;
 const QUIET_MS = 2_000;
 const POLL_MS = 10;
 
+/** The kinds and topics for which `warnOnce` has logged a warning. */
+const warned = new WeakMap<Producer, Set<string>>();
+
 export class StepRun {
   readonly job: RunningJob;
   readonly producer: Producer;
@@ -45,6 +48,10 @@ export class StepRun {
   readonly batchKeys = new Map<string, Keys>();
   /** The steps whose last call has thrown an error into the handler. */
   readonly failedSteps = new Set<string>();
+  /** The first step that has begun after such an error. */
+  #stepAfterError: Operation | undefined;
+  /** The number of methods that the handler has called. */
+  calls = 0;
   /** Whether the server may have suspended the job without the response having arrived. */
   isWaitInFlight = false;
   /** The value of the header `windlass-on-cancel` on the server. */
@@ -90,6 +97,8 @@ export class StepRun {
       this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
     }
     if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
+    this.calls++;
+    if (this.failedSteps.size > 0 && !operation.inside && (method === "step" || method === "tryStep") && !this.failedSteps.has(name ?? "")) this.#stepAfterError ??= operation;
     this.#unawaited.add(operation);
     const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
     const settle = (): unknown => this.#pending.delete(operation) && (this.#settledAt = performance.now());
@@ -183,6 +192,7 @@ export class StepRun {
     do {
       await this.#explainingDelay(Promise.all(earlier())).then(() => nextTurn());
       if (operation.isSetAside) await this.#quiet(operation);
+      while (this.#hasEarlierBackoff(operation) && !this.#isOver(operation)) await sleep(POLL_MS);
     } while (earlier().length > 0);
     this.checkMayWait(operation);
     if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
@@ -267,6 +277,7 @@ export class StepRun {
     if (this.#misuse) throw this.#misuse;
     if (this.#isCancelled) this.job.release();
     if (this.#snooze) throw this.#snooze;
+    if (!hasReturned) this.#warnOfUndo();
     if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
 
@@ -281,6 +292,13 @@ export class StepRun {
 
   warn(message: string): void {
     this.producer.log("warn", `${subjectOf([this.job])}: ${message}`);
+  }
+
+  /** Logs one warning for each topic and kind. */
+  warnOnce(topic: string, message: string): void {
+    const [key, keys] = [`${topic}:${this.job.kind}`, warned.get(this.producer) ?? new Set<string>()];
+    if (!keys.has(key)) this.warn(message);
+    warned.set(this.producer, keys.add(key));
   }
 
   /** Returns the value of `check`, or refuses with its error. */
@@ -302,6 +320,18 @@ export class StepRun {
   async fail(error: unknown): Promise<never> {
     this.job.interrupt(await this.finish(false).then(() => error, (earlier: unknown) => earlier));
     throw RUN_HAS_ENDED;
+  }
+
+  #warnOfUndo(): void {
+    const [failed] = this.failedSteps;
+    if (failed === undefined || !this.#stepAfterError) return;
+    const cause = `${this.#stepAfterError.label} has run after an error of step(${JSON.stringify(failed)}), and a retry runs the failed step again`;
+    this.warnOnce("undo", `${cause}; use tryStep(), which saves the error`);
+  }
+
+  /** A suspension for this backoff would also delay the steps whose next attempt is due sooner. */
+  #hasEarlierBackoff({ retryAt = 0 }: Operation): boolean {
+    return retryAt > Date.now() && [...this.#pending.keys()].some((other) => other.retryAt !== undefined && other.retryAt < retryAt);
   }
 
   async #quiet(wait: Operation): Promise<void> {

@@ -58,11 +58,13 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       }
       // The failure has a wait although the step is inside another one only if the code has changed.
       if (failure && !operation.inside) {
+        operation.retryAt = failure.due;
         // Another step may have suspended the job first, and that time counts for this step too.
         const leftMs = failure.due === undefined ? backoffAfter(failure.failures) : Math.max(failure.due - Date.now(), 0);
         // The job cannot be suspended while steps run, and they may be waiting for this one.
         const timeoutMs = await run.restAfterSteps(delayMs ?? Math.min(leftMs, DELAY_MS_MAX));
         if (timeoutMs !== undefined) await outcomeOf(run, operation, failure.wait, { timeoutMs });
+        operation.retryAt = undefined;
         run.names.free("steps", operation.inner ?? []);
       }
       json = await run.exclusiveOfWaits(operation, () => runStep(run, operation, name, work, (error) => record((failure?.failures ?? 0) + 1, error)));

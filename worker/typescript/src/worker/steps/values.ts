@@ -41,6 +41,11 @@ export class StepValues {
     return this.#known[table].get(name);
   }
 
+  async hasAnyStep(): Promise<boolean> {
+    await this.get("steps", "");
+    return this.#known.steps.size > 0;
+  }
+
   /** Only valid after `get`. */
   hasStep(name: string): boolean {
     return this.#known.steps.has(name);

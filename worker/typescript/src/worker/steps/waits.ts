@@ -6,8 +6,7 @@ import { hasCode } from "../../errors.js";
 import { stringifyExactly } from "../../json.js";
 import { boundedDuration, seriesName, stepName } from "../../limits.js";
 import { shellWord } from "../../outcomes.js";
-import type { Producer } from "../../producer.js";
-import { checkSchema, validate } from "../../schema.js";
+import { checkSchema, SchemaError, validate } from "../../schema.js";
 import type { WaitOptions } from "../../steps.js";
 import { lacksKey, tooOld } from "../../versions.js";
 import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
@@ -20,9 +19,6 @@ import type { Known } from "./values.js";
 const SIGNALS_MAX = 16;
 /** The step that a turn saves in order to delete a wait that an earlier turn has left. */
 const CLEANUP_STEP = "windlass:cleanup";
-
-/** The kinds for which a caught error of a step has been logged. */
-const warnedKinds = new WeakMap<Producer, Set<string>>();
 
 interface Wait {
   timeoutMs?: number | undefined;
@@ -43,7 +39,7 @@ export function waitFor(run: StepRun, name: string, options: WaitOptions = {}): 
   return run.beginWait("waitFor", name, async (operation) => {
     run.claim(operation, "waits", name);
     const value = await outcomeOf(run, operation, name, { timeoutMs: timeoutOf(run, operation, options) });
-    return value === undefined ? undefined : checkedValue(name, value, options);
+    return value === undefined ? undefined : checkedValue(run, name, value, options);
   });
 }
 
@@ -55,7 +51,10 @@ export function waitForFirst(run: StepRun, name: string, given: readonly string[
     if (signals.includes(name)) run.refuse(`${operation.label} has the name of one of its signals; give the wait a name of its own`);
     const first = await firstOf(run, operation, name, signals, timeoutOf(run, operation, options));
     if (first) run.names.markIfKept(first.signal, operation.turn);
-    return first && { name: first.signal, value: await checkedValue(first.signal, first.value, options) };
+    if (first && !run.names.take(first.signal)) {
+      run.warnOnce("shared signal", `the signal ${JSON.stringify(first.signal)} has ended an earlier wait and now also ends ${operation.label}; give each wait signals of its own`);
+    }
+    return first && { name: first.signal, value: await checkedValue(run, first.signal, first.value, options) };
   });
 }
 
@@ -73,7 +72,7 @@ export function receive(run: StepRun, series: string, options: WaitOptions = {})
     const mayBeMissed = following !== next && !(await run.values.get("waits", following));
     const first = await firstOf(run, operation, name, mayBeMissed ? [next, following] : [next], timeoutOf(run, operation, options));
     if (first) run.names.advance(series, [call, numberIn(first.signal, `${series}#`)], operation.turn);
-    return first && checkedValue(series, first.value, options);
+    return first && checkedValue(run, first.signal, first.value, options);
   });
 }
 
@@ -136,10 +135,8 @@ async function send(run: StepRun, { label }: Operation, name: string, { timeoutM
 
 function warnOfCaughtError(run: StepRun): void {
   const [name] = run.failedSteps;
-  const kinds = warnedKinds.get(run.producer) ?? new Set();
-  if (name === undefined || kinds.has(run.job.kind)) return;
-  warnedKinds.set(run.producer, kinds.add(run.job.kind));
-  run.warn(`the handler has caught an error of step(${JSON.stringify(name)}), so that step runs again after the wait; use tryStep(), which saves the error`);
+  if (name === undefined) return;
+  run.warnOnce("caught error", `the handler has caught an error of step(${JSON.stringify(name)}), so that step runs again after the wait; use tryStep(), which saves the error`);
 }
 
 function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): number | undefined {
@@ -155,6 +152,18 @@ function timeLeft(name: string, duration: Duration): number {
   return boundedDuration(name, typeof duration === "number" && Number.isFinite(duration) ? Math.max(duration, 0) : duration);
 }
 
-function checkedValue(name: string, value: unknown, { schema }: WaitOptions): unknown {
-  return schema ? validate(schema, value, name, "signal") : value;
+async function checkedValue({ job }: StepRun, name: string, value: unknown, { schema }: WaitOptions): Promise<unknown> {
+  try {
+    return schema ? await validate(schema, value, name, "signal") : value;
+  } catch (error) {
+    if (error instanceof SchemaError) addAdvice(error, `to correct the signal, use \`windlass job signal ${job.id} ${shellWord(name)} --replace --payload JSON\``);
+    throw error;
+  }
+}
+
+/** The job's history shows the stack, which has its own copy of the message. */
+function addAdvice(error: Error, advice: string): void {
+  const { message, stack = "" } = error;
+  error.message = `${message}; ${advice}`;
+  error.stack = stack.replace(message, () => error.message);
 }

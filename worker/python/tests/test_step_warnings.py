@@ -1,0 +1,135 @@
+"""Warnings and advice for uses of steps that work differently than in other workflow engines."""
+
+import asyncio
+import sys
+
+import pytest
+
+from windlass_queue import Windlass, _step_warnings, current_job
+
+
+@pytest.fixture
+def app(monkeypatch):
+    monkeypatch.setattr(_step_warnings, "_warned_kinds", set())
+    return Windlass()
+
+
+def decline():
+    raise OSError("declined")
+
+
+@pytest.mark.parametrize("form", ["wait_for", "timeout", "option"])
+def test_timeout_of_asyncio_around_a_wait(windlass_fake, app, caplog, form):
+    if form == "timeout" and sys.version_info < (3, 11):
+        pytest.skip("asyncio.timeout needs Python 3.11")
+
+    @app.job
+    async def claim():
+        if form == "wait_for":
+            await asyncio.wait_for(current_job().await_for("approved"), 600)
+        elif form == "timeout":
+            async with asyncio.timeout(600):
+                await current_job().await_for("approved")
+        else:
+            await asyncio.wait_for(current_job().astep("check", int), 600)
+            await current_job().await_for("approved", timeout=600)
+
+    claim.enqueue()
+    windlass_fake.run_all(app)
+    assert ("around the wait 'approved' has no effect" in caplog.text) == (form != "option")
+
+
+@pytest.mark.parametrize("method", ["step", "try_step"])
+def test_undo_after_an_error_that_is_not_saved(windlass_fake, app, caplog, method):
+    @app.job
+    def claim():
+        try:
+            getattr(current_job(), method)("pay", decline)
+        except Exception:
+            current_job().step("release", int)
+            raise
+
+    claim.enqueue()
+    windlass_fake.run_all(app, raise_errors=False)
+    assert ("runs the step 'release' after an error of the step 'pay'" in caplog.text) == (method == "step")
+
+
+@pytest.mark.parametrize("reads_steps", [False, True])
+def test_compensation_that_depends_on_later_variables(runner, app, caplog, reads_steps):
+    @app.job
+    def claim():
+        job, receipts = current_job(), []
+        job.on_cancel(lambda: job.saved("pay") if reads_steps else receipts)
+        receipts.append(job.step("pay", int))
+        job.wait_for("closed")
+
+    handle = claim.enqueue()
+    runner.run_all(app)
+    handle.cancel()
+    runner.run_all(app)
+    assert (handle.status().state, "has used no step" in caplog.text) == ("cancelled", not reads_steps)
+
+
+@pytest.mark.parametrize("first", ["wait_for", "wait_for_first", "loop"])
+def test_one_signal_that_ends_two_waits(windlass_fake, app, caplog, first):
+    @app.job
+    def claim():
+        job = current_job()
+        if first == "wait_for":
+            job.wait_for("approved")
+        elif first == "wait_for_first":
+            job.wait_for_first("adjuster", ["approved"])
+        else:
+            job.loop("rounds", lambda _: job.wait_for_first("adjuster", ["approved"]) and None, 0)
+            handle.signal("approved")
+        job.wait_for_first("manager", ["approved"])
+
+    handle = claim.enqueue()
+    handle.signal("approved")
+    windlass_fake.run_all(app)
+    assert (handle.status().state, "now also ends 'manager'" in caplog.text) == ("succeeded", first != "loop")
+
+
+def test_step_of_a_task_that_outlives_the_handler(windlass_fake, app, caplog):
+    tasks = []
+
+    @app.job
+    async def claim():
+        began, returned = asyncio.Event(), asyncio.Event()
+
+        async def first():
+            began.set()
+            await returned.wait()
+
+        async def mails():
+            await current_job().astep("first", first)
+            await current_job().astep("second", int)
+
+        tasks.append(asyncio.create_task(mails()))
+        await began.wait()
+        returned.set()
+
+    claim.enqueue()
+    windlass_fake.run_all(app)
+    assert "the step or wait 'second' does not run" in caplog.text
+
+
+def test_errors_name_their_repair(runner, app):
+    child = app.job(kind="child")(lambda: current_job().wait_for("never"))
+    children = []
+
+    @app.job(max_attempts=1)
+    def claim(of: str):
+        job = current_job()
+        if of == "signal":
+            job.receive("amount", int)
+        job.loop("pages", lambda _: job.run_all("rows", [child.job()]) and None, 0)
+
+    app.after_enqueue.append(lambda _, outcome: children.append(outcome))
+    typed, parent = claim.enqueue("signal"), claim.enqueue("children")
+    typed.send("amount", "seven")
+    runner.run_all(app, raise_errors=False)
+    children[-1].cancel()
+    runner.run_all(app, raise_errors=False)
+    assert f"windlass job signal {typed.id} 'amount#1' --replace" in typed.status().reason
+    assert f"windlass job reset {parent.id} --wait rows@pages:0" in parent.status().reason
