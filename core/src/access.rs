@@ -37,6 +37,10 @@ use crate::time::Timestamp;
 #[doc(hidden)]
 pub use crate::renamed::access::*;
 
+/// The error message for a session whose token has ended, which is the same on every port. The libraries
+/// recognise it, and then read their token file again.
+pub const TOKEN_ENDED: &str = "the access token has expired or was revoked";
+
 named_enum! {
     /// The role of an access token.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Deserialize)]

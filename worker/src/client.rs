@@ -260,7 +260,7 @@ impl Client {
     /// - `WINDLASS_TLS_CA`: the path of the [CA file](ClientBuilder::tls_ca).
     /// - `WINDLASS_ACCESS_TOKEN`: the access token.
     /// - `WINDLASS_ACCESS_TOKEN_FILE`: the path of a file with the access token. It takes precedence over
-    ///   `WINDLASS_ACCESS_TOKEN`.
+    ///   `WINDLASS_ACCESS_TOKEN`, and is read again if a server refuses the token.
     ///
     /// # Errors
     /// Returns [`Error::Setup`] if the token file cannot be read or contains no token, and the errors of

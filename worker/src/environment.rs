@@ -6,19 +6,18 @@ use std::path::PathBuf;
 
 use windlass_core::text;
 
+use crate::access_token::TokenOptions;
 use crate::error::Error;
 
 /// The address used if `WINDLASS_SERVER` is not set.
 const SERVER_DEFAULT: &str = "127.0.0.1:7421";
-/// Maximum size of a token file. A larger file is probably the wrong file.
-const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The connection settings from the environment.
 #[derive(Default)]
 pub(crate) struct Environment {
     pub(crate) server: String,
     pub(crate) tls_ca: Option<PathBuf>,
-    pub(crate) token: Option<String>,
+    pub(crate) token: TokenOptions,
 }
 
 impl Environment {
@@ -38,30 +37,15 @@ impl Environment {
             Some(text::value(&found).to_owned()).filter(|value| !value.is_empty())
         };
         let token = match value("WINDLASS_ACCESS_TOKEN_FILE") {
-            Some(file) => Some(token_in(&file)?),
-            None => value("WINDLASS_ACCESS_TOKEN"),
+            Some(file) => TokenOptions::from_file(file.as_ref())
+                .map_err(|why| Error::Setup(format!("the file in WINDLASS_ACCESS_TOKEN_FILE {why}")))?,
+            None => value("WINDLASS_ACCESS_TOKEN").map(TokenOptions::fixed).unwrap_or_default(),
         };
         Ok(Environment {
             server: value("WINDLASS_SERVER").unwrap_or_else(|| SERVER_DEFAULT.to_owned()),
             tls_ca: value("WINDLASS_TLS_CA").map(PathBuf::from),
             token,
         })
-    }
-}
-
-fn token_in(file: &str) -> Result<String, Error> {
-    let refuse = |why: String| Error::Setup(format!("the file in WINDLASS_ACCESS_TOKEN_FILE {why}"));
-    let size = std::fs::metadata(file).map_err(|e| refuse(format!("cannot be read: {e}")))?.len();
-    if size > TOKEN_FILE_BYTES_MAX {
-        return Err(refuse(format!("has {size} bytes, which is too large for a token")));
-    }
-    let bytes = std::fs::read(file).map_err(|e| refuse(format!("cannot be read: {e}")))?;
-    match text::first_value(text::utf8(&bytes).map_err(|e| refuse(e.to_string()))?) {
-        "" => Err(refuse("is empty; write the token into it".to_owned())),
-        json if json.starts_with('{') => Err(refuse(
-            "contains JSON; replace the contents with the value of the JSON key `secret`".to_owned(),
-        )),
-        token => Ok(token.to_owned()),
     }
 }
 
@@ -78,14 +62,17 @@ mod tests {
     #[test]
     fn connection_settings_are_read_from_the_environment_and_empty_values_are_ignored() {
         let nothing = read(&[("WINDLASS_SERVER", ""), ("WINDLASS_ACCESS_TOKEN", " ")]).expect("good");
-        assert_eq!((nothing.server.as_str(), nothing.token, nothing.tls_ca), ("127.0.0.1:7421", None, None));
+        assert_eq!(
+            (nothing.server.as_str(), nothing.token.text, nothing.tls_ca),
+            ("127.0.0.1:7421", None, None)
+        );
         let all = [
             ("WINDLASS_SERVER", "tls://a:1,b:2"),
             ("WINDLASS_ACCESS_TOKEN", "\"secret\"\n"),
             ("WINDLASS_TLS_CA", "ca.pem"),
         ];
         let all = read(&all).expect("good");
-        assert_eq!((all.server.as_str(), all.token.as_deref()), ("tls://a:1,b:2", Some("secret")));
+        assert_eq!((all.server.as_str(), all.token.text.as_deref()), ("tls://a:1,b:2", Some("secret")));
         assert_eq!(all.tls_ca, Some(PathBuf::from("ca.pem")));
     }
 
@@ -98,7 +85,7 @@ mod tests {
             let file = file.to_str().expect("plain");
             read(&[("WINDLASS_ACCESS_TOKEN", "other"), ("WINDLASS_ACCESS_TOKEN_FILE", file)])
         };
-        assert_eq!(with(b"\n  secret \r\nmore\n").expect("good").token.as_deref(), Some("secret"));
+        assert_eq!(with(b"\n  secret \r\nmore\n").expect("good").token.text.as_deref(), Some("secret"));
         for bad in [&b"\n"[..], b"{\"secret\":\"hidden\"}", b"hidden\xff", &[b'h'; 70_000]] {
             let Err(error) = with(bad) else { panic!("{bad:?} was accepted") };
             assert!(!error.to_string().contains("hid"), "{error}");

@@ -166,6 +166,7 @@
 //! - `opentelemetry_0_33`: spans for enqueuing and running jobs, through the global tracer provider of
 //!   version 0.33 of the crate `opentelemetry`.
 
+mod access_token;
 mod address;
 mod attempt_log;
 mod backoff;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use windlass_core::access::AccessTokenText;
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
 
+use crate::access_token::{AccessToken, TokenOptions};
 use crate::address::Addresses;
 use crate::error::Error;
 
@@ -20,17 +20,18 @@ pub(crate) struct NamespaceOptions {
 #[derive(Debug)]
 pub(crate) struct Target {
     pub(crate) addresses: Arc<Addresses>,
-    pub(crate) token: Option<String>,
+    pub(crate) token: Arc<AccessToken>,
 }
 
 impl NamespaceOptions {
     /// Returns one target for each namespace, in the order given. The result is never empty.
-    pub(crate) fn targets(&self, addresses: Addresses, token: Option<String>) -> Result<Vec<Target>, Error> {
+    pub(crate) fn targets(&self, addresses: Addresses, token: &TokenOptions) -> Result<Vec<Target>, Error> {
         let Some(names) = self.names(addresses.namespace())? else {
+            let token = Arc::new(AccessToken::new(token, None)?);
             return Ok(vec![Target { addresses: Arc::new(addresses), token }]);
         };
         let target = |name: NamespaceName| {
-            let token = token.as_deref().map(|tokens| token_for(&name, tokens)).transpose()?;
+            let token = Arc::new(AccessToken::new(token, Some(name.clone()))?);
             Ok(Target { addresses: Arc::new(addresses.in_namespace(name)), token })
         };
         names.into_iter().map(target).collect()
@@ -75,23 +76,10 @@ fn spread_names(given: &[String]) -> Result<Vec<NamespaceName>, Error> {
     Ok(names)
 }
 
-/// Picks the token of a namespace from a comma-separated list. A token that names no namespace is used for
-/// the namespaces without a token of their own. A single token is returned for the server to judge.
-fn token_for(name: &NamespaceName, text: &str) -> Result<String, Error> {
-    let tokens: Vec<&str> = text.split(',').map(str::trim).filter(|token| !token.is_empty()).collect();
-    // The configured admin token is arbitrary text, which may contain commas.
-    if tokens.len() < 2 || tokens.iter().any(|token| !token.starts_with("wl_")) {
-        return Ok(text.to_owned());
-    }
-    let of = |name: Option<&NamespaceName>| {
-        tokens.iter().find(|token| AccessTokenText::namespace_of(token).as_ref() == name)
-    };
-    let token = of(Some(name)).or_else(|| of(None)).map(|token| (*token).to_owned());
-    token.ok_or_else(|| Error::Invalid(format!("none of the access tokens is for the namespace {name}")))
-}
-
 #[cfg(test)]
 mod tests {
+    use windlass_core::access::AccessTokenText;
+
     use super::*;
 
     fn targets(
@@ -102,7 +90,10 @@ mod tests {
     ) -> Result<Vec<Target>, Error> {
         let spread = spread.map(|names| vec![names.to_owned()]);
         let options = NamespaceOptions { namespace: namespace.map(str::to_owned), spread };
-        options.targets(Addresses::parse(address, None)?, token.map(str::to_owned))
+        options.targets(
+            Addresses::parse(address, None)?,
+            &TokenOptions { text: token.map(str::to_owned), file: None },
+        )
     }
 
     #[test]
@@ -141,7 +132,7 @@ mod tests {
         let (x, y) = (format!("{plain}.x"), format!("{plain}.y.x"));
         let tokens = |spread, token: &str| {
             let targets = targets("a:1", None, Some(spread), Some(token))?;
-            Ok::<_, Error>(targets.into_iter().filter_map(|target| target.token).collect::<Vec<_>>())
+            Ok::<_, Error>(targets.into_iter().filter_map(|target| target.token.get()).collect::<Vec<_>>())
         };
         let all = tokens("x,y.x,default", &format!("{y}, {plain}, {x}")).expect("three tokens");
         assert_eq!(all, [x.as_str(), y.as_str(), plain.as_str()]);

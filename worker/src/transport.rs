@@ -15,6 +15,7 @@ use windlass_core::wire::{
     decode_known, encode_frame, next_frame, other_port,
 };
 
+use crate::access_token::AccessToken;
 use crate::address::{Address, Addresses, Candidate, ConnectedTo};
 use crate::namespaces::Target;
 use crate::platform::{Conn, Platform};
@@ -44,14 +45,21 @@ const NOT_A_HELLO: &str = "the first frame ";
 #[derive(Clone)]
 pub(crate) struct ServerRoute {
     pub(crate) addresses: Arc<Addresses>,
+    /// The handshake without its token.
     pub(crate) hello: Hello,
+    pub(crate) token: Arc<AccessToken>,
     pub(crate) platform: Platform,
 }
 
 impl ServerRoute {
     pub(crate) fn new(target: &Target, worker: Option<WorkerHello>, platform: &Platform) -> Arc<ServerRoute> {
-        let (addresses, hello) = (Arc::clone(&target.addresses), hello(target.token.clone(), worker));
-        Arc::new(ServerRoute { addresses, hello, platform: platform.clone() })
+        let (addresses, token) = (Arc::clone(&target.addresses), Arc::clone(&target.token));
+        Arc::new(ServerRoute { addresses, hello: hello(worker), token, platform: platform.clone() })
+    }
+
+    /// Returns whether the error refuses the access token, and the token's file now has another one.
+    pub(crate) fn has_new_token_for(&self, error: &ApiError) -> bool {
+        error.code == ErrorCode::Denied && self.token.reload(self.addresses.namespace().is_some())
     }
 
     /// Returns the span for the log of a connection, which shows its namespace if it names one.
@@ -61,7 +69,7 @@ impl ServerRoute {
     }
 
     fn first_frame(&self) -> ClientFrame {
-        let hello = self.hello.clone();
+        let hello = Hello { token: self.token.get(), ..self.hello.clone() };
         match self.addresses.namespace() {
             Some(namespace) => ClientFrame::HelloIn { namespace: namespace.clone(), hello },
             None => ClientFrame::Hello(hello),
@@ -124,12 +132,13 @@ impl ConnectError {
     ///
     /// A denied access token ranks highest, because it is invalid on every server of the cluster. Other
     /// permanent errors, such as an unsupported version, rank lowest, because they may apply to only one
-    /// server. Between errors of equal rank, the later one is chosen.
+    /// server. A transient answer says more than a failed connection. Between errors of equal rank, the later one is chosen.
     fn or(self, later: ConnectError) -> ConnectError {
         let weight = |error: &ConnectError| match error {
-            ConnectError::Refused(e) if e.code == ErrorCode::Denied => 2,
+            ConnectError::Refused(e) if e.code == ErrorCode::Denied => 3,
             error if error.is_final() || matches!(error, ConnectError::OtherPort(_)) => 0,
-            _ => 1,
+            ConnectError::Unreachable(_) => 1,
+            _ => 2,
         };
         if weight(&self) > weight(&later) { self } else { later }
     }
@@ -245,12 +254,12 @@ impl FrameReader {
 }
 
 /// Builds the `Hello` frame that starts the handshake.
-fn hello(token: Option<String>, worker: Option<WorkerHello>) -> Hello {
+fn hello(worker: Option<WorkerHello>) -> Hello {
     Hello {
         magic: *b"WLSS",
         protocol: PROTOCOL,
         client: concat!("windlass-worker/", env!("CARGO_PKG_VERSION")).to_owned(),
-        token,
+        token: None,
         worker,
     }
 }

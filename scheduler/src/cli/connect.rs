@@ -133,10 +133,16 @@ impl ClientArgs {
         if let Some(ca) = &self.tls_ca {
             builder = builder.tls_ca(ca);
         }
-        if let Some(token) = self.token()? {
-            builder = builder.token(token);
-        }
-        Ok(builder)
+        Ok(match (self.token()?, self.rereadable_token_file()) {
+            (_, Some(file)) => builder.token_file(file),
+            (Some(token), None) => builder.token(token),
+            (None, None) => builder,
+        })
+    }
+
+    /// Returns the token file, unless it is a pipe, which can be read only once.
+    fn rereadable_token_file(&self) -> Option<&PathBuf> {
+        self.token_file.as_ref().filter(|file| file.is_file())
     }
 }
 
@@ -205,9 +211,11 @@ impl Server {
         if let Some(ca) = &args.tls_ca {
             builder = builder.tls_ca(ca);
         }
-        if let Some(token) = args.token()? {
-            builder = builder.token(token);
-        }
+        builder = match (args.token()?, args.rereadable_token_file()) {
+            (_, Some(file)) => builder.token_file(file).map_err(|e| translate(address, &e))?,
+            (Some(token), None) => builder.token(token),
+            (None, None) => builder,
+        };
         let is_silent = args.json || args.retry_for.is_zero();
         let notice = Notice { retry_for: args.retry_for, printed: AtomicBool::new(is_silent) };
         let connecting = builder.connect();

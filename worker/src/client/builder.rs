@@ -12,6 +12,7 @@ use super::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Client, Connection, ConnectionEvent, EventSink,
     GIVE_UP_AFTER_DEFAULT, PendingLimit,
 };
+use crate::access_token::TokenOptions;
 use crate::address::Addresses;
 use crate::backoff::ReconnectBackoff;
 use crate::connection::connection_loop::{CallInbox, ConnectionLoop};
@@ -32,7 +33,7 @@ impl Client {
             server: server.into(),
             namespaces: NamespaceOptions::default(),
             tls_ca: None,
-            token: None,
+            token: TokenOptions::default(),
             buffer_jobs: BUFFER_JOBS_DEFAULT,
             buffer_bytes: BUFFER_BYTES_DEFAULT,
             lazy: false,
@@ -51,7 +52,7 @@ pub struct ClientBuilder {
     server: String,
     namespaces: NamespaceOptions,
     tls_ca: Option<PathBuf>,
-    token: Option<String>,
+    token: TokenOptions,
     buffer_jobs: usize,
     buffer_bytes: usize,
     lazy: bool,
@@ -120,8 +121,21 @@ impl ClientBuilder {
 
     /// Sets the access token, for servers that require one. By default no token is sent.
     pub fn token(mut self, token: impl Into<String>) -> ClientBuilder {
-        self.token = Some(token.into());
+        self.token = TokenOptions::fixed(token.into());
         self
+    }
+
+    /// Reads the access token from the first line of a file. If a server refuses the token later, the file is
+    /// read again.
+    ///
+    /// # Errors
+    /// Returns [`Error::Setup`] if the file cannot be read or contains no token.
+    pub fn token_file(self, file: impl AsRef<std::path::Path>) -> Result<ClientBuilder, Error> {
+        let token = TokenOptions::from_file(file.as_ref());
+        Ok(ClientBuilder {
+            token: token.map_err(|why| Error::Setup(format!("the token file {why}")))?,
+            ..self
+        })
     }
 
     /// Trusts only the certificate authorities in this PEM file, and enables TLS for all addresses, with or
@@ -191,7 +205,7 @@ impl ClientBuilder {
     ///   because the namespace does not exist.
     pub async fn connect(self) -> Result<Client, Error> {
         let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
-        let targets = self.namespaces.targets(addresses, self.token.clone())?;
+        let targets = self.namespaces.targets(addresses, &self.token)?;
         let connecting: Vec<_> = targets.iter().map(|target| self.connect_to(target)).collect();
         let members = try_join_all(connecting).await?;
         Ok(Client::of_members(&targets, members))

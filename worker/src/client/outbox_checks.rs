@@ -23,7 +23,7 @@ impl OutboxChecks {
 
     /// Records the namespace that the address or the token of a client's only connection names.
     pub(super) fn set_target(&self, target: &Target) {
-        let of_token = || AccessTokenText::namespace_of(target.token.as_ref()?);
+        let of_token = || AccessTokenText::namespace_of(&target.token.get()?);
         if let Some(name) = target.addresses.namespace().cloned().or_else(of_token) {
             self.namespace.get_or_init(|| name);
         }

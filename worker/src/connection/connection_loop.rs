@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use windlass_core::access::TOKEN_ENDED;
 use windlass_core::requests::ErrorCode;
 use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 
@@ -142,7 +143,11 @@ impl ConnectionLoop {
                     next = pending_redirect.link.map(|link| *link);
                 }
                 // The access token was revoked or does not cover these queues, so a retry would fail too.
-                Err(TransportError::Refused(e)) if e.code == ErrorCode::Denied && self.jobs.is_some() => {
+                Err(TransportError::Refused(e))
+                    if e.code == ErrorCode::Denied
+                        && self.jobs.is_some()
+                        && !self.route.has_new_token_for(&e) =>
+                {
                     return Err(Error::Refused(e));
                 }
                 // One of the worker's queues does not exist, and its name is one that only AMQP clients may
@@ -386,6 +391,9 @@ impl ConnectionLoop {
         let mut next = Some(first);
         while let Some(frame) = next {
             match frame {
+                // The server is about to close the connection. The call is then repeated with the new token.
+                ServerFrame::Reply { result: Err(e), .. }
+                    if e.message == TOKEN_ENDED && self.route.token.has_file() => {}
                 ServerFrame::Reply { request, result } => self.calls.answer(request, result, Instant::now()),
                 ServerFrame::Refused(e) => return Err(TransportError::Refused(e)),
                 ServerFrame::HeartbeatAck { seq } => {
@@ -483,6 +491,7 @@ async fn attempts(
     loop {
         match connect(&route).await {
             Ok(link) => return Ok(link),
+            Err(ConnectError::Refused(e)) if route.has_new_token_for(&e) => {}
             Err(e) if e.is_final() => return Err(e),
             Err(e) => {
                 let reason = e.to_string();

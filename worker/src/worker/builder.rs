@@ -14,6 +14,7 @@ use windlass_core::requests::Subscribe;
 use windlass_core::wire::Subscription;
 
 use super::{Worker, WorkerSettings};
+use crate::access_token::TokenOptions;
 use crate::address::Addresses;
 use crate::blocking::{BLOCKING_THREADS_DEFAULT, BlockingPool};
 use crate::client::{ConnectionEvent, EventSink, Hooks};
@@ -55,7 +56,7 @@ pub struct WorkerBuilder {
     server: String,
     namespaces: NamespaceOptions,
     tls_ca: Option<PathBuf>,
-    token: Option<String>,
+    token: TokenOptions,
     name: Option<String>,
     labels: Vec<String>,
     queues: Vec<(String, u32)>,
@@ -104,7 +105,7 @@ impl WorkerBuilder {
             server,
             namespaces: NamespaceOptions::default(),
             tls_ca: None,
-            token: None,
+            token: TokenOptions::default(),
             name: None,
             labels: Vec::new(),
             queues: Vec::new(),
@@ -252,7 +253,18 @@ impl WorkerBuilder {
 
     /// Sets the access token, for servers that require one. By default no token is sent.
     pub fn token(mut self, token: impl Into<String>) -> WorkerBuilder {
-        self.token = Some(token.into());
+        self.token = TokenOptions::fixed(token.into());
+        self
+    }
+
+    /// Reads the access token from the first line of a file. If a server refuses the token later, the file is
+    /// read again, so the token can be replaced while jobs run. An unusable file is reported when the worker
+    /// runs.
+    pub fn token_file(mut self, file: impl AsRef<std::path::Path>) -> WorkerBuilder {
+        match TokenOptions::from_file(file.as_ref()) {
+            Ok(token) => self.token = token,
+            Err(why) => _ = self.problem.get_or_insert(format!("the token file {why}")),
+        }
         self
     }
 
@@ -604,7 +616,7 @@ impl WorkerBuilder {
             }
         }
         let addresses = Addresses::parse(&self.server, self.tls_ca.as_deref())?.following(self.follow);
-        let targets = self.namespaces.targets(addresses, self.token)?;
+        let targets = self.namespaces.targets(addresses, &self.token)?;
         let many_kinds: Vec<_> = self.many.keys().cloned().collect();
         let shares_slots = !many_kinds.is_empty() || targets.len() > 1;
         if shares_slots && self.prefetch {
