@@ -387,7 +387,10 @@ impl fmt::Display for Test {
             }
             Test::Args(path, compare, patterns) => {
                 f.write_str("args")?;
-                path.iter().try_for_each(|part| write!(f, ".{part}"))?;
+                for part in path {
+                    let is_plain = !part.contains(|c| scan::ends_name(c) || ".[]'".contains(c));
+                    if is_plain { write!(f, ".{part}") } else { write!(f, ".\"{part}\"") }?;
+                }
                 write!(f, "{}{}", compare.sign(), values(patterns))
             }
             Test::Anywhere(pattern) => write!(f, "{pattern}"),

@@ -103,10 +103,9 @@ impl FilterField {
     /// Finds a field by name. The names `args` and `header` may be followed by a dotted path.
     pub(super) fn of(name: &str) -> Option<FilterField> {
         if let Some((first, rest)) = name.split_once('.') {
-            let path = || rest.split('.').map(str::to_owned).collect();
             return match first {
+                "args" => path_parts(rest).map(FilterField::Args),
                 _ if rest.split('.').any(str::is_empty) => None,
-                "args" => Some(FilterField::Args(path())),
                 // A header's name may contain dots.
                 "header" => Some(FilterField::Header(rest.to_owned())),
                 _ => None,
@@ -123,4 +122,18 @@ impl FilterField {
             _ => None,
         })
     }
+}
+
+/// Splits a path at its dots. A part in double quotes may contain any other character.
+fn path_parts(path: &str) -> Option<Vec<String>> {
+    let mut is_quoted = false;
+    let parts = path.split(|c| {
+        is_quoted ^= c == '"';
+        c == '.' && !is_quoted
+    });
+    let unquote = |part: &str| {
+        let name = part.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(part);
+        (!name.is_empty() && !name.contains('"')).then(|| name.to_owned())
+    };
+    parts.map(unquote).collect()
 }

@@ -28,7 +28,9 @@ pub(super) fn parse_stored(text: &str) -> Result<Filter, FilterError> {
 /// Refuses a path in another notation, such as `args.items[0].sku`.
 fn check_path(raw: &RawTerm) -> Result<(), FilterError> {
     match &raw.head {
-        Some((name, _)) if matches!(FilterField::of(name), Some(FilterField::Args(_))) => {
+        Some((name, _))
+            if matches!(FilterField::of(name), Some(FilterField::Args(_))) && !name.contains('"') =>
+        {
             payload_path::check_spelling(name).map_err(|message| FilterError { column: raw.column, message })
         }
         _ => Ok(()),

@@ -55,6 +55,10 @@ const CURLY: [char; 3] = ['“', '”', '„'];
 /// negated.
 const OTHER_QUOTES: &str = "'‘’‚`´«»‹›「『";
 
+pub(super) fn ends_name(c: char) -> bool {
+    c.is_whitespace() || NAME_ENDS.contains(c)
+}
+
 /// Reads characters and tracks the column.
 struct Scanner<'a> {
     rest: &'a str,
@@ -180,7 +184,12 @@ impl Scanner<'_> {
 
     /// Reads the field name and operator, if present. Spaces between them are allowed only for a known field.
     fn head(&mut self) -> Option<(String, &'static str)> {
-        let end = self.rest.find(|c: char| c.is_whitespace() || NAME_ENDS.contains(c))?;
+        let (is_path, mut is_quoted) = (self.rest.starts_with("args."), false);
+        let end = self.rest.find(|c: char| {
+            let is_quote = is_path && c == '"';
+            is_quoted ^= is_quote;
+            !is_quote && !is_quoted && ends_name(c)
+        })?;
         let (name, rest) = self.rest.split_at(end);
         let after = rest.trim_start();
         if after.len() < rest.len() && FilterField::of(name).is_none() {
