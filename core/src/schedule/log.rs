@@ -19,6 +19,8 @@ pub const FIRINGS_MAX: u8 = 200;
 const LAYOUT: u8 = 1;
 /// A schedule counts as blocked if an earlier job has kept it from firing for this long.
 const BLOCKED_MS: u64 = 3_600_000;
+/// How long a single skipped time is reported. Its cause may have ended, and the next time may be weeks away.
+const SKIP_REPORTED_MS: u64 = 24 * 3_600_000;
 
 /// The job or workflow that a firing started.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -154,7 +156,8 @@ impl FiringLog {
         }
         let line = self.note.newest.as_ref().filter(|line| {
             matches!(line.reason, Some(SkipReason::Overlap | SkipReason::Unique))
-                && line.last_nominal.since_ms(line.nominal) >= BLOCKED_MS
+                && (line.last_nominal.since_ms(line.nominal) >= BLOCKED_MS
+                    || (BLOCKED_MS..SKIP_REPORTED_MS).contains(&now.since_ms(line.nominal)))
         })?;
         let job = line.job.map(|id| Run::Job { queue: record.spec.queue.clone(), id });
         Some((line.nominal, job.or_else(|| line.workflow.clone().map(Run::Workflow))))

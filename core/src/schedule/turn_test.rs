@@ -136,6 +136,14 @@ fn overlap_skip_drops_the_times_at_which_the_last_job_has_not_ended() {
 }
 
 #[test]
+fn single_skipped_time_is_reported_from_an_hour_until_a_day_later() {
+    let mut bench = Bench::new(r#""overlap":"skip""#);
+    bench.run_until(2);
+    let is_reported = |at| bench.state.log.blockage(&bench.state.record, hour(at)).is_some();
+    assert_eq!([2, 3, 25, 26].map(is_reported), [false, true, true, false]);
+}
+
+#[test]
 fn overlap_queue_and_cancel_fire_for_the_latest_time_when_the_last_job_has_ended() {
     for keys in [r#""overlap":"queue""#, r#""overlap":"queue","catch_up":"skip""#, r#""overlap":"cancel""#] {
         let mut bench = Bench::new(keys);
