@@ -68,7 +68,11 @@ impl Output {
     /// otherwise.
     pub(crate) fn job_result(&self, data: &[u8]) -> Result<(), CliError> {
         if !io::stdout().is_terminal() {
-            return self.bytes(data);
+            // A final newline would damage a binary file.
+            return match str::from_utf8(data) {
+                Ok(_) => self.bytes(data),
+                Err(_) => Ok(io::stdout().write_all(data).and_then(|()| io::stdout().flush())?),
+            };
         }
         self.bytes(shown(&String::from_utf8_lossy(data)).as_bytes())
     }

@@ -49,7 +49,7 @@ const BACKGROUND_POLL: Duration = Duration::from_millis(200);
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// The payload of a shell job: either a JSON string with the command, or an object with these fields.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Default, Deserialize)]
 struct ShellPayload {
     /// Command line for `sh -c`.
     command: String,
@@ -64,6 +64,9 @@ struct ShellPayload {
     /// It is not the default, because a command may start a tunnel or a server that never exits.
     #[serde(default)]
     wait_for_background: bool,
+    /// Other members, which may be the application's own.
+    #[serde(flatten)]
+    ignored: BTreeMap<String, serde::de::IgnoredAny>,
 }
 
 impl ShellPayload {
@@ -122,10 +125,19 @@ async fn run(
     log: impl Fn(&str),
 ) -> Verdict {
     let line = match ShellPayload::read(&payload.data) {
+        Ok(line) if line.command.trim().is_empty() => {
+            return Verdict::dead("the command of the shell job is empty");
+        }
         Ok(line) => line,
         // Retrying cannot fix an invalid payload.
         Err(why) => return Verdict::dead(why),
     };
+    if let Some(key) = line.ignored.keys().next() {
+        let text =
+            format!("the key {key:.100?} is ignored; the keys are command, dir, env and wait_for_background");
+        tracing::warn!(job_id = context.id, "{text}");
+        log(&text);
+    }
     let place = line.dir.as_ref().map(|dir| format!(" in {}", dir.display()));
     let failure = |why| format!("could not start the command{}: {why}", place.unwrap_or_default());
     let waits_for_background = line.wait_for_background;
@@ -356,6 +368,14 @@ fn result(stdout: Captured) -> Payload {
     }
     let mut text = match String::from_utf8(head) {
         Ok(text) => text,
+        // A part of a file would pass for the whole.
+        Err(other) if left_out > 0 => {
+            let bytes = other.as_bytes().len() as u64 + left_out;
+            return Payload::note(format!(
+                "the command wrote {bytes} bytes that are not text, but a result holds {STDOUT_BYTES_MAX}; write \
+                 them to a file"
+            ));
+        }
         Err(other) => {
             return Payload {
                 content_type: "application/octet-stream".to_owned(),
@@ -490,9 +510,17 @@ mod tests {
         assert!(matches!(sh(&format!("{:?}", " ".repeat(3 << 20))).await, Verdict::Dead { .. }));
     }
 
+    #[test]
+    fn binary_output_that_does_not_fit_is_replaced_with_a_note() {
+        let cut = result(Captured { head: vec![0xff; 9], left_out: 1, end: Vec::new() });
+        assert!(cut.as_note().unwrap().contains("wrote 10 bytes"));
+    }
+
     #[tokio::test]
     async fn shell_job_with_an_invalid_payload_becomes_dead() {
         assert!(matches!(sh("[1]").await, Verdict::Dead { .. }));
+        assert!(matches!(sh(r#"{"command":" "}"#).await, Verdict::Dead { .. }));
+        assert!(matches!(sh(r#"{"command":"true","ticket":[7]}"#).await, Verdict::Done(_)));
         assert!(matches!(sh("\"pwd\\").await, Verdict::Dead { .. }));
         let refused = |ended| if let Verdict::Dead { error } = ended { error } else { panic!("{ended:?}") };
         let why = refused(sh("{\"command\":\"date\",\"env\":{\"MONTH\":11}}").await);
