@@ -30,6 +30,14 @@ pub(crate) fn resolve<'a, 'p>(payload: &'a Payload, path: &'p str) -> (&'p str, 
     }
 }
 
+impl Payload {
+    /// Returns whether this is JSON with a value at a path such as `customer.id`.
+    #[must_use]
+    pub fn has_value_at(&self, path: &str) -> bool {
+        !resolve(self, path).1.is_empty()
+    }
+}
+
 fn without_root(path: &str) -> Option<&str> {
     ROOTS.iter().find_map(|root| path.strip_prefix(root))
 }

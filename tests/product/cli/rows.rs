@@ -89,6 +89,9 @@ fn row_with_an_empty_or_refused_unique_key_is_named() {
     assert!(error.contains("line 3 has no text in email"), "{error}");
     let error = enqueue("name,email\nA,a\nB,b\nC,a\nD,d\n").fails(4).err;
     assert!(error.contains("rows confirmed: 2; to continue after the refused line 4"), "{error}");
+    let args = ["job", "enqueue", "k", "--rows", "-", "--unique-by", "name,Email"];
+    let error = run_with_input(server.command(&args), b"name,email\nA,a\nA,b\n").fails(2).err;
+    assert!(error.contains("no row has Email"), "{error}");
     let notes = enqueue("name,email\nA,NA\nB,NA\n").err;
     assert!(notes.contains("2 rows have NA in email"), "{notes}");
 }

@@ -113,10 +113,11 @@ impl<'a> Input<'a> {
         let progress = out.bar(size, "checking   {bar:30} {bytes}/{total_bytes}  eta {eta}");
         let (mut count, mut first, now) = (0, Vec::new(), value::now());
         let key_paths = self.template.unique().map(|unique| unique.by).unwrap_or_default();
-        let mut missing_keys = 0;
+        let (mut missing_keys, mut unseen_paths) = (0, key_paths.clone());
         for job in self.jobs()? {
             let (line, job) = job?;
             job.validate(now).map_err(|error| format!("line {line}: {error}"))?;
+            unseen_paths.retain(|path| !job.payload.has_value_at(path));
             let key = uniform_key(&job, &key_paths);
             missing_keys += u64::from(key.as_deref() == Some("NA"));
             if key.as_deref() == Some("") {
@@ -135,6 +136,14 @@ impl<'a> Input<'a> {
             }
         }
         progress.finish_and_clear();
+        if let Some(path) = unseen_paths.first().filter(|_| count > 0) {
+            return Err(format!("no row has {path}, which --unique-by names; check its spelling and case"));
+        }
+        if count > 1 && self.template.unique().is_some_and(|unique| unique.key.is_some()) {
+            output::note(
+                "warning: all rows share the unique key of --unique; --unique-by takes it from a column",
+            );
+        }
         // This is R's missing value, but also the code of a country.
         if missing_keys > 1 {
             output::note(format!(
