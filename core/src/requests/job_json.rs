@@ -24,6 +24,11 @@ pub(super) struct JobJson<'a> {
     /// A JSON payload is returned unchanged. Other content is returned as `{"content_type", "base64"}`.
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     payload: PayloadJson<'a>,
+    /// The bytes of a JSON payload in Base64. Present only if `payload` could be taken for other content, or
+    /// is the body of an AMQP message with line breaks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    payload_base64: Option<String>,
     enqueued_at: Timestamp,
     /// The earliest start of the next attempt.
     run_at: Timestamp,
@@ -69,6 +74,17 @@ pub(super) struct JobJson<'a> {
     message_headers: Option<Vec<(String, String)>>,
 }
 
+impl JobView {
+    fn needs_exact_payload(&self) -> bool {
+        let data = &self.payload.data;
+        let is_message = || self.headers.iter().any(|(name, _)| name == amqp::PROPERTIES);
+        let has_outer_space = data.trim_ascii().len() < data.len();
+        self.payload.is_json()
+            && (super::read::looks_coded(data)
+                || is_message() && (has_outer_space || data.contains(&b'\n') || data.contains(&b'\r')))
+    }
+}
+
 impl Serialize for JobView {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let json = JobJson {
@@ -78,6 +94,7 @@ impl Serialize for JobView {
             state: self.state,
             priority: self.priority,
             payload: PayloadJson(&self.payload),
+            payload_base64: self.needs_exact_payload().then(|| super::view::base64(&self.payload.data)),
             enqueued_at: self.enqueued_at,
             run_at: self.run_at,
             ended_at: self.ended_at,

@@ -17,10 +17,17 @@ struct Coded {
     base64: String,
 }
 
+/// Returns whether JSON has the form in which other content is written.
+pub(super) fn looks_coded(json: &[u8]) -> bool {
+    serde_json::from_slice::<Coded>(json).is_ok() && json.trim_ascii_start().starts_with(b"{")
+}
+
 /// Deserialises a payload, which is either any JSON value or `{"content_type", "base64"}`.
 pub(super) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Payload, D::Error> {
     let json = Box::<RawValue>::deserialize(deserializer)?;
-    let Ok(Coded { content_type, base64 }) = serde_json::from_str(json.get()) else {
+    // Serde would also read a list of two strings as this struct.
+    let coded = serde_json::from_str(json.get()).ok().filter(|_| json.get().starts_with('{'));
+    let Some(Coded { content_type, base64 }) = coded else {
         return Ok(Payload::json(json.get().to_owned().into_bytes()));
     };
     let data = decoded(&base64).ok_or_else(|| D::Error::custom("the payload is not valid base64"))?;

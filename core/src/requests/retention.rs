@@ -10,6 +10,7 @@ use super::{ApiError, ErrorCode};
 use crate::job::JobState;
 use crate::limits::{DELAY_MS_MAX, FINISHED_JOBS_DEFAULT};
 use crate::quantity::{self, duration_text, size_text};
+use crate::store::keys::is_retention_key;
 use crate::time::millis;
 
 /// How long a queue keeps its ended jobs on disk, and how much space they may use.
@@ -48,6 +49,23 @@ impl Retention {
             JobState::Dead => self.dead_ms,
             _ => None,
         }
+    }
+
+    /// Returns the stored retention of a queue changed so that it deletes nothing and keeps expired jobs.
+    /// Returns `None` for any other record of the store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn suspend_record(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let stored: Retention = is_retention_key(key).then(|| serde_json::from_slice(value).ok())??;
+        let longest = |ms: Option<u64>| ms.map(|_| crate::limits::DELAY_MS_MAX);
+        let suspended = Retention {
+            succeeded_ms: longest(stored.succeeded_ms),
+            cancelled_ms: longest(stored.cancelled_ms),
+            expired_ms: longest(Some(0)),
+            dead_ms: longest(stored.dead_ms),
+            max_bytes: None,
+        };
+        serde_json::to_vec(&suspended).ok()
     }
 
     /// Parses a retention time such as `7d` into milliseconds.

@@ -148,3 +148,20 @@ async fn full_destination_fails_the_backup_and_frees_its_space() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn backup_on_a_full_disk_can_be_restored() -> Result<()> {
+    let Ok(disk) =
+        Disk::mount(64).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")))
+    else {
+        return Ok(());
+    };
+    let (dir, source) = (tempfile::tempdir()?, disk.path().join("monday"));
+    let (server, _client) = server_with(&dir.path().join("data"), 1).await?;
+    ensure!(backup(&source, &["--server", &server.address()]).output()?.status.success());
+    disk.fill()?;
+    let mut copy = std::process::Command::new(windlass_tests::process::binary());
+    let output = copy.args(["store", "copy"]).arg(source).arg(dir.path().join("restored")).output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}

@@ -113,3 +113,24 @@ fn copy_can_be_restored_with_paused_queues_and_schedules() {
         }
     }
 }
+
+#[test]
+fn paused_copy_extends_its_retentions_and_its_jobs_are_copied_back_unchanged() {
+    let server = server_with_shop();
+    let backup = server.dir.path().join("all").display().to_string();
+    let payloads = [r#"{"content_type":"image/tiff","base64":"AP8B"}"#, r#"["text/plain","AP8B"]"#];
+    for payload in payloads {
+        with(&server, "", &format!("job enqueue k {payload} -q scans --namespace shop")).ok();
+    }
+    with(&server, "", "queue retention scans --dead 1h --namespace shop").ok();
+    with(&server, "", &format!("backup {backup}")).ok();
+    with(&server, "", &format!("namespace restore copy {backup} --from shop --paused")).ok();
+    let retention = with(&server, "", "--json queue retention scans --namespace copy").ok().json();
+    assert_eq!(retention["dead_ms"], windlass_core::limits::DELAY_MS_MAX);
+    let listed = with(&server, "", "--json job list queue:scans --namespace copy").ok().out;
+    run_with_input(server.command(&["job", "enqueue", "--batch", "-"]), listed.as_bytes()).ok();
+    let copies = with(&server, "", "--json job list queue:scans").ok();
+    assert!(payloads.iter().all(|payload| copies.out.contains(payload)), "{}", copies.out);
+    let jobs = copies.json()["jobs"].as_array().unwrap().clone();
+    assert_eq!(jobs.iter().filter(|job| job["payload_base64"].is_string()).count(), 1, "the object is JSON");
+}

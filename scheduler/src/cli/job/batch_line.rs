@@ -1,8 +1,11 @@
 //! This module parses a line of a batch file, which holds one job in the format of the HTTP API.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::Payload;
 use windlass_core::job::{JobSpec, JobState, Membership, RunAt};
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::{JobCopyRequest, JobView};
@@ -56,8 +59,7 @@ pub(super) fn parse_listed(text: &str, defaults: &Defaults) -> Option<Result<Vec
     let texts = jobs.map(|jobs| jobs.into_iter().map(RawValue::get).collect());
     let texts: Vec<&str> = texts.or_else(|| enqueued_at.map(|_| vec![text]))?;
     let copy = |text: &str| {
-        let job: JobView = serde_json::from_str(text)
-            .map_err(|error| format!("this is no job of `job list --json`: {error}"))?;
+        let job = read_job(text).map_err(|error| format!("this is no job of `job list --json`: {error}"))?;
         if let Some(why) = why_not_copied(&job) {
             output::note(format!("windlass: job {} is skipped, because {why}", job.id));
             return Ok(None);
@@ -75,6 +77,18 @@ pub(super) fn parse_listed(text: &str, defaults: &Defaults) -> Option<Result<Vec
         Ok(Some(LineJob { job: (queue, spec, true), copy_of: Some(job.id) }))
     };
     Some(texts.into_iter().filter_map(|text| copy(text).transpose()).collect())
+}
+
+fn read_job(text: &str) -> Result<JobView, Box<dyn std::error::Error>> {
+    #[derive(Deserialize)]
+    struct Exact {
+        payload_base64: Option<String>,
+    }
+    let mut job: JobView = serde_json::from_str(text)?;
+    if let Some(exact) = serde_json::from_str::<Exact>(text)?.payload_base64 {
+        job.payload = Payload::json(STANDARD.decode(exact)?);
+    }
+    Ok(job)
 }
 
 fn why_not_copied(job: &JobView) -> Option<String> {
@@ -104,8 +118,6 @@ fn explain(error: &BodyError) -> String {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::job::{Payload, RunAt};
-
     use super::*;
 
     fn defaults() -> Defaults {

@@ -8,12 +8,15 @@ use bytes::Bytes;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde_json::json;
 use tokio::sync::mpsc;
+use windlass_core::access::decode_token;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
 use windlass_core::queue::QueueRecord;
+use windlass_core::requests::Retention;
 use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec, Usage};
 use windlass_core::schedule::{decode_schedule, encode_schedule};
 use windlass_core::store::keys::region;
+use windlass_core::store::keys::region_range;
 use windlass_core::store::{ReadError, Store};
 use windlass_core::text;
 use windlass_core::time::Timestamp;
@@ -52,9 +55,12 @@ pub(crate) struct RestoreArgs {
     /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
-    /// Pause all queues and schedules, for a copy that is only inspected
+    /// Pause all queues and schedules; outboxes still feed a namespace that has their name
     #[arg(long)]
     paused: bool,
+    /// Leave out the tokens of the original, which may have been revoked since the backup
+    #[arg(long)]
+    without_tokens: bool,
     #[command(flatten)]
     quotas: Quotas,
 }
@@ -135,6 +141,8 @@ struct Changes {
     omitted_regions: &'static [u8],
     /// The time at which all queues and schedules are paused.
     paused_at: Option<Timestamp>,
+    /// Whether the retentions of the queues are extended, so that the ended jobs of the backup stay.
+    keeps_history: bool,
 }
 
 /// Returns the record of a queue or schedule as paused, or `None` for any other record.
@@ -156,7 +164,7 @@ fn paused(key: &[u8], value: &[u8], now: Timestamp) -> Option<Bytes> {
 /// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
 fn read_parts(
     store: &dyn Store,
-    Changes { omitted_regions, paused_at }: Changes,
+    Changes { omitted_regions, paused_at, keeps_history }: Changes,
     parts: &mpsc::Sender<RestoreRecords>,
 ) -> Result<(), ReadError> {
     let (mut part, mut size) = (RestoreRecords::default(), 0);
@@ -165,6 +173,8 @@ fn read_parts(
             return true;
         }
         let value = paused_at.and_then(|now| paused(key, &value, now)).unwrap_or(value);
+        let suspended = keeps_history.then(|| Retention::suspend_record(key, &value)).flatten();
+        let value = suspended.map_or(value, Bytes::from);
         size += key.len() + value.len();
         part.0.push((key.to_vec(), value.to_vec()));
         if size < BACKUP_PART_BYTES_MAX {
@@ -239,14 +249,17 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     let spec = source.spec(args);
     check_space(server, &*source.store).await?;
     // A token is valid under any name, so those of the original must not open a copy.
-    let (id, keeps_tokens) = (spec.id, source.original.as_ref().is_some_and(|it| it.name == *name));
+    let (id, keeps_tokens) =
+        (spec.id, !args.without_tokens && source.original.as_ref().is_some_and(|it| it.name == *name));
     let omitted_regions: &[u8] = match &source.original {
         // This audit log records the management of all namespaces.
         Some(original) if original.name.is_default() => &[region::TOKEN, region::AUDIT],
         _ if keeps_tokens => &[],
         _ => &[region::TOKEN],
     };
-    let changes = Changes { omitted_regions, paused_at: args.paused.then(value::now) };
+    // Under its own name the namespace will be resumed, and then needs its retentions.
+    let keeps_history = args.paused && source.original.as_ref().is_none_or(|it| it.name != *name);
+    let changes = Changes { omitted_regions, paused_at: args.paused.then(value::now), keeps_history };
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
         uploaded = upload(server, id, (Arc::clone(&source.store), changes), out) => uploaded,
@@ -257,6 +270,7 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         let cancel = server.client().call(Request::EndRestore { id, records: None });
         let _ = tokio::time::timeout(Duration::from_secs(2), cancel).await;
     }
+    let tokens = token_names(&*source.store).filter(|_| !omitted_regions.contains(&region::TOKEN));
     // Nothing was written, so an error while closing loses nothing.
     let _ = source.store.close();
     let (records, size) = uploaded?;
@@ -267,7 +281,35 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         );
     }
     out.line(format!("restored namespace {name}: {} records, {}", count(records), bytes(size)))?;
-    match source.original {
+    if keeps_history {
+        output::note("windlass: the retentions of the copy's queues were extended to ten years");
+    }
+    note_tokens(source.original, tokens, (keeps_tokens, args.paused));
+    Ok(())
+}
+
+/// Returns the names of the tokens in a store, separated by commas, or `None` if it has none.
+fn token_names(store: &dyn Store) -> Option<String> {
+    let ((from, to), mut names) = (region_range(region::TOKEN), Vec::new());
+    let mut add = |_: &[u8], value: Bytes| {
+        names.extend(decode_token(&value).map(|token| token.name));
+        true
+    };
+    store.scan(&from, &to, &mut add).ok()?;
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn note_tokens(
+    original: Option<NamespaceRecord>,
+    tokens: Option<String>,
+    (keeps_tokens, is_paused): (bool, bool),
+) {
+    if let Some(tokens) = tokens {
+        output::note(format!(
+            "windlass: these tokens are valid again, even if they were revoked after the backup: {tokens}"
+        ));
+    }
+    match original {
         None => output::note(
             "windlass: the backup is from an older version and does not name its namespace, so its tokens and quotas were left out",
         ),
@@ -275,11 +317,10 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
             "windlass: the tokens of {} were left out, so with authentication only a token that was created with \
              --all-namespaces can read or back up the copy{}",
             original.name,
-            if args.paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
+            if is_paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
         )),
         Some(_) => {}
     }
-    Ok(())
 }
 
 fn explain(mut error: CliError, args: &RestoreArgs) -> CliError {
