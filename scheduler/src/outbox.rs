@@ -6,9 +6,11 @@
 //!
 //! - `relay` is the loop, and `table` contains its SQL.
 //! - `enqueue` passes a page of rows to the queues, in order.
+//! - `neighbours` keeps two namespaces from reading one table.
 //! - `waiting` tracks the rows that a full or busy queue has not accepted yet.
 
 mod enqueue;
+mod neighbours;
 mod relay;
 mod table;
 mod waiting;
@@ -19,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use windlass_core::namespace::{Catalog, NamespaceName};
 
+use self::neighbours::Neighbours;
 use self::relay::Relay;
 pub(crate) use self::table::CREATE_TABLE;
 use crate::clock::Clock;
@@ -35,6 +38,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outboxes {
     databases: Vec<(String, Database)>,
+    /// The outboxes of all namespaces.
+    all: Vec<(String, Database)>,
     poll: Duration,
 }
 
@@ -57,7 +62,8 @@ impl Outboxes {
             Ok(database) => Ok((name.clone(), database)),
             Err(why) => Err(format!("outbox {name}: {why}")),
         };
-        Ok(Outboxes { databases: urls.iter().map(open).collect::<Result<_, _>>()?, poll })
+        let all: Vec<_> = urls.iter().map(open).collect::<Result<_, _>>()?;
+        Ok(Outboxes { databases: all.clone(), all, poll })
     }
 
     pub(crate) fn names(&self) -> Vec<String> {
@@ -68,7 +74,7 @@ impl Outboxes {
     /// slash, except in `default`.
     pub(crate) fn of(&self, namespace: &NamespaceName) -> Outboxes {
         let feeds = |(name, _): &&(String, Database)| namespace_of(name) == *namespace;
-        Outboxes { databases: self.databases.iter().filter(feeds).cloned().collect(), poll: self.poll }
+        Outboxes { databases: self.databases.iter().filter(feeds).cloned().collect(), ..self.clone() }
     }
 
     /// Logs the outboxes whose namespace does not exist, because their rows stay in the table.
@@ -91,10 +97,16 @@ impl Outboxes {
         guards: &PanicGuards,
     ) -> Result<OutboxRelays, DbError> {
         let mut relays = OutboxRelays::default();
-        for (name, database) in &self.databases {
+        for outbox @ (name, database) in &self.databases {
             let status = router.outboxes().add(name, database.place(), self.poll);
             let target = (router.clone(), namespace_of(name));
-            let relay = Relay::new(database.clone(), target, clock.clone(), self.poll, status);
+            let relay = Relay::new(
+                (database.clone(), Neighbours::of(outbox, &self.all)),
+                target,
+                clock.clone(),
+                self.poll,
+                status,
+            );
             let (stop, guard) = (relays.stop.clone(), guards.hold(format!("outbox {name}")));
             let task = database.spawn(relays.running.track_future(async move {
                 let _guard = guard;

@@ -147,6 +147,10 @@ pub struct NamespaceFigures {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     stream_messages: Unencoded<u64>,
+    /// The rows that wait in its outboxes.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
+    outbox_rows: Unencoded<u64>,
 }
 
 impl NamespaceFigures {
@@ -160,6 +164,11 @@ impl NamespaceFigures {
         *self.stream_messages = messages;
     }
 
+    /// Sets the number of rows that wait in the namespace's outboxes.
+    pub fn set_outbox_rows(&mut self, rows: u64) {
+        *self.outbox_rows = rows;
+    }
+
     /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
     #[must_use]
     pub fn content(&self) -> Option<String> {
@@ -167,6 +176,7 @@ impl NamespaceFigures {
             ("jobs", self.jobs),
             ("stored jobs", *self.stored_jobs),
             ("messages in streams", *self.stream_messages),
+            ("rows in outboxes, which a later namespace of this name would get", *self.outbox_rows),
             ("schedules", self.schedules.into()),
         ];
         let counts: Vec<_> =

@@ -168,7 +168,7 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             Verb::Restore(args) => restore::run(&server, &args, out).await,
             Verb::Unpin { name } => set(&server, name, pin(None), out).await,
             Verb::Delete { name, force, yes } => {
-                delete(&server, &name, force, force && !yes && std::io::stdin().is_terminal(), out).await
+                delete(&server, &name, force, !yes && std::io::stdin().is_terminal(), out).await
             }
         }
     })
@@ -185,9 +185,13 @@ async fn delete(
         let print = |_: u64| out.line(format!("namespace {name} deleted"));
         server.show(Request::DeleteNamespace { name: name.clone(), force }, out, print).await
     };
+    if asks && !may_delete_if_empty(server, name).await? {
+        output::note("nothing was deleted");
+        return Ok(());
+    }
     // Only the refusal counts the stored jobs; the list of namespaces lacks them.
     let refusal = match send(force && !asks).await {
-        Err(refusal) if asks => refusal,
+        Err(refusal) if asks && force => refusal,
         done => return done,
     };
     let Some((content, _)) = refusal.text.split_once("; pass --force") else { return Err(refusal) };
@@ -196,6 +200,21 @@ async fn delete(
     }
     output::note("nothing was deleted");
     Ok(())
+}
+
+/// Asks whether to delete a namespace that has queues or clients, but no content. The queues of a healthy
+/// namespace are often empty.
+async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
+    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+    let figures = all.into_iter().find(|view| view.name == *name).unwrap_or_default().figures;
+    let (queues, connections) = (figures.queues, figures.connections);
+    if figures.content().is_some() || queues == 0 && connections == 0 {
+        return Ok(true);
+    }
+    output::confirmed(format!(
+        "namespace {name} has no waiting jobs, but is in use (queues: {queues}, connections: {connections}); \
+         delete it with its tokens, settings and audit log?"
+    ))
 }
 
 /// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.

@@ -54,6 +54,7 @@ impl Dispatcher {
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
         figures.set_stream_messages(parts.router.retained_messages());
+        figures.set_outbox_rows(parts.router.outboxes().list().iter().map(|outbox| outbox.pending).sum());
         let all = parts.registry.all();
         let stored =
             try_join_all(all.iter().map(|queue| queue.read(|queue, _| queue.stored_ended()))).await?;

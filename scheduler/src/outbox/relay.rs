@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 use windlass_core::namespace::NamespaceName;
 
 use super::enqueue::{Outcome, enqueue};
+use super::neighbours::Neighbours;
 use super::table::{PAGE_ROWS_MAX, RowKey, Table};
 use super::waiting::Waiting;
 use crate::clock::Clock;
@@ -27,6 +28,7 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 /// The relay of one outbox.
 pub(super) struct Relay {
     table: Table,
+    neighbours: Neighbours,
     router: Router,
     namespace: NamespaceName,
     clock: Clock,
@@ -41,7 +43,7 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn new(
-        database: Database,
+        (database, neighbours): (Database, Neighbours),
         (router, namespace): (Router, NamespaceName),
         clock: Clock,
         poll: Duration,
@@ -50,6 +52,7 @@ impl Relay {
         let (table, waiting) = (Table::new(database), Waiting::default());
         Relay {
             table,
+            neighbours,
             router,
             namespace,
             clock,
@@ -79,6 +82,7 @@ impl Relay {
         let started = Instant::now();
         let listed = self.table.list(self.waiting.list_limit()).await?;
         let pause = pause_after(started).max(self.poll);
+        self.neighbours.check(self.table.database()).await?;
         let selected = self.waiting.select(&listed, Instant::now());
         let rows = self.table.read(&selected).await?;
         let is_full = !rows.is_empty() && (rows.len() < selected.len() || rows.len() == PAGE_ROWS_MAX);

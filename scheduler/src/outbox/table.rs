@@ -123,6 +123,10 @@ impl Table {
         Table { connection: DbConnection::new(database.clone()), database, may_be_strict: true }
     }
 
+    pub(super) fn database(&self) -> &Database {
+        &self.database
+    }
+
     /// Returns the keys of the first `limit` pending rows, in order. They all come from one snapshot, so a
     /// row is never listed without the pending rows that were inserted and committed before it.
     pub(super) async fn list(&mut self, limit: usize) -> Result<Vec<RowKey>, String> {

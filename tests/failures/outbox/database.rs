@@ -214,3 +214,15 @@ fn test_server_refuses_an_outbox_from_the_environment() -> Result<()> {
     assert!(error.to_string().contains("exit status: 2"), "{error}");
     Server::start_in(setting, dir.path(), &["--test", "--outbox", &url])?.stop()
 }
+
+#[test]
+fn table_that_two_namespaces_share_is_not_read() -> Result<()> {
+    let Some(postgres) = database()? else { return Ok(()) };
+    postgres.sql(&insert(&[job("q", 1)]))?;
+    let (url, file) = (postgres.url(), tempfile::NamedTempFile::new()?);
+    std::fs::write(&file, format!("main {url}\nshop/main {}\n", url.replace("127.0.0.1", "localhost")))?;
+    let node = Node::start(&["--outbox-file", &file.path().to_string_lossy()])?;
+    wait_for_error(&node, "the outbox shop/main has the same table");
+    assert_eq!(postgres.sql("SELECT count(*) FROM windlass_outbox WHERE refused IS NULL")?, "1");
+    Ok(())
+}
