@@ -15,7 +15,7 @@ use crate::store::postgres::database::{Database, DbConnection};
 use crate::store::postgres::nodes;
 
 /// The difference from which a clock counts as wrong, in milliseconds.
-const SKEW_MS_MAX: u64 = 10 * 60 * 1000;
+pub(super) const SKEW_MS_MAX: u64 = 10 * 60 * 1000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long one check keeps the node drained.
 const HOLD: Duration = Duration::from_secs(10);

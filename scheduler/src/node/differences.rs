@@ -1,11 +1,13 @@
-//! Compares the outboxes and the AMQP ports of the nodes. A namespace has only those of its owner, so a move
-//! to a node with an incomplete configuration stops a part of its work.
+//! Compares the outboxes, the AMQP ports, the clocks and the certificates of the nodes. A namespace has only those of its
+//! owner, so a move to a node with an incomplete configuration stops a part of its work.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceName;
 
+use super::clock_check::SKEW_MS_MAX;
 use super::table::Table;
 use crate::outbox::namespace_of;
 use crate::store::postgres::nodes::NodeRow;
@@ -29,14 +31,47 @@ impl Table {
         ))
     }
 
+    /// Describes a live node whose clock is far from this node's.
+    pub(super) fn clock_difference(&self) -> Option<String> {
+        let (nodes, reports) = (self.nodes(), self.reports.borrow());
+        // Both times come from the same reading of the database, so an old reading does no harm.
+        let time_of = |node: &NodeRow| {
+            let reported = reports.get(node.status.name.as_str())?.clock_ms;
+            reported.filter(|_| node.status.silent_ms < limits::NODE_SILENCE_MS)
+        };
+        let own = nodes.iter().find(|node| node.status.name.as_str() == self.node).and_then(time_of)?;
+        let differences =
+            nodes.iter().filter_map(|node| Some((time_of(node)?.abs_diff(own), &node.status.name)));
+        let (ms, other) = differences.max().filter(|(ms, _)| *ms > SKEW_MS_MAX)?;
+        Some(format!(
+            "the clocks of the nodes {} and {other} differ by {} minutes; correct the wrong one, because a \
+             clock that is ahead expires data early",
+            self.node,
+            (ms + 30_000) / 60_000
+        ))
+    }
+
+    /// Describes the problems of the certificates of the other live nodes.
+    pub(super) fn other_certificates(&self) -> Vec<String> {
+        let (nodes, reports) = (self.nodes(), self.reports.borrow());
+        let live = nodes.iter().filter(|node| node.status.silent_ms < limits::NODE_SILENCE_MS);
+        let others = live.map(|node| node.status.name.as_str()).filter(|name| *name != self.node);
+        let describe =
+            |name| Some(format!("node {name}: {}", reports.get(name)?.certificate_trouble.as_ref()?));
+        others.filter_map(describe).collect()
+    }
+
+    fn nodes(&self) -> Arc<[NodeRow]> {
+        self.watch.get().map(|watch| watch.view().borrow().nodes.clone()).unwrap_or_default()
+    }
+
     /// Returns the services of this node, and those of the selected nodes that report theirs.
     fn services(
         &self,
         namespace: &NamespaceName,
         is_selected: impl Fn(&NodeRow) -> bool,
     ) -> (Services, Vec<(String, Services)>) {
-        let nodes = self.watch.get().map(|watch| watch.view().borrow().nodes.clone()).unwrap_or_default();
-        let reports = self.reports.borrow();
+        let (nodes, reports) = (self.nodes(), self.reports.borrow());
         let of = |node: &NodeRow| {
             let outboxes = reports.get(node.status.name.as_str())?.outboxes.as_ref()?;
             let outboxes = outboxes.iter().filter(|outbox| namespace_of(outbox) == *namespace);

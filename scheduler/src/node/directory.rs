@@ -52,12 +52,8 @@ impl Directory for Table {
         let silent = view.nodes.iter().map(|row| &row.status).filter(|row| row.silent_ms >= NODE_SILENCE_MS);
         let silent: Vec<&str> = silent.map(|row| row.name.as_str()).collect();
         let places = self.places.borrow();
-        // A node that was replaced while it was cut off from the database cannot find the new owner.
-        let is_cut_off = self.catalog.is_outdated()
-            && view.rows.iter().any(|(shard, row)| {
-                row.seat.owner.as_ref().is_some_and(|owner| owner.as_str() == self.node)
-                    && !places.local.contains_key(shard)
-            });
+        // A node that is cut off from the database does not learn of new owners.
+        let is_cut_off = self.catalog.is_outdated();
         !is_cut_off && places.remote.values().any(|owner| !silent.contains(&owner.name.as_str()))
     }
 
@@ -122,7 +118,12 @@ impl Places for Table {
                 record.name
             )
         });
-        at_limit.into_iter().chain(self.missing_services(&record.name)).collect()
+        at_limit
+            .into_iter()
+            .chain(self.missing_services(&record.name))
+            .chain(self.clock_difference())
+            .chain(self.other_certificates())
+            .collect()
     }
 
     fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView> {

@@ -32,7 +32,11 @@ pub(super) type Reports = BTreeMap<String, NodeReport>;
 pub(super) struct NodeReport {
     /// Counts the node's reports.
     pub(super) round: u64,
+    /// The time of the report by the node's system clock, in Unix milliseconds. Older versions omit it.
+    pub(super) clock_ms: Option<u64>,
     certificate: Option<CertificateHash>,
+    /// What is wrong with the certificate. Clients connect to standbys too.
+    pub(super) certificate_trouble: Option<String>,
     /// The names of the node's outboxes. Older versions do not report them.
     pub(super) outboxes: Option<Vec<String>>,
     /// The namespaces that the node serves or has failed to open.
@@ -72,13 +76,16 @@ impl Table {
         for round in 0.. {
             tick.tick().await;
             let leaf = self.tls.as_ref().and_then(|tls| tls.identity.leaf());
+            let trouble = self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall));
             // Without other namespaces, nobody asks for the figures.
             let catalog = self.catalog.get();
             let namespaces =
                 if catalog.has_several() { self.report_namespaces().await } else { BTreeMap::new() };
             let report = NodeReport {
                 round,
+                clock_ms: Some(self.clock.system_wall().0),
                 certificate: leaf.as_ref().map(certificate_hash),
+                certificate_trouble: trouble.map(|text| clip(text, ERROR_BYTES_MAX)),
                 outboxes: Some(outboxes.clone()),
                 namespaces,
             };

@@ -22,6 +22,12 @@ async fn node_is_drained_until_its_clock_is_corrected() -> Result<()> {
     fleet.node("b").restart()?;
     let drained = || fleet.postgres.sql("SELECT name FROM windlass.node WHERE drained_until > now()");
     until("b is drained", TIMEOUT, async || drained().is_ok_and(|names| names == "b")).await?;
+    let has_alert = || {
+        windlass(&fleet, "alert list")
+            .unwrap_or_else(|error| error.to_string())
+            .contains("differ by 43200 minutes")
+    };
+    until("the owner has an alert", TIMEOUT, async || has_alert()).await?;
     clock.set_offset(0)?;
     until("the drain has ended", TIMEOUT, async || drained().is_ok_and(|names| names.is_empty())).await?;
     Ok(())
