@@ -223,6 +223,12 @@ fn wrong_queue_name_length() -> InvalidName {
 }
 
 impl QueueName {
+    /// Returns whether the server gives such names to the reply queues and reply addresses of AMQP clients.
+    #[must_use]
+    pub fn is_amqp_reply(&self) -> bool {
+        ["amq.gen-", "amq.rabbitmq.reply-to"].iter().any(|prefix| self.as_str().starts_with(prefix))
+    }
+
     /// Creates a queue name from the exact text, without trimming it.
     ///
     /// # Errors

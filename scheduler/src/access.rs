@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
-    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Principal, decode_token,
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Principal, TOKEN_ENDED, decode_token,
 };
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -302,10 +302,6 @@ fn caller(record: &AccessTokenRecord) -> Caller {
 pub(crate) fn token_ended_error() -> ApiError {
     ApiError::new(ErrorCode::Denied, TOKEN_ENDED)
 }
-
-/// The message of [`token_ended_error`], which is the same on every port. The Python and TypeScript
-/// libraries recognise it, and then read their token file again.
-pub(crate) const TOKEN_ENDED: &str = "the access token has expired or was revoked";
 
 /// The error for a token that is missing, or is not valid in `namespace`. It does not reveal whether the
 /// namespace exists.

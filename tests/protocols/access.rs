@@ -10,6 +10,7 @@ mod isolation;
 mod native;
 mod quotas;
 mod revocation;
+mod rotation;
 mod route_cases;
 pub(crate) mod support;
 mod workflows;

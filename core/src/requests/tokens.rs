@@ -54,6 +54,18 @@ pub struct AccessTokenView {
     pub faktory: bool,
 }
 
+impl AccessTokenView {
+    /// Returns the milliseconds until the token expires, if it is in the last fifth of its life and in its last
+    /// week. Tokens that last less than a day are meant to expire, and are left out.
+    #[must_use]
+    pub fn expires_soon_in_ms(&self, now: Timestamp) -> Option<u64> {
+        const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+        let at = self.expires_at?;
+        let (life_ms, left_ms) = (at.since_ms(self.created_at), at.since_ms(now));
+        (life_ms >= DAY_MS && (1..=(life_ms / 5).min(7 * DAY_MS)).contains(&left_ms)).then_some(left_ms)
+    }
+}
+
 /// A new token with its secrets, which are never shown again.
 #[derive(Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AccessTokenMade))]

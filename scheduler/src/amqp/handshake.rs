@@ -241,7 +241,7 @@ pub(super) async fn greet(
         read_opening((reader, buffer), &mut greetings).await?;
     let caller = access.admit(namespace.as_ref(), token.as_deref(), &from);
     let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
-    if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller)) {
+    if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller, false)) {
         return Err(AmqpError::connection(ReplyCode::CONNECTION_FORCED, too_many(reserve.max)).into());
     }
     send(writer, &Method::OpenOk { reserved: String::new() }).await?;
@@ -272,6 +272,7 @@ fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
     let version = text("version").or_else(|| text("product_version"));
     ClientInfo {
         name: text("connection_name").unwrap_or_else(|| format!("{product} at {from}")),
+        principal: None,
         is_named: text("connection_name").is_some(),
         host: from.parse::<SocketAddr>().map_or_else(|_| from.to_owned(), |address| address.ip().to_string()),
         library: version.map_or_else(|| product.clone(), |version| format!("{product} {version}")),

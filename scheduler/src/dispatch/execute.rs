@@ -260,7 +260,7 @@ impl DispatcherParts {
     async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
         accept_jobs(&mut jobs, &self.clock)?;
         // A late reply would otherwise create a permanent queue that nobody reads.
-        if ["amq.gen-", "amq.rabbitmq.reply-to"].iter().any(|prefix| queue.as_str().starts_with(prefix))
+        if queue.is_amqp_reply()
             && !self.router.is_declared(queue)
             && self.registry.find(queue).is_none_or(|queue| queue.is_vacant())
         {

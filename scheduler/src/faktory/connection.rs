@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout, timeout_at};
+use windlass_core::access::TOKEN_ENDED;
 use windlass_core::access::{Attempt, Caller, Denial};
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::wire::is_http;
@@ -23,7 +24,6 @@ use super::{
     ARRIVING_BYTES_MAX, LINE_BYTES_MAX, LINE_BYTES_MAX_UNGREETED, LINE_TIMEOUT, READ_BUFFER_BYTES,
     RESET_WAIT, WRITE_TIMEOUT,
 };
-use crate::access::TOKEN_ENDED;
 use crate::access::TakesJobs;
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve};
 

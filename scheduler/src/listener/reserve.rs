@@ -16,9 +16,12 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    /// Whether the caller may work as on any other connection. A limit of 0 is meant to stop workers too.
-    pub(crate) fn admits_worker(self, caller: &Caller) -> bool {
-        caller.grant.role == Role::Worker && self.max > 0 && self.taken < RESERVE_MAX / 4
+    /// Whether the caller may work as on any other connection. `takes_jobs` says that the client has
+    /// registered as a worker, whatever its role is. A limit of 0 is meant to stop workers too.
+    pub(crate) fn admits_worker(self, caller: &Caller, takes_jobs: bool) -> bool {
+        let role = caller.grant.role;
+        let is_worker = role == Role::Worker || takes_jobs && role.allows(Need::Work);
+        is_worker && self.max > 0 && self.taken < RESERVE_MAX / 4
     }
 
     /// Whether the caller may connect to manage the namespace.

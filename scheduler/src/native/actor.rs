@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, StreamHandler};
@@ -32,9 +33,10 @@ use crate::workers::outbound::Outbound;
 type QueueOutcomes = (Vec<(usize, Token)>, Vec<(JobId, Token, Verdict)>);
 
 /// Notifies the actor that the connection has closed. The response is `true` if the client will not resume,
-/// because it sent `Goodbye` or its token is no longer valid.
+/// because it sent `Goodbye` or its token is no longer valid. It is `None` if the actor still waits for the
+/// worker to return with another token, and unregisters the worker itself.
 #[derive(Message)]
-#[rtype(result = "bool")]
+#[rtype(result = "Option<bool>")]
 pub(super) struct ConnectionClosed;
 
 pub(super) struct SessionActor {
@@ -116,24 +118,40 @@ impl Handler<FromQueue> for SessionActor {
 }
 
 impl Handler<ConnectionClosed> for SessionActor {
-    type Result = bool;
+    type Result = Option<bool>;
 
-    fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> bool {
+    fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> Option<bool> {
         let is_revoked = !self.parts.access.is_live(&self.caller);
         if let Some(worker) = self.worker.as_ref().map(|worker| worker.id).filter(|_| is_revoked) {
             // Cancel the worker's pending fetch first. Otherwise that fetch would immediately lease the
             // released jobs again.
             self.quiet(ctx);
             self.post_gathered();
-            self.link.dismiss(worker);
-            self.link.release_all(&self.worker_link(worker, ctx));
+            if self.link.held_count() > 0 && !self.said_goodbye {
+                let wait = Duration::from_millis(self.parts.hub.new_token_wait_ms());
+                ctx.run_later(wait, move |actor, ctx| {
+                    actor.dismiss(worker, ctx);
+                    actor.parts.hub.leave(worker, actor.link.session, true);
+                    ctx.stop();
+                });
+                return None;
+            }
+            self.dismiss(worker, ctx);
         }
         ctx.stop();
-        self.said_goodbye || is_revoked
+        Some(self.said_goodbye || is_revoked)
     }
 }
 
 impl SessionActor {
+    /// Takes the jobs from a worker whose token has ended, unless it has returned with another one.
+    fn dismiss(&self, worker: WorkerId, ctx: &Context<Self>) {
+        if self.parts.hub.is_last_session(&worker, self.link.session) {
+            self.link.dismiss(worker);
+            self.link.release_all(&self.worker_link(worker, ctx));
+        }
+    }
+
     /// Creates the actor and a receiver that resolves when the actor stops accepting frames.
     pub(super) fn new(
         parts: SessionParts,
@@ -175,6 +193,7 @@ impl SessionActor {
             match frame {
                 ClientFrame::Call { body: Request::Enqueue { queue, .. }, .. }
                     if !self.queues.contains_key(queue)
+                        && !queue.is_amqp_reply()
                         && check_queues(&self.caller, Operation::Enqueue, [queue]).is_ok() =>
                 {
                     missing.insert(queue.clone());
@@ -295,14 +314,17 @@ impl SessionActor {
         let link = Arc::clone(&self.link);
         let reply = move |result| link.send(&ServerFrame::Reply { request, result });
         let Some(guard) = self.link.begin_call() else { return reply(Err(crate::queue::busy())) };
-        if let Some(Err(error)) = self.parts.reserve.map(|reserve| reserve.check(&self.caller, &body)) {
+        if let Some(Err(error)) =
+            self.parts.reserve.map(|reserve| reserve.check(&self.caller, self.worker.is_some(), &body))
+        {
             // The client connects again, and may then find a place within the limit.
             reply(Err(error));
             self.reading = None;
             return self.link.finish.cancel();
         }
         match body {
-            Request::Enqueue { queue, mut jobs } => {
+            // The dispatcher checks that a reply queue still exists.
+            Request::Enqueue { queue, mut jobs } if !queue.is_amqp_reply() => {
                 if let Err(error) = check_queues(&self.caller, Operation::Enqueue, [&queue]) {
                     refused(&self.parts.access, &self.caller, Operation::Enqueue, queue.as_str(), &error);
                     return reply(Err(error));

@@ -99,7 +99,7 @@ impl Serve for SessionParts {
             Some(worker) => {
                 let (hello, client, link) = (worker.clone(), hello.client.clone(), Arc::clone(&link));
                 let caller = Arc::clone(&caller);
-                match self.hub.register(RegisterWorker { hello, client, peer, link, caller }) {
+                match self.hub.register(RegisterWorker { hello, client, peer, link, caller }, &self.access) {
                     Ok(inherited) => inherited,
                     Err(error) => return refuse(&mut writer, peer, error, &self.budget).await,
                 }
@@ -127,8 +127,8 @@ impl Serve for SessionParts {
             link.send(&ServerFrame::Refused(error));
         }
         // Sending fails only if the actor has already stopped.
-        let orderly = actor.send(ConnectionClosed).await.unwrap_or(false);
-        if let Some(worker) = &hello.worker {
+        let orderly = actor.send(ConnectionClosed).await.unwrap_or(Some(false));
+        if let Some((worker, orderly)) = hello.worker.as_ref().zip(orderly) {
             self.hub.leave(worker.id, link.session, orderly);
         }
         link.finish.cancel();

@@ -11,13 +11,17 @@ use crate::listener::Reserve;
 impl Reserve {
     pub(super) fn admit(self, hello: &Hello, caller: &Caller, access: &Access) -> Result<(), ApiError> {
         let manages = hello.worker.is_none() && self.admits_manager(caller, access.is_cluster_wide(caller));
-        if manages || self.admits_worker(caller) { Ok(()) } else { Err(too_many(self.max)) }
+        if manages || self.admits_worker(caller, hello.worker.is_some()) {
+            Ok(())
+        } else {
+            Err(too_many(self.max))
+        }
     }
 
-    pub(super) fn check(self, caller: &Caller, request: &Request) -> Result<(), ApiError> {
+    pub(super) fn check(self, caller: &Caller, takes_jobs: bool, request: &Request) -> Result<(), ApiError> {
         match Operation::of(request).need() {
             Need::Known | Need::Look | Need::Read | Need::Steer | Need::Review | Need::Manage => Ok(()),
-            _ if self.admits_worker(caller) => Ok(()),
+            _ if self.admits_worker(caller, takes_jobs) => Ok(()),
             _ => Err(too_many(self.max)),
         }
     }

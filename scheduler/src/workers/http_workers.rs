@@ -11,8 +11,8 @@
 //! Requests and responses can be lost, so heartbeats must list each lease explicitly. If a worker never
 //! received a job, its heartbeats omit that lease, and the job is released without using an attempt.
 //!
-//! A worker belongs to the access token that it registered with. No other token may act for it, and it is
-//! removed when its token expires or is revoked.
+//! A worker belongs to the access token that it registered with. No other token may act for it. When its
+//! token expires or is revoked, it is removed unless it soon presents another one.
 //!
 //! Only the times of long leases survive a restart. When a worker presents an unknown lease, it is checked
 //! against its queue and the worker is registered again.
@@ -425,12 +425,16 @@ impl HttpWorkers {
     }
 
     /// Looks up a worker. Fails if it belongs to another token.
-    fn find(&self, caller: &Caller, id: &WorkerId) -> Result<Option<Arc<HttpWorker>>, ApiError> {
-        let table = self.table();
-        let known = table.workers.get(id).map(|known| &known.worker);
-        let Some(worker) = known.filter(|worker| !worker.link.broken.is_cancelled()) else { return Ok(None) };
-        if caller.speaks_for(&worker.caller) {
-            Ok(Some(Arc::clone(worker)))
+    fn find(&self, caller: &Arc<Caller>, id: &WorkerId) -> Result<Option<Arc<HttpWorker>>, ApiError> {
+        let HttpWorkersParts { hub, access, .. } = self.parts();
+        let mut table = self.table();
+        let known = table.workers.get_mut(id).filter(|known| !known.worker.link.broken.is_cancelled());
+        let Some(known) = known else { return Ok(None) };
+        if caller.principal != known.caller.principal && hub.replace_token(id, caller, access) {
+            known.caller = Arc::clone(caller);
+        }
+        if caller.speaks_for(&known.caller) {
+            Ok(Some(Arc::clone(&known.worker)))
         } else {
             Err(foreign_worker_error())
         }
@@ -451,7 +455,7 @@ impl HttpWorkers {
         self.remove_worker(id);
         let (count, own) = {
             let workers = &self.table().workers;
-            let is_own = |known: &&KnownWorker| known.worker.caller.principal == caller.principal;
+            let is_own = |known: &&KnownWorker| known.caller.principal == caller.principal;
             (workers.len(), workers.values().filter(is_own).count())
         };
         if !has_room(&caller.principal, count, own) {
@@ -467,7 +471,7 @@ impl HttpWorkers {
         let peer = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
         let arrival =
             RegisterWorker { hello, client, peer, link: Arc::clone(&link), caller: Arc::clone(caller) };
-        self.parts().hub.register(arrival)?.iter().for_each(|queue| link.touch(queue));
+        self.parts().hub.register(arrival, &self.parts().access)?.iter().for_each(|queue| link.touch(queue));
         let owner = Arc::downgrade(&self.inner);
         let on_event: OnEvent = Box::new(move |queue, event| {
             if let Some(inner) = owner.upgrade() {
@@ -477,8 +481,7 @@ impl HttpWorkers {
         let open = OpenInbox(Arc::clone(&link), id, self.parts().chance.clone(), on_event);
         let inbox = self.inner.inboxes.send(open).await.map_err(|_| stopping())?;
         let fetches = Semaphore::new(limits::FETCHES_WAITING_MAX);
-        let (caller, turn) = (Arc::clone(caller), tokio::sync::Mutex::default());
-        let worker = Arc::new(HttpWorker { id, caller, link, inbox, fetches, turn });
+        let worker = Arc::new(HttpWorker { id, link, inbox, fetches, turn: tokio::sync::Mutex::default() });
         let mut table = self.table();
         let expected = table.long.expected.get(&id);
         expected.iter().flat_map(|it| &it.queues).for_each(|queue| worker.link.touch(queue));
@@ -486,6 +489,7 @@ impl HttpWorkers {
         let may_resume = last_active < self.inner.opened_at.plus_ms(2 * lease_ms);
         let known = KnownWorker {
             worker: Arc::clone(&worker),
+            caller: Arc::clone(caller),
             last_active,
             lease_ms,
             last_request: last_active,

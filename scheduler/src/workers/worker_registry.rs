@@ -28,6 +28,7 @@ use windlass_core::wire::WorkerHello;
 
 use super::labels;
 use super::outbound::Outbound;
+use crate::access::Access;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueHandle};
 
@@ -92,7 +93,7 @@ struct RegisteredWorker {
     hello: WorkerHello,
     client: String,
     link: Arc<Outbound>,
-    /// The caller that registered the worker. No other token may use this worker id.
+    /// The caller that the worker belongs to. No other token may use this worker id while its own is valid.
     caller: Arc<Caller>,
     connected_at: Timestamp,
     /// When the session ended, or `None` while the worker is connected.
@@ -142,8 +143,30 @@ impl WorkerRegistry {
     ///
     /// # Errors
     /// Returns `Denied` if the worker id belongs to another token.
-    pub(crate) fn register(&self, arrival: RegisterWorker) -> Result<Vec<QueueHandle>, ApiError> {
-        self.workers().register(arrival)
+    pub(crate) fn register(
+        &self,
+        arrival: RegisterWorker,
+        access: &Access,
+    ) -> Result<Vec<QueueHandle>, ApiError> {
+        self.workers().register(arrival, access)
+    }
+
+    /// Assigns a worker whose token has ended to `caller`. Returns `false` if `caller` cannot replace it.
+    pub(crate) fn replace_token(&self, worker: &WorkerId, caller: &Arc<Caller>, access: &Access) -> bool {
+        let mut workers = self.workers();
+        let record = workers.by_id.get_mut(worker).filter(|record| record.may_pass_to(caller, access));
+        record.map(|record| record.caller = Arc::clone(caller)).is_some()
+    }
+
+    /// Returns how long a worker whose token has ended keeps its jobs, so that it can present a new one. The
+    /// time is long enough for a heartbeat, and ends before the worker would count as crashed.
+    pub(crate) fn new_token_wait_ms(&self) -> u64 {
+        self.workers().parts.lease_ms / 2
+    }
+
+    /// Returns whether the worker is registered and has not opened a newer session.
+    pub(crate) fn is_last_session(&self, worker: &WorkerId, session: u64) -> bool {
+        self.workers().by_id.get(worker).is_some_and(|record| record.link.session == session)
     }
 
     /// Records the end of a session. If `orderly` is set, the worker is removed immediately. Otherwise it may
@@ -221,7 +244,7 @@ pub(crate) fn silent(ms: u64) -> String {
 }
 
 impl Workers {
-    fn register(&mut self, arrival: RegisterWorker) -> Result<Vec<QueueHandle>, ApiError> {
+    fn register(&mut self, arrival: RegisterWorker, access: &Access) -> Result<Vec<QueueHandle>, ApiError> {
         let RegisterWorker { mut hello, mut client, peer, link, caller } = arrival;
         // Truncate the details that the worker sent, because they are stored and displayed.
         hello.kinds.truncate(KINDS_MAX);
@@ -231,7 +254,9 @@ impl Workers {
         }
         super::kinds::warn_of_false_pattern(&hello);
         let id = hello.id;
-        if self.by_id.get(&id).is_some_and(|known| !caller.speaks_for(&known.caller)) {
+        let may_use =
+            |known: &RegisteredWorker| caller.speaks_for(&known.caller) || known.may_pass_to(&caller, access);
+        if !self.by_id.get(&id).is_none_or(may_use) {
             return Err(foreign_worker_error());
         }
         let now = self.parts.clock.now();
@@ -372,6 +397,11 @@ impl Workers {
 }
 
 impl RegisteredWorker {
+    /// Whether the worker's token has ended, and `caller` may use all of the worker's queues.
+    fn may_pass_to(&self, caller: &Caller, access: &Access) -> bool {
+        !access.is_live(&self.caller) && self.queues().keys().all(|queue| caller.grant.covers(queue))
+    }
+
     /// Whether the worker takes jobs from this queue and has all these labels.
     fn serves(&self, queue: &QueueName, labels: &[String]) -> bool {
         let subscribed = self.link.subscribed();

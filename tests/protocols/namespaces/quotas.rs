@@ -156,6 +156,18 @@ async fn connection_limit_counts_native_and_amqp_clients_of_one_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn worker_without_a_worker_token_gets_in_at_the_connection_limit() {
+    let server = server_with(&["shop"]).await;
+    change(&server, "shop", json!({"max_connections": 1})).await.unwrap();
+    let client = connect(&server, "/shop").await;
+    let id = client.enqueue(Job::of_kind("k")).await.unwrap().id;
+    let worker =
+        Worker::builder(format!("{}/shop", server.native_addr())).handle("k", async || anyhow::Ok(7));
+    let _worker = worker.build().start().unwrap();
+    assert_eq!(client.job(id).wait::<u32>(TIMEOUT).await.unwrap(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn change_of_memory_restarts_only_that_namespace_and_keeps_its_jobs() {
     let server = server_with(&["shop"]).await;
     let started = async |client: &windlass_worker::Client| match client.call(Request::GetOverview).await {

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from apps import sample
-from support import DEADLINE, running_worker, started, until
+from support import DEADLINE, running_worker, started
 
 from windlass_queue import Windlass, WindlassError
 from windlass_queue._backend import redirect
@@ -116,19 +116,20 @@ def test_wait_for_a_result_goes_on_with_the_new_token(server, file):
 
 
 @pytest.mark.parametrize("flags", [(), ("--isolate",)])
-def test_worker_goes_on_with_the_new_token_and_runs_its_job_again(server, start_worker, file, trace, gate, flags):
+def test_worker_goes_on_with_the_new_token_and_keeps_its_job(server, start_worker, file, trace, gate, flags):
     tokens = Tokens(server)
     file.write_text(tokens.create("old", "worker"))
     worker = start_worker(server, "apps.sample:jobs", *flags)
     with redirect(tokens.admin):
-        running = sample.wait_for.using(max_attempts=2).enqueue(gate, trace)
+        running = sample.wait_for.using(max_attempts=1).enqueue(gate, trace)
         started(trace)
         file.write_text(tokens.create("new", "worker"))
         tokens.revoke("old")
-        until(lambda: len(trace.read_text().split()) == 2 or worker.process.poll() is not None)
+        time.sleep(3.5)  # The server waits 2.5 s for a new token.
         gate.touch()
         assert worker.process.poll() is None
         running.result(DEADLINE)
+        assert len(trace.read_text().split()) == 1
         sample.pid.enqueue().result(DEADLINE)
     tokens.revoke("new")
     assert worker.wait() == 1

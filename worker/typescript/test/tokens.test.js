@@ -8,7 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
 import { WAIT } from "./support/rules.js";
-import { defer, gate, problem, proxy, range, server, startWorker, temporaryFolder, until } from "./support/server.js";
+import { defer, gate, problem, proxy, range, server, startWorker, temporaryFolder } from "./support/server.js";
 
 const ADMIN = "an-admin-token-for-this-test";
 const TOKEN = `wl_${"0".repeat(16)}_${"a".repeat(64)}`;
@@ -97,24 +97,25 @@ it("a refused request is repeated only once, and only with another token", async
   assert.equal(front.requests.length, 3);
 });
 
-it("a worker with spread continues with the new tokens in its file", async (t) => {
+it("a worker with spread keeps its jobs with the new tokens in its file", async (t) => {
   const { site, create } = await secured(t);
   const spread = ["acme", "other"];
   const [old, fresh] = await Promise.all(["old", "fresh"].map((name) => Promise.all(spread.map((namespace) => create(namespace, name, "worker")))));
   const write = tokenFile(t, old.map(({ secret }) => secret).join(","));
-  const started = gate();
+  const [started, finish] = [gate(), gate()];
   const jobs = site.client({ spread });
-  const hold = (job) => new Promise((resolve) => (job.signal.addEventListener("abort", resolve), started.open()));
-  let runs = 0;
-  startWorker(t, jobs, [jobs.define("echo").handle((value, job) => (value === "hold" && ++runs === 1 ? hold(job) : value))]);
+  const hold = async () => (started.open(), await finish, "hold");
+  startWorker(t, jobs, [jobs.define("echo").handle((value) => (value === "hold" ? hold() : value))]);
   const echoes = spread.map((name) => site.client({ url: `${site.url}/n/${name}`, token: ADMIN }).define("echo"));
-  const held = await echoes[0].enqueue("hold");
+  const held = await echoes[0].enqueue("hold", { maxAttempts: 1 });
   await started;
   write(fresh.map(({ secret }) => secret).join(","));
   for (const { revoke } of old) await revoke();
+  // The server waits 2.5 s for a new token.
+  await sleep(3_500);
+  finish.open();
   assert.equal(await held.result(WAIT), "hold");
   for (const echo of echoes) assert.equal(await (await echo.enqueue(1)).result(WAIT), 1);
-  await until(() => site.logged.some((line) => /lost the job's lease/.test(line)));
 });
 
 it("a worker takes a new id once if its id is denied after a change of the token", async (t) => {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
+use windlass_core::access::Principal;
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::WorkerView;
 use windlass_core::time::{Mono, Timestamp};
@@ -23,6 +24,7 @@ pub(crate) struct ClientInfo {
     /// Whether the client has chosen the name.
     pub(crate) is_named: bool,
     pub(crate) host: String,
+    pub(crate) principal: Option<Principal>,
     /// The name and version of the client library.
     pub(crate) library: String,
     pub(crate) connected_at: Timestamp,

@@ -21,7 +21,7 @@ use crate::workers::worker_registry::silent;
 enum WorkerEnd {
     /// The registry has declared the worker lost, or a queue failed to send it an event.
     Broken,
-    /// The worker's token has expired or was revoked.
+    /// The worker's token has expired or was revoked, and it has presented no other.
     Revoked,
     /// The worker has sent no request for this many milliseconds.
     Silent(u64),
@@ -118,7 +118,7 @@ impl HttpWorkers {
     /// Removes the workers that are gone, together with their leases, and returns them. While leases are
     /// held, silence does not count.
     fn take_gone(&self, now: Mono, is_held: bool) -> Vec<(Arc<HttpWorker>, WorkerEnd)> {
-        let node_lease_ms = self.parts().lease_ms;
+        let (node_lease_ms, new_token_ms) = (self.parts().lease_ms, self.parts().hub.new_token_wait_ms());
         let mut table = self.table();
         let mut gone = Vec::new();
         let expired = table.leases.expired_holders(now, |lease| lease.timed_out(now).is_none());
@@ -137,7 +137,11 @@ impl HttpWorkers {
             let allowed_ms = if expired.contains(&worker.id) { known.lease_ms / 2 } else { known.lease_ms };
             let end = match () {
                 () if worker.link.broken.is_cancelled() => WorkerEnd::Broken,
-                () if !self.parts().access.is_live(&worker.caller) => WorkerEnd::Revoked,
+                () if silent_ms >= allowed_ms.min(new_token_ms)
+                    && !self.parts().access.is_live(&known.caller) =>
+                {
+                    WorkerEnd::Revoked
+                }
                 () if silent_ms >= allowed_ms && !is_held => WorkerEnd::Silent(silent_ms),
                 () => continue,
             };

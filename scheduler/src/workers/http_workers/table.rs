@@ -28,8 +28,6 @@ const RELEASES_IN_A_ROW_MAX: usize = 5;
 /// The state that all requests of one HTTP worker share.
 pub(super) struct HttpWorker {
     pub(super) id: WorkerId,
-    /// The caller that registered the worker.
-    pub(super) caller: Arc<Caller>,
     pub(super) link: Arc<Outbound>,
     pub(super) inbox: Inbox,
     /// Limits the worker's concurrent fetches.
@@ -47,6 +45,8 @@ impl HttpWorker {
 /// A registered worker and the time of its last activity.
 pub(super) struct KnownWorker {
     pub(super) worker: Arc<HttpWorker>,
+    /// The caller that the worker belongs to.
+    pub(super) caller: Arc<Caller>,
     pub(super) last_active: Mono,
     /// Time without activity after which the worker is lost, as requested by its last fetch, in milliseconds.
     pub(super) lease_ms: u64,
