@@ -197,6 +197,12 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns the milliseconds after which a queue passes its messages to a dead-letter exchange, if it does.
+    /// The default returns `None`.
+    fn delay_ms_of(&self, _queue: &QueueName) -> Option<u64> {
+        None
+    }
+
     /// Returns the exclusive, auto-delete and expiring queues. The default returns none. Like the next two
     /// methods, it covers all queues, and the dashboard leaves out what the caller may not see.
     fn temporary_queues(&self) -> Vec<QueueName> {

@@ -40,6 +40,7 @@ mod message;
 mod method;
 pub(crate) mod policies;
 pub(crate) mod policy_changes;
+mod progress;
 mod publish;
 mod purge;
 mod reservations;

@@ -102,6 +102,7 @@ impl State {
         let mut rules = DeclaredRules::default();
         (rules.ready_max, rules.has_dead_letters) =
             (declared.settings.ready_max(), declared.settings.dead_letter.is_some());
+        rules.message_ttl_ms = declared.settings.message_ttl_ms;
         queue.tell(vec![Op::Tell(Command::SetDeclared(rules))]);
     }
 }
@@ -279,6 +280,11 @@ impl Router {
     /// concern.
     pub(crate) fn is_temporary(&self, name: &QueueName) -> bool {
         self.state().table.queue(name).is_some_and(|queue| queue.settings.is_temporary())
+    }
+
+    /// Returns the queue's [delay](QueueSettings::delay_ms).
+    pub(crate) fn delay_ms_of(&self, name: &QueueName) -> Option<u64> {
+        self.state().table.queue(name)?.settings.delay_ms()
     }
 
     /// Returns the names of the [temporary](Router::is_temporary) queues.

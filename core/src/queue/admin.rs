@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::command::{Known, Stored};
-use super::effect::{Refusal, Reply};
+use super::effect::{QueueOutput, Refusal, Reply};
 use super::finished::state_of;
 use super::machine::{EffectsBuilder, Queue};
 use super::window::WaitingJob;
@@ -13,6 +13,7 @@ use crate::limits;
 use crate::store::keys::{End, JobPosition};
 use crate::time::Now;
 use crate::unique::UniqueKey;
+use crate::wire::Verdict;
 
 /// A job that is not running and has been removed from the queue's windows and counters.
 pub(super) struct RemovedJob {
@@ -20,6 +21,9 @@ pub(super) struct RemovedJob {
     pub(super) place: Option<JobPosition>,
     pub(super) job: Arc<Job>,
 }
+
+/// A retry leaves a message with its AMQP consumer for this long, so that a bulk retry repeats no healthy work.
+const HELD_MS_MIN: u64 = 60_000;
 
 /// Whether a manual retry keeps or resets the job's attempt count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +53,7 @@ impl Queue {
     ) -> Result<(), Refusal> {
         let state = self.state_in_store(&id, known.as_deref())?;
         match state {
-            JobState::Running => {
-                return Err(Refusal::WrongState {
-                    id,
-                    state,
-                    advice: "cancel it first, or wait until it has ended",
-                });
-            }
+            JobState::Running => return self.take_from_consumer(now, reply, id, fx),
             JobState::Succeeded => {
                 return Err(Refusal::WrongState { id, state, advice: "enqueue a new job to run it again" });
             }
@@ -73,6 +71,29 @@ impl Queue {
         let Some(taken) = self.remove_job(&id, known) else { return Err(no_details(id, state)) };
         let job = self.revive(now, taken, key, attempts, fx);
         fx.reply(reply, Reply::Job(Box::new(self.show(&job, JobState::Ready))));
+        Ok(())
+    }
+
+    /// Returns a message that an AMQP consumer has held for some time to its queue. Unlike a worker, such a
+    /// consumer cannot be asked to stop.
+    fn take_from_consumer(
+        &mut self,
+        now: Now,
+        reply: RequestId,
+        id: JobId,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let refuse = |advice| Err(Refusal::WrongState { id, state: JobState::Running, advice });
+        let Some(lease) = self.lease_of(&id).filter(|lease| lease.worker.is_amqp() && !lease.cancel) else {
+            return refuse("cancel it first, or wait until it has ended");
+        };
+        if now.wall.since_ms(lease.started_at) < HELD_MS_MIN {
+            return refuse("its consumer has had it for less than a minute; wait");
+        }
+        let (view, worker, token) = (self.show(&lease.job, JobState::Ready), lease.worker, lease.token);
+        fx.now(QueueOutput::LeaseEnded { worker, id, token });
+        self.end_attempt(now, &id, Verdict::Released, fx);
+        fx.reply(reply, Reply::Job(Box::new(view)));
         Ok(())
     }
 

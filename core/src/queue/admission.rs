@@ -10,6 +10,7 @@ use crate::job::{DEAD_LETTER, JobSpec, amqp};
 use crate::requests::{LengthLimits, StepState};
 use crate::step::StepAction;
 use crate::store::Room;
+use crate::time::Timestamp;
 
 /// A signal up to this size reaches a job that waits for it even beyond the allowance. In bytes.
 const SMALL_SIGNAL_BYTES_MAX: usize = 4 * 1024;
@@ -139,6 +140,8 @@ pub struct DeclaredRules {
     pub ready_max: Option<Length>,
     /// Whether the queue has a dead-letter exchange.
     pub has_dead_letters: bool,
+    /// The time to live of a message in milliseconds.
+    pub message_ttl_ms: Option<u64>,
 }
 
 /// The limits and conditions under which a queue admits jobs.
@@ -149,17 +152,26 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Marks the AMQP messages among directly enqueued jobs, such as copies, if the queue has a dead-letter
-    /// exchange. Without the mark, a rejected message would be dropped.
-    pub(super) fn mark_messages(&self, jobs: &mut [JobSpec]) {
-        if !self.declared.has_dead_letters {
+    /// Applies the queue's declaration to the AMQP messages among directly enqueued jobs, such as copies.
+    /// Otherwise a rejected message would be dropped, and one in a delay queue would stay there.
+    pub(super) fn mark_messages(&self, jobs: &mut [JobSpec], now: Timestamp) {
+        let DeclaredRules { has_dead_letters, message_ttl_ms, .. } = self.declared;
+        if !has_dead_letters && message_ttl_ms.is_none() {
             return;
         }
-        for headers in jobs.iter_mut().filter_map(|job| Some(&mut job.options.as_mut()?.headers)) {
-            let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
-            if has(amqp::PROPERTIES) && !has(DEAD_LETTER) {
-                headers.push((DEAD_LETTER.to_owned(), String::new()));
+        for job in jobs {
+            let start = job.run_at.after(now);
+            let Some(options) = job.options.as_mut() else { continue };
+            let has = |wanted: &str| options.headers.iter().any(|(name, _)| name == wanted);
+            if !has(amqp::PROPERTIES) {
+                continue;
             }
+            if has_dead_letters && !has(DEAD_LETTER) {
+                options.headers.push((DEAD_LETTER.to_owned(), String::new()));
+            }
+            // Only a published message can expire on arrival.
+            let end = message_ttl_ms.map(|ms| start.plus_ms(ms.max(1)));
+            options.expires_at = options.expires_at.into_iter().chain(end).min();
         }
     }
 }

@@ -539,8 +539,8 @@ fn store_failed(reason: &CommitError) -> ApiError {
         // Clients retry this code, and then reach the new owner.
         return ApiError::new(ErrorCode::Unavailable, reason.to_string());
     }
-    let again = "writes are disabled until the server is restarted or, in a cluster, \
-                 a server takes over the queues again";
+    // A restart is the wrong advice for a damaged store, which only the alert can tell apart.
+    let again = "the queue has stopped writing, and `windlass alert list` says how to continue";
     ApiError::new(ErrorCode::StoreFailed, format!("{reason}; {again}"))
 }
 

@@ -93,7 +93,7 @@ impl Queue {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }
         if rules.is_direct {
-            self.admission.mark_messages(&mut new.jobs);
+            self.admission.mark_messages(&mut new.jobs, now.wall);
         }
         // Detect all duplicates before inserting any job, because an insertion may evict another job from
         // memory.

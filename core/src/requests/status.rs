@@ -85,6 +85,16 @@ impl QueueStatus {
     }
 }
 
+impl QueueView {
+    /// Returns whether the ready jobs only wait for the end of the queue's
+    /// [delay](crate::routing::QueueSettings::delay_ms), and so need no worker.
+    #[must_use]
+    pub fn only_delays(&self, delay_ms: Option<u64>) -> bool {
+        const LATE_MS: u64 = 60_000;
+        self.workers == 0 && delay_ms.is_some_and(|ms| self.oldest_wait_ms <= ms.saturating_add(LATE_MS))
+    }
+}
+
 /// An open connection of the native, Faktory or AMQP port.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Connection))]

@@ -107,6 +107,13 @@ pub struct DeadLetterTarget {
 }
 
 impl QueueSettings {
+    /// Returns the milliseconds after which messages move to the dead-letter exchange. Clients use such a
+    /// queue without consumers to delay messages.
+    #[must_use]
+    pub fn delay_ms(&self) -> Option<u64> {
+        self.message_ttl_ms.filter(|_| self.dead_letter.is_some())
+    }
+
     /// Whether the type is `quorum`.
     pub fn is_quorum(&self) -> bool {
         self.queue_type == Some(QueueType::Quorum)

@@ -96,9 +96,16 @@ pub(crate) async fn connections(dashboard: Dashboard, req: HttpRequest) -> HttpR
 async fn own_connections(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = host_name(&dashboard.inner.namespace);
     let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    let blocks = dashboard.inner.backend.ready().is_err();
     Ok(all.iter().map(|it| {
+        // A connection without consumers is taken for a publisher.
+        let state = match it.worker {
+            _ if !blocks || it.protocol != "amqp" => "running",
+            true => "blocking",
+            false => "blocked",
+        };
         json!({
-            "name": it.address, "vhost": host, "user": it.token, "state": "running", "connected_at": it.connected_at,
+            "name": it.address, "vhost": host, "user": it.token, "state": state, "connected_at": it.connected_at,
             "protocol": if it.protocol == "amqp" { "AMQP 0-9-1" } else { &it.protocol },
             "client_properties": {"product": it.client},
             "recv_oct_details": {"rate": 0}, "send_oct_details": {"rate": 0},

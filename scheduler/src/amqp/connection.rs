@@ -200,6 +200,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             if let Some(error) = session.reservations.expire().err().or_else(|| lost_page(session)) {
                 return Some(error);
             }
+            if session.would_crowd_out_progress(&self.buffer) {
+                session.notify_if_blocked(true);
+            }
             session.deliver();
             session.flush();
             let is_idle = session.out.is_empty() && session.stream_reads.page.is_none();
@@ -302,6 +305,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
 
     /// Handles the buffered frames until the session applies back-pressure.
     async fn handle_frames(&mut self, session: &mut AmqpSession) -> Result<Flow, AmqpError> {
+        session.release_held_message(false).await;
         while session.may_handle(&self.buffer)
             && let Some(frame) = next_frame(&mut self.buffer, FRAME_BYTES_MAX)?
         {
@@ -315,7 +319,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
     /// Handles the frames that are still buffered after a disconnect, because programs often exit right after
     /// their last publish. The buffer is small, so back-pressure is ignored.
     async fn handle_remaining_frames(&mut self, session: &mut AmqpSession) {
-        while let Ok(Some(frame)) = next_frame(&mut self.buffer, FRAME_BYTES_MAX) {
+        session.release_held_message(true).await;
+        while let (is_early, Ok(Some(frame))) =
+            (session.settles_too_early(&self.buffer), next_frame(&mut self.buffer, FRAME_BYTES_MAX))
+        {
+            if is_early {
+                // The delivery returns to its queue.
+                continue;
+            }
             if session.purge.is_some() {
                 // Finish the purge first, so that it does not delete messages that were published after it.
                 let _ = purged(&mut session.purge).await;
@@ -324,6 +335,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             if !matches!(session.handle(frame).await, Ok(Flow::Continue)) {
                 return;
             }
+            session.release_held_message(true).await;
         }
     }
 

@@ -216,7 +216,10 @@ impl Letter {
     pub(super) fn count_dropped(&self, router: &Router, from: &QueueName) {
         let (exchange, routing_key) = self.job.destination().unwrap_or_default();
         let (reason, count) = match self.cycles {
-            0 if self.is_unrouted() => (DropReason::Unroutable, 1),
+            0 if self.is_unrouted() => {
+                router.traffic().count(router.clock().now().wall, exchange, Some(routing_key));
+                (DropReason::Unroutable, 1)
+            }
             0 => return,
             cycles => (DropReason::DeadLetterCycle, cycles),
         };

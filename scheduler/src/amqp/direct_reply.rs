@@ -17,13 +17,14 @@ use super::error::{AmqpError, ReplyCode};
 use super::frame::put_content;
 use super::message::{self, Message, fields};
 use super::method::Method;
+use super::publish::Confirms;
 use super::session::AmqpSession;
 use crate::dropped::DropReason;
 use crate::mutex::lock;
 
 /// The name of the pseudo-queue for direct replies.
 pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
-/// Maximum bytes of replies buffered for one connection. Further replies are dropped.
+/// Maximum bytes of replies buffered for one connection. Further replies are refused.
 const REPLY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The size of that buffer from which the publishers of replies wait. Each of them may add one more reply.
 const REPLY_BYTES_HIGH: usize = REPLY_BYTES_MAX / 2;
@@ -31,6 +32,16 @@ const REPLY_BYTES_HIGH: usize = REPLY_BYTES_MAX / 2;
 const REPLY_OVERHEAD_BYTES: usize = 512;
 /// How long publishers wait for a connection that reads none of its replies. They have other callers too.
 const STALL: Duration = Duration::from_secs(10);
+
+/// The result of passing on a message that has no queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DirectReply {
+    Sent,
+    /// The caller has too many unread replies.
+    Refused,
+    /// The message is not a direct reply, or its caller has gone.
+    NoAddress,
+}
 
 /// A direct reply and the channel that receives it.
 pub(super) struct Reply {
@@ -153,13 +164,12 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// Passes on a message that has no queue if it is a direct reply. Otherwise counts it as dropped and
-    /// returns `false`.
-    pub(super) fn reply_or_drop(&mut self, message: &Message) -> bool {
+    /// Passes on a message that has no queue if it is a direct reply. Otherwise counts it as dropped.
+    pub(super) fn reply_or_drop(&mut self, message: &Message) -> DirectReply {
         let address = self.state.inner.reply_addresses.get(&message.routing_key);
         let Some((to, channel)) = address.filter(|_| message.exchange.is_empty()) else {
             self.count_dropped(DropReason::Unroutable, message, "no queue matches");
-            return false;
+            return DirectReply::NoAddress;
         };
         let is_sent = to.send(channel, message);
         if !is_sent {
@@ -170,12 +180,30 @@ impl AmqpSession {
             );
         }
         self.slow_caller = Some(to).filter(ReplyTo::is_behind);
-        is_sent
+        if is_sent { DirectReply::Sent } else { DirectReply::Refused }
     }
 
-    /// Delivers a direct reply.
-    pub(super) fn reply(&mut self, Reply { channel: number, message, .. }: Reply) {
+    /// Delivers a direct reply after the confirms that its channel is waiting for. A request reaches its
+    /// consumer before it is durable, and some clients expect no reply before the confirm.
+    pub(super) fn reply(&mut self, reply: Reply) {
         *lock(&self.reply_to.kept_up_at) = Instant::now();
+        let confirms = self.channels.get(&reply.channel).and_then(|channel| channel.confirms.as_ref());
+        self.held_replies.push_back((confirms.map_or(0, Confirms::published), reply));
+        self.release_replies();
+    }
+
+    /// Delivers the replies that no longer wait for a confirm. Blocked messages may never get one.
+    pub(super) fn release_replies(&mut self) {
+        while let Some((published, reply)) = self.held_replies.pop_front() {
+            let confirms = self.channels.get(&reply.channel).and_then(|channel| channel.confirms.as_ref());
+            if confirms.is_some_and(|it| it.awaits_up_to(published)) && !*self.state.inner.is_full.borrow() {
+                return self.held_replies.push_front((published, reply));
+            }
+            self.deliver_reply(reply);
+        }
+    }
+
+    fn deliver_reply(&mut self, Reply { channel: number, message, .. }: Reply) {
         let Some(channel) = self.channels.get_mut(&number) else { return };
         let Some(consumer) = &channel.reply_consumer else { return };
         // Drop a reply that was addressed to a previous reply consumer of this channel.

@@ -70,7 +70,9 @@ impl AmqpSession {
             }
             SessionEvent::Stream(event) => self.stream_event(event).await,
             SessionEvent::Reply(reply) => self.reply(reply),
-            SessionEvent::SpaceChanged => self.notify_if_blocked(self.publishes.would_be_blocked()),
+            SessionEvent::SpaceChanged => {
+                self.notify_if_blocked(self.is_blocked || self.publishes.would_be_blocked());
+            }
         }
     }
 }

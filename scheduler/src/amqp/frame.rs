@@ -59,6 +59,18 @@ pub(super) fn is_publish(buffer: &[u8]) -> bool {
     buffer.first() == Some(&METHOD) && buffer.get(HEAD..HEAD + PUBLISH.len()) == Some(&PUBLISH)
 }
 
+/// Returns a copy of the next frame's payload, if it is complete.
+pub(super) fn peek_payload(buffer: &[u8]) -> Option<Bytes> {
+    let size = u32::from_be_bytes(buffer.get(3..HEAD)?.try_into().ok()?);
+    buffer.get(HEAD..)?.get(..size as usize).map(Bytes::copy_from_slice)
+}
+
+/// Returns the channel if the next frame is `basic.ack`, `basic.reject` or `basic.nack`.
+pub(super) fn settling_channel(buffer: &[u8]) -> Option<u16> {
+    let [METHOD, high, low, _, _, _, _, 0, 60, 0, 80 | 90 | 120, ..] = *buffer else { return None };
+    Some(u16::from_be_bytes([high, low]))
+}
+
 /// Returns the announced body size if the next frame is a content header.
 pub(super) fn announced_size(buffer: &[u8]) -> Option<u64> {
     if buffer.first() != Some(&HEADER) {

@@ -17,11 +17,10 @@ use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
 
-use super::channel::Arriving;
 use super::dead_letter::{Death, Letter, TOO_LONG, route};
+use super::direct_reply::DirectReply;
 use super::error::{AmqpError, ReplyCode};
 use super::frame::put_content;
-use super::is_celery_control;
 use super::message::{Message, MessageJob, Properties};
 use super::method::Method;
 use super::session::AmqpSession;
@@ -44,14 +43,11 @@ const LETTERS_MAX: usize = 1_024;
 /// Identifies who must be notified when a published message has been stored or refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Publisher {
-    Unconfirmed,
+    /// A channel without confirms, or none for a dead letter.
+    Unconfirmed(Option<u16>),
     /// A channel in confirm mode. `opened` distinguishes it from later channels with the same number, and
     /// `publish` is the sequence number to confirm.
-    Channel {
-        channel: u16,
-        opened: u64,
-        publish: u64,
-    },
+    Channel { channel: u16, opened: u64, publish: u64 },
     /// The message is part of a transaction, whose commit waits for the result.
     Transaction,
 }
@@ -77,7 +73,7 @@ struct OpenPublish {
 struct Gathered {
     messages: Outgoing,
     publishes: Vec<u64>,
-    /// Whether one of the messages is not a [reply](Routed::is_reply).
+    /// Whether one of the messages is not [progress](Routed::is_progress).
     has_new_work: bool,
 }
 
@@ -136,10 +132,15 @@ impl Publishes {
 
     /// Returns whether this connection has published messages of a sort that the lack of room blocks.
     pub(super) fn would_be_blocked(&self) -> bool {
-        self.had_new_work || self.count > 0 && !self.admits_replies()
+        self.had_new_work || self.count > 0 && !self.admits_progress()
     }
 
-    fn admits_replies(&self) -> bool {
+    /// Returns whether a message of this channel is not stored yet, and will get no confirm.
+    pub(super) fn has_unconfirmed(&self, channel: u16) -> bool {
+        self.open.values().any(|open| open.publisher == Publisher::Unconfirmed(Some(channel)))
+    }
+
+    pub(super) fn admits_progress(&self) -> bool {
         self.router.room().admits(Origin::Transfer.rules().room)
     }
 
@@ -150,7 +151,7 @@ impl Publishes {
         publisher: Publisher,
         (job, copies, streams): Addressed,
         refused_by: &[QueueName],
-        is_reply: bool,
+        is_progress: bool,
     ) {
         let is_shared = copies.len() > 1 || !streams.is_empty();
         // A conflict on a unique key fails the whole batch, so such a job is sent in a batch of its own.
@@ -167,8 +168,8 @@ impl Publishes {
         };
         gathered.messages.add_partly_refused(job, (copies, refused_by), (&streams, None));
         gathered.publishes.push(self.count);
-        gathered.has_new_work |= !is_reply;
-        self.had_new_work |= !is_reply;
+        gathered.has_new_work |= !is_progress;
+        self.had_new_work |= !is_progress;
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
         }
@@ -228,6 +229,15 @@ impl Confirms {
         self.count
     }
 
+    pub(super) fn published(&self) -> u64 {
+        self.count
+    }
+
+    /// Returns whether a publish up to this sequence number has not been confirmed or refused yet.
+    pub(super) fn awaits_up_to(&self, number: u64) -> bool {
+        self.open.first().is_some_and(|first| *first <= number)
+    }
+
     /// Marks publishes as confirmed. Returns the `basic.ack`s to send, each as a sequence number and the
     /// `multiple` flag.
     fn confirm(&mut self, numbers: &[u64]) -> Vec<(u64, bool)> {
@@ -252,9 +262,9 @@ pub(super) struct Routed {
     refused_by: Vec<QueueName>,
     /// The dead letters from the queues that refused the message.
     letters: Vec<Letter>,
-    /// Whether it goes to a temporary queue by that queue's name, or as a control message of Celery. A
-    /// consumer finishes no request without these, so a quota that blocked them would never be freed.
-    is_reply: bool,
+    /// Whether a consumer may need the message to finish its work. A quota that blocked such messages would
+    /// never be freed.
+    is_progress: bool,
 }
 
 impl Routed {
@@ -267,7 +277,7 @@ impl Routed {
             streams: Vec::new(),
             refused_by: Vec::new(),
             letters: Vec::new(),
-            is_reply: false,
+            is_progress: false,
         }
     }
 
@@ -305,25 +315,33 @@ fn letter_bytes(letter: &Letter) -> usize {
 }
 
 impl AmqpSession {
-    /// Routes and publishes a fully received message.
-    pub(super) fn publish(&mut self, number: u16, arrived: Arriving) -> Result<(), AmqpError> {
-        let Arriving { mut message, mandatory, .. } = arrived;
+    /// Routes and publishes a fully received message. With `may_wait`, one that would expire while it is
+    /// blocked is [held](super::progress::HeldMessage) instead.
+    pub(super) fn publish(
+        &mut self,
+        number: u16,
+        (mut message, mandatory): (Message, bool),
+        may_wait: bool,
+    ) -> Result<(), AmqpError> {
+        let original = (may_wait && *self.state.inner.is_full.borrow()).then(|| message.clone());
         let now = self.state.now().wall;
         let (job, targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
             let reason =
                 if error.code == ReplyCode::NOT_FOUND { DropReason::Unroutable } else { DropReason::Invalid };
             self.count_dropped(reason, &message, &error.text);
         })?;
+        let is_progress = self.note_progress(&message, &targets);
+        if let Some(original) =
+            original.filter(|_| !is_progress && self.would_expire(number, &job.job, &targets))
+        {
+            self.hold_message(number, original, mandatory);
+            return Ok(());
+        }
         self.watch_celery_events(&message, now);
         if !targets.is_empty() {
             self.state.router().traffic().count(now, &message.exchange, None);
         }
         let Targets { queues, streams, .. } = targets;
-        let is_reply = (message.exchange.is_empty() || is_celery_control(&message.exchange))
-            && streams.is_empty()
-            && queues.iter().all(|(_, settings)| settings.is_temporary())
-            && self.publishes.admits_replies();
-        self.notify_if_blocked(!is_reply);
         let mut copies = Vec::with_capacity(queues.len());
         let mut full = Vec::new();
         for (queue, settings) in queues {
@@ -335,7 +353,7 @@ impl AmqpSession {
                 copies.push(Recipient::of(queue, job.copy_for(&settings, now)));
             }
         }
-        let mut routed = Routed { copies, streams, is_reply, ..Routed::new(message, mandatory, job.job) };
+        let mut routed = Routed { copies, streams, is_progress, ..Routed::new(message, mandatory, job.job) };
         self.refuse_for_length(&mut routed, &full);
         let all_transactions = Arc::clone(&self.state.inner.transaction_bytes);
         let channel = self.channel(number)?;
@@ -347,12 +365,12 @@ impl AmqpSession {
             });
         }
         let publish = channel.confirms.as_mut().map(Confirms::next);
-        let publisher = publish.map_or(Publisher::Unconfirmed, |publish| Publisher::Channel {
+        let publisher = publish.map_or(Publisher::Unconfirmed(Some(number)), |publish| Publisher::Channel {
             channel: number,
             opened,
             publish,
         });
-        if publisher == Publisher::Unconfirmed && !routed.streams.is_empty() {
+        if publish.is_none() && !routed.streams.is_empty() {
             // This publisher will not send the message again, so a subscription must deliver it later.
             let forwards = full.iter().filter(|(_, it)| it.dead_letters_refused && it.dead_letter.is_some());
             routed.refused_by = forwards.map(|(queue, _)| queue.name().clone()).collect();
@@ -450,24 +468,27 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters, is_reply } = routed;
+        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters, is_progress } =
+            routed;
         // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
         let last = if copies.is_empty() && streams.is_empty() {
             letters.pop().map(|last| (last.job, last.copies, last.streams))
         } else {
             Some((job, copies, streams))
         };
-        let of_letters = if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed };
+        let of_letters =
+            if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed(None) };
         for letter in letters {
             self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by, false);
         }
         if let Some(last) = last {
-            return self.publishes.add(publisher, last, &refused_by, is_reply);
+            return self.publishes.add(publisher, last, &refused_by, is_progress);
         }
         if !refused_by.is_empty() {
             return self.notify_publishers(vec![(publisher, false)]);
         }
-        let is_reply = self.reply_or_drop(&message);
+        let reply = self.reply_or_drop(&message);
+        let is_reply = reply != DirectReply::NoAddress;
         let unrouted = (!is_reply).then_some(message.routing_key.as_str());
         self.state.router().traffic().count(self.state.now().wall, &message.exchange, unrouted);
         if mandatory && !is_reply {
@@ -476,7 +497,7 @@ impl AmqpSession {
             Method::Return { code, text, exchange, routing_key }.put(&mut self.out, number);
             put_content(&mut self.out, number, (&properties, &body), self.negotiated.frame_bytes_max);
         }
-        self.notify_publishers(vec![(publisher, true)]);
+        self.notify_publishers(vec![(publisher, reply != DirectReply::Refused)]);
     }
 
     /// Handles the result of a batch of publishes.
@@ -490,7 +511,7 @@ impl AmqpSession {
         let mut confirmed: BTreeMap<(u16, u64), Vec<u64>> = BTreeMap::new();
         for (publisher, is_stored) in settled {
             match publisher {
-                Publisher::Unconfirmed => {}
+                Publisher::Unconfirmed(_) => {}
                 Publisher::Transaction => self.committed(is_stored),
                 Publisher::Channel { channel, opened, publish } if is_stored => {
                     confirmed.entry((channel, opened)).or_default().push(publish);

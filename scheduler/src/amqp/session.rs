@@ -14,7 +14,7 @@ use windlass_core::requests::ApiError;
 
 use super::channel::Channel;
 use super::consume::Consumer;
-use super::direct_reply::ReplyTo;
+use super::direct_reply::{Reply, ReplyTo};
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
 use super::frame::{
@@ -22,6 +22,7 @@ use super::frame::{
 };
 use super::handshake::{Negotiated, login_error};
 use super::method::Method;
+use super::progress::HeldMessage;
 use super::publish::Publishes;
 use super::purge::Purge;
 use super::reservations::Reservations;
@@ -33,7 +34,7 @@ use super::transaction::Commit;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit, Listed, TakesJobs};
 use crate::dropped::DropReason;
-use crate::queue::consumers::{ClientInfo, ConsumerId, QueueOps};
+use crate::queue::consumers::{ClientInfo, ConsumerId, ForwardCredit, QueueOps};
 
 /// An open connection.
 pub(super) struct AmqpSession {
@@ -73,8 +74,13 @@ pub(super) struct AmqpSession {
     /// The purge in progress. No frames are handled until it finishes.
     pub(super) purge: Option<Purge>,
     /// Whether the client was sent `connection.blocked` and has not been unblocked since.
-    is_blocked: bool,
+    pub(super) is_blocked: bool,
+    pub(super) held_message: Option<HeldMessage>,
+    pub(super) forward_credit: ForwardCredit,
     pub(super) reply_to: ReplyTo,
+    /// The direct replies that wait, each with the number of the last publish that must be confirmed first.
+    /// They still count against the buffer of `reply_to`.
+    pub(super) held_replies: VecDeque<(u64, Reply)>,
     /// The receiver of this connection's last direct reply, if it had many unread ones.
     pub(super) slow_caller: Option<ReplyTo>,
     /// The output buffer.
@@ -100,7 +106,8 @@ impl AmqpSession {
         let (publishes, stored) =
             Publishes::new(parts.state.router().clone(), Arc::clone(&parts.state.inner.publish_bytes));
         let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
-        let client = ClientInfo { connected_at: now.wall, ..client };
+        let client =
+            ClientInfo { connected_at: now.wall, principal: Some(caller.principal.clone()), ..client };
         let listed = parts.access.list_connection(
             &caller,
             ("amqp", from.clone()),
@@ -139,7 +146,10 @@ impl AmqpSession {
             commit: None,
             purge: None,
             is_blocked: false,
+            held_message: None,
+            forward_credit: parts.state.consumers().table().forward_credit(connection),
             reply_to,
+            held_replies: VecDeque::new(),
             slow_caller: None,
             out: BytesMut::new(),
             method: (0, 0),
@@ -166,6 +176,8 @@ impl AmqpSession {
             looks_into_queue(next) && self.publishes.can_be_overtaken() && !*self.state.inner.is_full.borrow()
         };
         !overtakes()
+            && !self.settles_too_early(next)
+            && self.held_message.is_none()
             && self.commit.is_none()
             && self.purge.is_none()
             && self.out.len() < OUT_BYTES_HIGH
@@ -181,6 +193,7 @@ impl AmqpSession {
             Some(size) => self.reservations.has_room(size),
             None if is_publish(next) => {
                 self.publishes.has_room()
+                    && !self.would_crowd_out_progress(next)
                     && !self.slow_caller.as_ref().is_some_and(ReplyTo::holds_back_publishers)
             }
             None => true,
@@ -252,7 +265,7 @@ impl AmqpSession {
             arrived
         };
         let Some(arrived) = arrived else { return Ok(()) };
-        let published = self.publish(frame.channel, arrived);
+        let published = self.publish(frame.channel, (arrived.message, arrived.mandatory), true);
         self.reservations.release(frame.channel);
         published
     }
@@ -364,6 +377,7 @@ impl AmqpSession {
     pub(super) fn flush(&mut self) {
         self.report_ended();
         self.publishes.flush();
+        self.release_replies();
     }
 
     /// Sends `connection.blocked` or `connection.unblocked` to a publishing client when the store becomes

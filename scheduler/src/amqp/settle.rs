@@ -236,8 +236,13 @@ impl AmqpSession {
         let is_stopping = self.state.consumers().table().keeps_leases();
         for channel in channels.iter_mut().filter(|_| !is_stopping) {
             let unacked = std::mem::take(&mut channel.unacked).into_values();
+            let mut suspected = BTreeSet::new();
             for message in unacked.filter(|message| message.is_last || message.retry.is_some()) {
-                self.ended.push(message, Settlement::Requeued);
+                // Prefetched messages reach the delivery limit together with one that crashes their consumer.
+                // Only its oldest one is removed; the others get another delivery.
+                let is_spared = message.is_last && !suspected.insert(message.consumer);
+                self.ended
+                    .push(message, if is_spared { Settlement::Interrupted } else { Settlement::Requeued });
             }
         }
         self.report_ended();

@@ -3,20 +3,28 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use windlass_core::access::Grant;
+use futures_util::future::join_all;
+use windlass_core::access::{Grant, Need};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
-use windlass_core::queue::Queue;
-use windlass_core::requests::{Alert, AlertCode, ApiError, FailureQuery, QueueView};
+use windlass_core::queue::{Length, Queue};
+use windlass_core::requests::{Alert, AlertCode, ApiError, FailureQuery, JobView, QueueView};
 use windlass_core::series::MINUTE_MS;
+use windlass_core::time::Timestamp;
 
 use super::DispatcherParts;
+use crate::queue::QueueHandle;
+use crate::queue::consumers::connection_of;
 use crate::store::writer::StoreWriter;
 
 /// There is an alert if the oldest ready job has waited this long.
 const OLD_WAIT_MS: u64 = 5 * MINUTE_MS;
 /// There is an alert for this long after a message has reached no queue.
 const UNROUTED_MS: u64 = 10 * MINUTE_MS;
+/// There is an alert if an AMQP consumer has held a message this long. RabbitMQ closes its channel then.
+const LONG_DELIVERY_MS: u64 = 30 * MINUTE_MS;
+/// There is an alert if a job without a timeout has run this long.
+const LONG_RUN_MS: u64 = 12 * 60 * MINUTE_MS;
 /// The maximum number of alerts with the same code. Further queues and schedules are only counted.
 const NAMED_MAX: usize = 5;
 
@@ -45,6 +53,26 @@ fn unnamed(code: AlertCode, count: usize) -> Option<Alert> {
     Some(Alert::new(code, format!("other queues with the same problem: {more}")))
 }
 
+fn long_run(job: &JobView, now: Timestamp) -> Option<Alert> {
+    let run = job.attempts.last()?;
+    let (ms, id, queue) = (now.since_ms(run.started_at), job.id, &job.queue);
+    let text = if connection_of(&run.worker).is_some() && ms >= LONG_DELIVERY_MS {
+        format!(
+            "an AMQP consumer has held message {id} of queue {queue} for {} minutes; if it hangs, restart it, or \
+             return the message with `windlass job retry {id}`",
+            ms / MINUTE_MS
+        )
+    } else if job.timeout_ms.is_none() && ms >= LONG_RUN_MS {
+        let hours = ms / (60 * MINUTE_MS);
+        format!(
+            "job {id} of queue {queue} has run for {hours} hours; if it hangs, cancel it, and give its kind a timeout"
+        )
+    } else {
+        return None;
+    };
+    Some(about(queue, AlertCode::Wait, text))
+}
+
 fn describe_stop(queue: &QueueName, writer: &StoreWriter) -> String {
     if writer.has_found_damage() {
         format!(
@@ -68,18 +96,14 @@ impl DispatcherParts {
         });
         let queues = self.views_of(queues).await?;
         let mut alerts = self.problems(grant, &queues).await;
-        let is_full = |queue: &&QueueView| {
-            let Some(length) = self.registry.find(&queue.name).and_then(|queue| queue.limited_length())
-            else {
-                return false;
-            };
-            let reaches = |used: u64, max: Option<u64>| max.is_some_and(|max| max > 0 && used >= max);
-            reaches(length.length, length.max_length) || reaches(length.bytes, length.max_bytes)
-        };
+        let is_full =
+            |queue: &&QueueView| self.registry.find(&queue.name).is_some_and(|it| self.is_full(&it));
         alerts.extend(for_each(AlertCode::Full, queues.iter().filter(is_full), |queue| {
             format!("queue {} is full and refuses new jobs", queue.name)
         }));
+        alerts.extend(self.long_runs(grant).await);
         alerts.extend(self.space_warnings());
+        alerts.extend(self.expiring_tokens(grant));
         alerts.extend(self.new_failures(grant).await);
         alerts.extend(self.unrouted(grant));
         alerts.extend(self.unrouted_letters(grant));
@@ -102,7 +126,8 @@ impl DispatcherParts {
         alerts.extend(for_each(AlertCode::Paused, waiting().filter(|queue| queue.paused), |queue| {
             format!("queue {} is paused; waiting jobs: {}", queue.name, ready(queue))
         }));
-        let unserved = waiting().filter(|queue| !queue.paused && queue.workers == 0);
+        let delays = |queue: &QueueView| queue.only_delays(self.router.delay_ms_of(&queue.name));
+        let unserved = waiting().filter(|queue| !queue.paused && queue.workers == 0 && !delays(queue));
         alerts.extend(for_each(AlertCode::NoWorker, unserved, |queue| {
             format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
         }));
@@ -120,6 +145,16 @@ impl DispatcherParts {
         alerts.extend(schedules.into_iter().map(|text| Alert::new(AlertCode::Schedule, text)));
         alerts.extend(self.stream_problems(grant, NAMED_MAX));
         alerts
+    }
+
+    /// Returns whether a queue refuses jobs because of an operator's length limit or a declared one.
+    fn is_full(&self, queue: &QueueHandle) -> bool {
+        let reaches = |used: u64, max: Option<u64>| max.is_some_and(|max| max > 0 && used >= max);
+        let with_one_more = || self.registry.consumers().length_with(queue, Length { jobs: 1, bytes: 1 });
+        queue
+            .limited_length()
+            .is_some_and(|it| reaches(it.length, it.max_length) || reaches(it.bytes, it.max_bytes))
+            || self.router.settings_of(queue.name()).is_some_and(|settings| settings.refuses(with_one_more))
     }
 
     async fn long_wait(&self, queue: &QueueView) -> Alert {
@@ -177,6 +212,30 @@ impl DispatcherParts {
             Alert { failure: Some(failure.id), ..Alert::new(AlertCode::Failure, text) }
         })
         .collect()
+    }
+
+    /// Names the jobs that may hang. A long run can be intended, so this is not a problem that pages anybody.
+    async fn long_runs(&self, grant: &Grant) -> Vec<Alert> {
+        let (queues, now) = (self.visible_queues(grant), self.clock.now().wall);
+        let read = move |queue: &Queue, _| long_run(&queue.longest_running(None, 1).pop()?, now);
+        let alerts = join_all(queues.iter().map(|queue| queue.read(read))).await;
+        alerts.into_iter().flatten().flatten().take(NAMED_MAX).collect()
+    }
+
+    fn expiring_tokens(&self, grant: &Grant) -> Vec<Alert> {
+        if !grant.role.allows(Need::Review) || grant.is_limited() {
+            return Vec::new();
+        }
+        let now = self.clock.now().wall;
+        let alerts = self.access.list().into_iter().filter_map(|token| {
+            let hours = token.expires_soon_in_ms(now)?.div_ceil(60 * MINUTE_MS);
+            let text = format!(
+                "the access token {} expires within {hours} h; give its users a new one, and then revoke it",
+                token.name
+            );
+            Some(Alert::new(AlertCode::Server, text))
+        });
+        alerts.take(NAMED_MAX).collect()
     }
 
     fn unrouted_letters(&self, grant: &Grant) -> Vec<Alert> {

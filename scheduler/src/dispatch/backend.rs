@@ -113,6 +113,10 @@ impl Backend for Dispatcher {
         self.parts.upgrade()?.registry.find(queue)?.limited_length()
     }
 
+    fn delay_ms_of(&self, queue: &QueueName) -> Option<u64> {
+        self.parts.upgrade()?.router.delay_ms_of(queue)
+    }
+
     fn temporary_queues(&self) -> Vec<QueueName> {
         self.parts.upgrade().map(|parts| parts.router.temporary_queues()).unwrap_or_default()
     }

@@ -159,6 +159,7 @@ impl DispatcherParts {
         let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
         for stream in self.router.describe_streams(grant) {
             bytes += stream.bytes;
+            let stream_end = stream.end;
             let is_recent = |at| now.since_ms(at) < MISSED_ALERT_MS;
             let describe = |reader: &StreamConsumer| {
                 let (stream, name, missed) = (&stream.name, &reader.name, grouped(reader.missed));
@@ -172,6 +173,11 @@ impl DispatcherParts {
                             "stream {stream} deleted messages before '{name}' had read them; missed: {missed}"
                         )
                     }
+                    "" if reader.offset > stream_end => format!(
+                        "the reader '{name}' of stream {stream} waits for offset {}, but the stream ends at \
+                         {stream_end}; it skips the messages in between unless it starts at a lower offset",
+                        reader.offset
+                    ),
                     "" => return None,
                     problem => format!("the reader '{name}' of stream {stream} {problem}"),
                 };

@@ -12,6 +12,7 @@
 //! All counts are in one table, so a limit that spans several queues is exact.
 
 mod byte_limits;
+mod forwarding;
 mod listing;
 mod table;
 
@@ -27,6 +28,7 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::Token;
 
 pub(crate) use byte_limits::ByteLimits;
+pub(crate) use forwarding::ForwardCredit;
 pub(crate) use listing::ClientInfo;
 pub(crate) use table::{Acknowledgement, ConsumerOptions, ConsumerTable, Delivery};
 

@@ -87,8 +87,8 @@ struct Sums {
 }
 
 impl Sums {
-    fn add(&mut self, queue: &QueueView, is_temporary: bool) {
-        let needs_workers = !queue.paused && !is_temporary;
+    fn add(&mut self, queue: &QueueView, is_temporary: bool, only_delays: bool) {
+        let needs_workers = !queue.paused && !is_temporary && !only_delays;
         if needs_workers && queue.workers == 0 {
             self.unserved += queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
         }
@@ -97,7 +97,7 @@ impl Sums {
         }
         if self.name != OTHER {
             (self.oldest_wait_ms, self.paused, self.is_temporary) =
-                (queue.oldest_wait_ms, queue.paused, is_temporary);
+                (if only_delays { 0 } else { queue.oldest_wait_ms }, queue.paused, is_temporary);
         } else if needs_workers {
             // One paused or temporary queue must neither raise nor silence the alerts of the others.
             self.oldest_wait_ms = self.oldest_wait_ms.max(queue.oldest_wait_ms);
@@ -123,7 +123,7 @@ const GAUGES: [Gauge; 5] = [
     }),
     (
         "windlass_jobs_unserved",
-        "Ready jobs without a worker, unless the queue is paused or temporary.",
+        "Ready jobs without a worker, unless the queue is paused, temporary or a delay queue.",
         |row| float(row.unserved),
     ),
 ];
@@ -132,6 +132,7 @@ const GAUGES: [Gauge; 5] = [
 pub(super) fn queue_series(
     out: &mut String,
     (mut queues, temporary): (Vec<QueueView>, &HashSet<QueueName>),
+    delay_ms_of: impl Fn(&QueueName) -> Option<u64>,
     patterns: &[QueuePattern],
     others: &OtherQueues,
 ) {
@@ -144,7 +145,8 @@ pub(super) fn queue_series(
         } else if index == QUEUES_LABELLED_MAX {
             rows.push(Sums { name: OTHER.to_owned(), ..Sums::default() });
         }
-        rows.last_mut().expect("the list has at least one row").add(queue, temporary.contains(&queue.name));
+        let row = rows.last_mut().expect("the list has at least one row");
+        row.add(queue, temporary.contains(&queue.name), queue.only_delays(delay_ms_of(&queue.name)));
     }
     let counted = others.count(patterns, &queues);
     if let Some(row) = rows.get_mut(QUEUES_LABELLED_MAX) {
@@ -227,7 +229,7 @@ mod tests {
 
     fn dead_of_others(others: &OtherQueues, queues: Vec<QueueView>) -> u64 {
         let mut out = String::new();
-        queue_series(&mut out, (queues, &HashSet::new()), &[], others);
+        queue_series(&mut out, (queues, &HashSet::new()), |_| None, &[], others);
         let line =
             out.lines().find_map(|line| line.strip_prefix("windlass_jobs_dead_total{queue=\"*other\"} "));
         line.expect("the label *other is present").parse().expect("a number")

@@ -67,7 +67,8 @@ fn command(permission: &Permission, create: impl Fn(&str) -> String) -> Option<S
     match first.filter(fits) {
         Some(patterns) => {
             patterns.iter().for_each(|pattern| _ = write!(line, " --queue {}", shell_word(pattern)));
-            Some(line)
+            let note = "unlike the user, this token can bind a temporary queue to its exchanges and read it";
+            Some(if is_granted(&read) { line } else { format!("# {line}    # {note}") })
         }
         None => Some(format!(
             "# {line}    # check role and --queue against configure {configure:?}, write {write:?}, read {read:?}"
@@ -130,7 +131,8 @@ mod tests {
             command(&Permission { user, vhost, configure, write, read }, str::to_owned)
         };
         assert_eq!(line("", "^$", ""), None);
-        assert_eq!(line("", "^a", "").unwrap(), "producer --queue 'a*'");
+        assert_eq!(line("", "^a", "^a").unwrap(), "worker --queue 'a*'");
+        assert!(line("", "^a", "").unwrap().starts_with("# producer --queue 'a*'    # unlike the user"));
         for [configure, write, read] in [[".*", ".*", "^a"], ["", "", ".*"], ["", r"^amq\.default$", ""]] {
             assert!(line(configure, write, read).unwrap().starts_with("# "), "{write} {read}");
         }

@@ -14,6 +14,7 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Mono;
 use windlass_core::wire::Token;
 
+use super::forwarding::{ClientDeliveries, Clients, ForwardCredit};
 use super::listing::{ClientInfo, FormerNames};
 use super::{ByteLimits, ConsumerId, QueueOps, UNACKED_MAX, UNSENT_BYTES_MAX};
 use crate::listener::LogLimiter;
@@ -69,6 +70,7 @@ struct ChannelEntry {
 
 pub(super) struct ConnectionEntry {
     pub(super) info: ClientInfo,
+    client: Arc<ClientDeliveries>,
     pub(super) last_active: Mono,
     channels: BTreeMap<u64, ChannelEntry>,
     held_bytes: u64,
@@ -90,6 +92,7 @@ pub(crate) struct ConsumerTable {
     held_bytes: u64,
     held_by_queue: BTreeMap<QueueNo, u64>,
     deliveries: u64,
+    clients: Clients,
     pub(super) connections: BTreeMap<u32, ConnectionEntry>,
     pub(super) consumers: BTreeMap<ConsumerId, ConsumerEntry>,
     /// An index of the subscribed consumers by queue.
@@ -135,6 +138,7 @@ impl ConsumerTable {
     pub(crate) fn connect(&mut self, connection: u32, info: ClientInfo, now: Mono) -> Arc<Notify> {
         let delivered = Arc::new(Notify::new());
         let entry = ConnectionEntry {
+            client: self.clients.connect(&info),
             info,
             last_active: now,
             channels: BTreeMap::new(),
@@ -155,7 +159,14 @@ impl ConsumerTable {
         let channels =
             self.connections.get(&connection).map(|entry| entry.channels.keys().copied().collect());
         self.close_channels(connection, &channels.unwrap_or_default(), ops);
-        self.connections.remove(&connection);
+        if let Some(entry) = self.connections.remove(&connection) {
+            self.clients.disconnect(entry.info);
+        }
+    }
+
+    pub(crate) fn forward_credit(&self, connection: u32) -> ForwardCredit {
+        let entry = self.connections.get(&connection);
+        entry.map(|entry| ForwardCredit::new(Arc::clone(&entry.client))).unwrap_or_default()
     }
 
     /// Removes the consumers of these channels and requeues all their messages.
@@ -325,6 +336,7 @@ impl ConsumerTable {
         let Some((connection, consumer)) = self.entries(id) else { return };
         (consumer.held, consumer.unsent, consumer.served) =
             (consumer.held + jobs, consumer.unsent + jobs, served);
+        connection.client.add(jobs.jobs);
         connection.held_bytes += jobs.bytes;
         connection.unsent_bytes += jobs.bytes;
         if consumer.options.acknowledgement != Acknowledgement::Unlimited {
@@ -377,6 +389,7 @@ impl ConsumerTable {
     pub(crate) fn release(&mut self, id: ConsumerId, jobs: Length) {
         let Some((connection, consumer)) = self.entries(id) else { return };
         consumer.held = consumer.held - jobs;
+        connection.client.settle(jobs.jobs);
         connection.held_bytes = connection.held_bytes.saturating_sub(jobs.bytes);
         if consumer.options.acknowledgement != Acknowledgement::Unlimited
             && let Some(channel) = connection.channels.get_mut(&id.channel)

@@ -109,7 +109,13 @@ impl Quota {
             return Room::Ample;
         }
         let growth = bytes.saturating_sub(self.lowest.fetch_min(bytes, Relaxed));
-        if growth < QUOTA_ALLOWANCE_BYTES_MIN.max(max / 4) { Room::Low } else { Room::Exhausted }
+        if growth < allowance(max) { Room::Low } else { Room::Exhausted }
+    }
+
+    /// Returns whether more than half of the allowance is left, which is always so below the limit.
+    pub fn has_spare_allowance(&self) -> bool {
+        let growth = self.bytes().saturating_sub(self.lowest.load(Relaxed));
+        !self.is_closing.load(Relaxed) && self.limit().is_none_or(|max| growth < allowance(max) / 2)
     }
 
     pub(super) fn message(&self) -> Option<String> {
@@ -119,6 +125,11 @@ impl Quota {
             _ => lock(&self.message).clone(),
         }
     }
+}
+
+/// Returns how many bytes accepted work may add beyond the limit `max`.
+fn allowance(max: u64) -> u64 {
+    QUOTA_ALLOWANCE_BYTES_MIN.max(max / 4)
 }
 
 #[cfg(test)]
@@ -144,6 +155,15 @@ mod tests {
         assert_eq!((quota.room(), quota.message().as_deref()), (Room::Low, Some("full")));
         quota.resize_queue(10, 9);
         assert_eq!((quota.room(), quota.bytes()), (Room::Ample, 29));
+    }
+
+    #[test]
+    fn only_the_first_half_of_the_allowance_is_spare() {
+        let quota = quota(MIB, MIB);
+        quota.resize_queue(0, 16 * MIB - 1);
+        assert!(quota.has_spare_allowance());
+        quota.resize_queue(0, 1);
+        assert_eq!((quota.has_spare_allowance(), quota.room()), (false, Room::Low));
     }
 
     #[test]

@@ -89,6 +89,22 @@ def high_delivery_limit():
     until(lambda: count("patient", "running") + count("patient", "ready") == 0)
 
 
+def crashing_consumer_spares_prefetched_messages():
+    declare("poisoned", queue_type="quorum", delivery_limit=1)
+    for body in (b"poison", b"a", b"b"):
+        channel.basic_publish("", "poisoned", body)
+    for _ in range(2):
+        with connect() as crashing:
+            crashing.channel().basic_consume("poisoned", lambda *_: None)
+            until(lambda: count("poisoned", "running") == 3)
+            crashing.sleep(0.1)
+            crashing._impl._transport._sock.shutdown(2)
+            with contextlib.suppress(pika.exceptions.AMQPError):
+                crashing.sleep(5)
+        until(lambda: count("poisoned", "running") == 0)
+    assert [take("poisoned")[2] for _ in range(2)] == [b"a", b"b"]
+
+
 def high_priorities():
     declare("ranked", max_priority=255)
     for priority in [100, 128, 0, 200, 255]:
@@ -100,16 +116,25 @@ def dead_letters():
     declare("letters")
     declare("brief", message_ttl=5_000, dead_letter_exchange="", dead_letter_routing_key="letters")
     channel.basic_publish("", "brief", b"x")
+    assert "queue brief" not in str(api("/alerts"))
+    with urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[2]}/metrics") as metrics:
+        assert b'windlass_jobs_unserved{queue="brief"} 0' in metrics.read()
     tag = take("brief")[0].delivery_tag
     api("/test/advance", {"ms": 5_500})
     channel.basic_nack(tag, requeue=True)
     assert take("letters")[1].headers["x-death"][0]["reason"] == "expired"
+    channel.basic_publish("", "letters", b"parked")
+    parked = until(lambda: api("/jobs?queue=letters&state=ready")["jobs"])[0]["id"]
+    api(f"/jobs/{parked}/copy", {"changes": {"queue": "brief"}, "delete": True})
+    api("/test/advance", {"ms": 5_500})
+    assert take("letters")[1].headers["x-death"][0]["queue"] == "brief"
     for queue, strategy in [("careful", "at-least-once"), ("careless", "at-most-once")]:
         declare(queue, queue_type="quorum", dead_letter_exchange="absent", dead_letter_strategy=strategy)
         channel.basic_publish("", queue, b"x")
         channel.basic_reject(take(queue)[0].delivery_tag, requeue=False)
     until(lambda: count("careless", "running") + count("careless", "dead") == 0)
     assert count("careful", "dead") == 1
+    until(lambda: "exchange 'absent' dropped a message" in str(api("/alerts")))
     until(lambda: "the dead letters of queue careful reach no queue" in str(api("/alerts")))
     channel.exchange_declare("absent", "fanout")
     channel.queue_bind("letters", "absent")
@@ -169,6 +194,106 @@ def replies_at_a_quota():
     channel.queue_delete("requests")
 
 
+def forwarding_at_a_quota():
+    for queue in ("raw", "parsed"):
+        declare(queue)
+    for _ in range(4):
+        channel.basic_publish("", "raw", bytes(MIB))
+    api("/namespaces/default", {"max_bytes": api("/usage")["bytes"] - 2 * MIB}, "PUT")
+    parameters = pika.ConnectionParameters("127.0.0.1", int(sys.argv[1]), blocked_connection_timeout=1)
+    with pika.BlockingConnection(parameters) as forwarder:
+        own = forwarder.channel()
+        own.confirm_delivery()
+        for publisher in (own, channel) * 2:
+            method, _, body = own.basic_get("raw")
+            publisher.basic_publish("", "parsed", body)
+            own.basic_ack(method.delivery_tag)
+    assert count("parsed", "ready") == 4
+    with urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[2]}/api/connections") as connections:
+        assert "running" not in [it["state"] for it in json.load(connections)]
+    with connect() as careless:
+        own = careless.channel()
+        tag = own.basic_get("parsed")[0].delivery_tag
+        for _ in range(20):
+            own.basic_publish("", "raw", bytes(MIB))
+            connection.sleep(0.05)
+        own.basic_ack(tag)
+        connection.sleep(0.5)
+        assert count("parsed", "running") == 1 or count("raw", "ready") == 20
+        api("/namespaces/default", {"max_bytes": None}, "PUT")
+        until(lambda: count("parsed", "running") == 0 and count("raw", "ready") == 20)
+    for queue in ("raw", "parsed"):
+        channel.queue_delete(queue)
+
+
+def replies_beside_blocked_publishers():
+    declare("flooded")
+    replies = channel.queue_declare("", exclusive=True).method.queue
+    channel.basic_publish("", "flooded", bytes(2 * MIB))
+    until(lambda: count("flooded", "ready"))
+    api("/namespaces/default", {"max_bytes": MIB}, "PUT")
+    for _ in range(40):
+        vehicle = connect()
+        vehicle.channel()
+        frames = [
+            pika.frame.Method(1, pika.spec.Basic.Publish(routing_key="flooded")),
+            pika.frame.Header(1, 1_040_000, pika.BasicProperties()),
+            *[pika.frame.Body(1, bytes(130_000))] * 8,
+        ]
+        with vehicle._impl._transport._sock as socket, contextlib.suppress(TimeoutError):
+            socket.settimeout(0.1)
+            socket.sendall(b"".join(frame.marshal() for frame in frames))
+            time.sleep(0.05)
+    with connect() as server:
+        server.channel().basic_publish("", replies, b"ok")
+        assert take(replies)[2] == b"ok"
+    api("/namespaces/default", {"max_bytes": None}, "PUT")
+
+
+def time_to_live_begins_after_a_block():
+    declare("commands", message_ttl=5_000)
+    api("/namespaces/default", {"max_bytes": MIB}, "PUT")
+    with connect() as publisher:
+        notices = []
+        publisher.add_on_connection_blocked_callback(lambda *_: notices.append(1))
+        own = publisher.channel()
+        # The first messages use the credit for the deliveries that other connections of this host hold.
+        until(lambda: own.basic_publish("", "flooded", bytes(MIB)) or publisher.sleep(0.1) or notices)
+        own.basic_publish("", "commands", b"stop")
+        publisher.sleep(0.3)
+        api("/test/advance", {"ms": 10_000})
+        api("/namespaces/default", {"max_bytes": None}, "PUT")
+        assert take("commands")[2] == b"stop"
+
+
+def message_of_a_hung_consumer():
+    declare("hung")
+    channel.basic_publish("", "hung", b"x")
+    with connect() as hung:
+        hung.channel().basic_get("hung")
+        api("/test/advance", {"ms": 30 * 60_000})
+        (held,) = api("/jobs?queue=hung&state=running")["jobs"]
+        assert "an AMQP consumer has held message" in str(api("/alerts"))
+        api(f"/jobs/{held['id']}/retry", {})
+        assert take("hung")[0].redelivered
+
+
+def direct_replies_to_a_stalled_caller():
+    declare("calls")
+    caller = connect()
+    own = caller.channel()
+    own.basic_consume("amq.rabbitmq.reply-to", lambda *_: None, auto_ack=True)
+    own.basic_publish("", "calls", b"x", pika.BasicProperties(reply_to="amq.rabbitmq.reply-to"))
+    address = take("calls")[1].reply_to
+    try:
+        for _ in range(100):
+            channel.basic_publish("", address, bytes(MIB))
+        raise AssertionError("replies beyond the limit were confirmed")
+    except pika.exceptions.NackError:
+        caller.close()
+    channel.queue_delete("calls")
+
+
 def json_with_parameters():
     api("/subscriptions/costly", {"topics": ["order"], "filter": "args.total>100"}, "PUT")
     for media in ["application/json; charset=utf-8", "application/cloudevents+json"]:
@@ -208,6 +333,11 @@ def consumer_that_misses_messages():
     assert [(it["name"], it["lag"]) for it in api("/streams/events")["consumers"]] == [("amqp: slow", 2)]
     api("/test/advance", {"ms": 2 * 3_600_000})
     until(lambda: "'amqp: slow' had read them; missed: 2" in str(api("/alerts")))
+    ahead = connection.channel()
+    ahead.basic_qos(prefetch_count=1)
+    ahead.basic_consume("events", lambda *_: None, arguments={"x-stream-offset": 100})
+    until(lambda: "waits for offset 100, but the stream ends at 3" in str(api("/alerts")))
+    ahead.close()
     slow.close()
     until(lambda: "disconnected readers)' had read them; missed: 2" in str(api("/alerts")))
 
@@ -221,6 +351,7 @@ def refused_message_beside_a_subscription():
     channel.basic_publish("amq.direct", "both", b"accepted")
     with contextlib.suppress(pika.exceptions.NackError):
         channel.basic_publish("amq.direct", "both", b"refused")
+    until(lambda: "queue small is full" in str(api("/alerts")))
     channel.basic_publish("", "copies", b"last")
     for expected in (b"accepted", b"last"):
         method, _, body = take("small")
@@ -342,6 +473,7 @@ channel = connection.channel()
 channel.confirm_delivery()
 delayed_retries()
 high_delivery_limit()
+crashing_consumer_spares_prefetched_messages()
 high_priorities()
 dead_letters()
 delayed_tasks_of_celery()
@@ -362,3 +494,8 @@ if (status := Path(f"/proc/{sys.argv[3]}/status")).exists():
     assert sizes["VmHWM"] - sizes["RssFile"] < ALLOWED_BYTES, sizes
 # This comes after the check, because `--test` keeps the stored messages in memory too.
 stalled_consumers_leave_memory_for_another_queue()
+direct_replies_to_a_stalled_caller()
+forwarding_at_a_quota()
+replies_beside_blocked_publishers()
+time_to_live_begins_after_a_block()
+message_of_a_hung_consumer()

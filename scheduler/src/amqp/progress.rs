@@ -1,0 +1,95 @@
+//! Decides which published messages are the progress of accepted work. A quota or a low disk that blocked
+//! them would keep consumers from finishing, and so would never be freed.
+
+use std::sync::atomic::Ordering;
+
+use windlass_core::id::QueueName;
+use windlass_core::job::JobSpec;
+use windlass_core::store::Room;
+
+use super::frame::{is_publish, peek_payload, settling_channel};
+use super::message::Message;
+use super::method::Method;
+use super::session::AmqpSession;
+use super::{PUBLISH_BYTES_MAX, is_celery_control};
+use crate::counted_bytes::CountedBytes;
+use crate::routing::Targets;
+
+/// A blocked message with a time to live. That time must not begin before the message can enter its queues,
+/// so it is routed again once there is room. No frames are handled until then.
+pub(super) struct HeldMessage {
+    channel: u16,
+    message: Message,
+    mandatory: bool,
+    _bytes: CountedBytes,
+}
+
+impl AmqpSession {
+    /// Returns whether a message is progress, and notifies the client if the message is blocked.
+    pub(super) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
+        let is_reply = (message.exchange.is_empty() || is_celery_control(&message.exchange))
+            && targets.streams.is_empty()
+            && targets.queues.iter().all(|(_, settings)| settings.is_temporary());
+        let is_progress = self.publishes.admits_progress() && (is_reply || self.may_forward());
+        if !is_reply {
+            self.forward_credit.take();
+        }
+        self.notify_if_blocked(!is_progress);
+        is_progress
+    }
+
+    pub(super) fn would_expire(&self, channel: u16, job: &JobSpec, targets: &Targets) -> bool {
+        let has_own_ttl = job.options.as_ref().is_some_and(|options| options.expires_at.is_some());
+        self.channels.get(&channel).is_some_and(|channel| channel.transaction.is_none())
+            && targets.queues.iter().any(|(_, settings)| has_own_ttl || settings.message_ttl_ms.is_some())
+    }
+
+    pub(super) fn hold_message(&mut self, channel: u16, message: Message, mandatory: bool) {
+        let bytes = CountedBytes::new(&self.state.inner.publish_bytes, message.body.len());
+        self.held_message = Some(HeldMessage { channel, message, mandatory, _bytes: bytes });
+    }
+
+    /// Publishes the held message if there is room, or in any case if its client has gone.
+    pub(super) async fn release_held_message(&mut self, is_gone: bool) {
+        let held = self.held_message.take_if(|_| is_gone || !*self.state.inner.is_full.borrow());
+        if let Some(HeldMessage { channel, message, mandatory, .. }) = held
+            && let Err(error) = self.publish(channel, (message, mandatory), false)
+        {
+            self.refuse_channel(channel, &error).await;
+        }
+    }
+
+    /// Returns whether the client may have to publish a message before it can acknowledge a delivery. It
+    /// could also be an ordinary producer, so it must leave half of the allowance to other work.
+    fn may_forward(&self) -> bool {
+        let writer = self.state.router().registry().writer();
+        // A low disk has no such half, so only the consumer's own connection may use its allowance.
+        let has_delivery = self.forward_credit.left() > 0 && writer.store().room() == Room::Ample
+            || self.channels.values().any(|channel| !channel.unacked.is_empty());
+        has_delivery && writer.quota().has_spare_allowance()
+    }
+
+    /// Returns whether the next frame begins a message that would be blocked, while blocked messages already
+    /// hold half of the memory for publishes. The other half is for progress.
+    pub(super) fn would_crowd_out_progress(&self, next: &[u8]) -> bool {
+        let is_crowded = self.state.inner.publish_bytes.load(Ordering::Relaxed) >= PUBLISH_BYTES_MAX / 2;
+        if !is_crowded || !is_publish(next) || !*self.state.inner.is_full.borrow() {
+            return false;
+        }
+        let Some(Ok(Method::Publish { exchange, routing_key, .. })) = peek_payload(next).map(Method::read)
+        else {
+            return false;
+        };
+        let is_reply = |queue: QueueName| queue.is_amqp_reply() || self.state.router().is_temporary(&queue);
+        let is_reply = exchange.is_empty() && QueueName::new(&routing_key).is_ok_and(is_reply);
+        !(is_reply || is_celery_control(&exchange) || self.may_forward())
+    }
+
+    /// Returns whether the next frame settles a delivery while an earlier message of its channel waits for
+    /// space. Without confirms, the client takes that message for stored, and a restart would lose both.
+    pub(super) fn settles_too_early(&self, next: &[u8]) -> bool {
+        settling_channel(next).is_some_and(|channel| {
+            *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed(channel)
+        })
+    }
+}
