@@ -114,7 +114,7 @@ def test_only_apply_turns_off_the_order_of_a_group(app, proxy, server, caplog):
     assert "would turn off in_order;" in caplog.text
     assert "would turn off dead_blocks;" in caplog.text
     app.apply()
-    assert sent() == ["c", "a", "b", "c"]
+    assert sent() == ["c", "a", "b"]
 
 
 def test_only_apply_ends_a_pause(app, proxy, server, caplog):
