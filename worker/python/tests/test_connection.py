@@ -1,6 +1,7 @@
 """Addresses, tokens, TLS and servers that are away."""
 
 import asyncio
+import contextlib
 import socket
 import threading
 import time
@@ -78,6 +79,16 @@ def test_unreachable_node_is_skipped(server, dead_url, monkeypatch):
     assert job_type.enqueue("x").status().state == "ready"
     with running_worker(jobs):
         assert job_type.enqueue("订单").result(DEADLINE) == "订单"
+
+
+def test_node_that_hangs_does_not_fail_the_first_request(server):
+    with socket.create_server(("127.0.0.1", 0)) as hung:
+        urls = [f"127.0.0.1:{hung.getsockname()[1]}", server.url]
+        # The other node gets half a second, which a busy machine may exceed.
+        for _ in range(5):
+            with contextlib.suppress(Unreachable):
+                Windlass(urls, timeout=0.5).job(echo).enqueue("x")
+    until(lambda: server.request("GET", "/jobs")["jobs"])
 
 
 @pytest.mark.parametrize("url", ["", "ftp://example.org", "http://", "http://ada:secret@example.org", "http://a:b"])

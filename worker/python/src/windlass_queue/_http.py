@@ -272,7 +272,9 @@ class Connection:
                 # The first retries are immediate: the server may have closed an idle connection, or a node is down.
                 backoff = min(0.05 * 2 ** min(failures, 8), PAUSE_MAX) * random.uniform(0.5, 1)
                 pause = error.retry_after or (0 if failures <= len(self._nodes) else backoff)
-                if not may_repeat(error) or time.monotonic() + pause >= deadline:
+                # A node that hangs uses up the timeout. The others still get one short try each.
+                has_other_node = isinstance(error, Unreachable) and failures < len(self._nodes) and not pause
+                if not may_repeat(error) or (time.monotonic() + pause >= deadline and not has_other_node):
                     if may_have_effect and isinstance(error, StoreFull):
                         raise in_doubt(error) from error
                     raise
