@@ -134,6 +134,32 @@ async fn series_continues_at_the_oldest_unread_signal_after_a_loop_is_renamed_or
 }
 
 #[tokio::test]
+async fn first_turn_of_a_reset_loop_runs_the_step_that_a_later_turn_had_saved() -> Outcome {
+    async fn import(State(log): State<Log>, job: JobCtx) -> Result<Vec<usize>, Error> {
+        let (job, log) = (&job, &log);
+        let turn = |mut pages: Vec<usize>| async move {
+            let page = pages.len();
+            pages.push(job.step("fetch", async || Ok::<_, Error>(page)).await?);
+            if page == 1 && log.add("write").await? == 1 {
+                return Err(Error::Invalid("the database is away".to_owned()));
+            }
+            Ok((page < 2).then_some(pages))
+        };
+        job.repeat("pages", Vec::new(), turn).await
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("import", import)));
+    let id = client.enqueue(Job::of_kind("import").max_attempts(1)).await?.id;
+    assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Dead);
+    // Records are told apart by their times in milliseconds.
+    tokio::time::sleep(SHORT).await;
+    client.job(id).reset(StepKind::Step, "pages").await?;
+    client.job(id).retry().await?;
+    assert_eq!(client.job(id).wait::<Vec<usize>>(TIMEOUT).await?, [0, 1]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn loop_keeps_only_its_state_while_it_receives_a_series_and_runs_children() -> Outcome {
     async fn sum(job: JobCtx) -> Result<u32, Error> {
         let job = &job;

@@ -1,7 +1,6 @@
 //! Runs loops whose cost does not grow with the number of turns.
 
 use std::borrow::Cow;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
@@ -138,17 +137,14 @@ impl JobCtx {
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
         forget_if_older_than_turn(state, name);
-        let mut began = state.get(name, StepKind::Step).map_or_else(turn_began, |record| record.at);
+        let mut began = state.get(name, StepKind::Step).map_or(Timestamp::MAX, |record| record.at);
         let mut cursor = match state.saved(name) {
             Some(saved) => decode(name, Some(&saved))?,
             None => {
                 let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
-                // The record shows a compensation which steps belong to the first turn of which loop.
-                if state.has_on_cancel.load(Ordering::Acquire) && TURN.try_with(|_| ()).is_err() {
-                    let value = encode(state, name, &first)?;
-                    self.store_as_step(state, name, value, None).await?;
-                    began = Timestamp::MAX;
-                }
+                // The record keeps the first state, and keeps earlier steps out of the first turn.
+                let value = encode(state, name, &first)?;
+                self.store_as_step(state, name, value, None).await?;
                 first
             }
         };
