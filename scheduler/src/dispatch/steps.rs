@@ -113,21 +113,28 @@ impl DispatcherParts {
         signal: &str,
         action: StepAction,
     ) -> Result<(), ApiError> {
+        for (wait, _) in self.taken_signals((queue, job)).await?.into_iter().filter(|it| it.1 == signal) {
+            let step = step_command(wait, action.clone())?;
+            queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the job's waits for the first of several signals, each with the signal it took.
+    async fn taken_signals(
+        &self,
+        (queue, job): (&QueueHandle, &JobView),
+    ) -> Result<Vec<(String, String)>, ApiError> {
         let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
-        let mut cursor = Some(String::new());
+        let (mut cursor, mut taken) = (Some(String::new()), Vec::new());
         while let Some(from) = cursor {
             let page = self.writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));
             let StepPage { steps, next, .. } = page.await.map_err(unreadable)?;
-            for wait in steps
-                .into_iter()
-                .filter(|it| it.name != signal && it.taken_signal().is_some_and(|it| it == signal))
-            {
-                let step = step_command(wait.name, action.clone())?;
-                queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
-            }
+            let pairs = steps.iter().filter_map(|it| Some((it.name.clone(), it.taken_signal()?)));
+            taken.extend(pairs.filter(|(wait, signal)| wait != signal));
             cursor = next;
         }
-        Ok(())
+        Ok(taken)
     }
 
     pub(super) async fn reset_step(
@@ -154,11 +161,19 @@ impl DispatcherParts {
             // This refuses the reset while they can run.
             workflows.discard(children.id()).await?;
         }
-        let count = reset(step).await?;
         if kind == StepKind::Wait {
-            self.change_waits((&queue, &job), &name, StepAction::Reset(kind)).await?;
+            let taken = self.taken_signals((&queue, &job)).await?.into_iter().find(|it| it.0 == name);
+            let count = reset(step).await?;
+            // A wait for the first of several signals would take the same one again.
+            if let Some((_, signal)) = &taken {
+                let deleted = reset(step_command(signal.clone(), StepAction::Reset(kind))?).await;
+                deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
+            }
+            let signal = taken.map_or(name, |it| it.1);
+            self.change_waits((&queue, &job), &signal, StepAction::Reset(kind)).await?;
             return Ok(Response::Done { count });
         }
+        let count = reset(step).await?;
         for (id, parent) in children.iter().filter_map(|it| Some((it.id(), it.parent()?))) {
             let discarded = workflows.discard(id).await;
             let wait = reset(step_command(parent.step.clone(), StepAction::Reset(StepKind::Wait))?).await;

@@ -548,7 +548,8 @@ def test_signal_with_the_name_of_the_wait_is_explained_and_can_be_reset(runner, 
     assert handle.result() == "yes"
 
 
-def test_reset_of_a_signal_reaches_the_wait_that_took_it_except_in_a_series(runner, app):
+@pytest.mark.parametrize("name", ["yes", "decision"])
+def test_reset_deletes_both_a_signal_and_the_wait_that_took_it_except_in_a_series(runner, app, name):
     @app.job
     def decide():
         return [current_job().receive("note"), current_job().wait_for_first("decision", ["yes"], int).value]
@@ -560,7 +561,7 @@ def test_reset_of_a_signal_reaches_the_wait_that_took_it_except_in_a_series(runn
     runner.run_all(app, raise_errors=False)
     with pytest.raises(WindlassError, match="gap in a series"):
         handle.reset_wait("note#2")
-    handle.reset_wait("yes")
+    handle.reset_wait(name)
     handle.signal("yes", 7)
     handle.retry()
     runner.run_all(app)

@@ -3,7 +3,7 @@
 import type { EncodedJob, JobJson } from "../backend.js";
 import { WindlassError } from "../errors.js";
 import { timeOrderedId } from "../ids.js";
-import { stringifyExactly } from "../json.js";
+import { copyOf, stringifyExactly } from "../json.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type { Addition, Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
 import { digestsAgree } from "../workflow/digest.js";
@@ -184,7 +184,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   async results(workflow: string, name: string): Promise<unknown[]> {
     const { spec, members } = this.#node(workflow, name);
     if (spec.batch?.results === false) throw conflict(`the batch ${name} keeps no results`);
-    return structuredClone(members.map(resultOf));
+    return members.map(resultOf).map(copyOf);
   }
 
   async add(workflow: string, name: string, jobs: NodeJob[], { key, offset = 0 }: Addition): Promise<void> {

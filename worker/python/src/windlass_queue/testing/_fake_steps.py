@@ -43,8 +43,11 @@ class FakeSteps:
         if key.space == "waits":
             if (place := place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
                 raise WindlassError("the job would wait for ever at a gap in a series", "conflict", 409)
-            self.entries = {it: wait for it, wait in self.entries.items() if it == key or wait.get("taken") != key.name}
-        del self.entries[key]
+            signal = Key("waits", self.entries[key].get("taken", key.name))
+            self.entries = {
+                it: wait for it, wait in self.entries.items() if it != signal and wait.get("taken") != signal.name
+            }
+        self.entries.pop(key, None)
 
     def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str], now_ms: int) -> dict[str, Any]:
         deadline = math.inf if timeout_ms is None else now_ms + timeout_ms
