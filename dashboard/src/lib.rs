@@ -197,8 +197,8 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Returns the milliseconds after which a queue passes its messages to a dead-letter exchange, if it does.
-    /// The default returns `None`.
+    /// Returns the milliseconds after which a queue passes its messages to a dead-letter exchange, if it
+    /// does. The default returns `None`.
     fn delay_ms_of(&self, _queue: &QueueName) -> Option<u64> {
         None
     }

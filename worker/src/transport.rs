@@ -132,7 +132,8 @@ impl ConnectError {
     ///
     /// A denied access token ranks highest, because it is invalid on every server of the cluster. Other
     /// permanent errors, such as an unsupported version, rank lowest, because they may apply to only one
-    /// server. A transient answer says more than a failed connection. Between errors of equal rank, the later one is chosen.
+    /// server. A transient answer says more than a failed connection. Between errors of equal rank, the later
+    /// one is chosen.
     fn or(self, later: ConnectError) -> ConnectError {
         let weight = |error: &ConnectError| match error {
             ConnectError::Refused(e) if e.code == ErrorCode::Denied => 3,

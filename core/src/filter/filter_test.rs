@@ -396,7 +396,7 @@ fn quoted_part_of_a_path_is_one_name() {
     let filter = Filter::parse(r#"-args."Status Scan"."a.b"."c":keep"#).unwrap();
     let path = ["Status Scan", "a.b", "c"].map(str::to_owned);
     assert!(matches!(&filter.terms[0].test, super::Test::Args(parts, ..) if *parts == path));
-    assert_eq!(filter.to_string(), r#"-args."Status Scan"."a.b".c:keep"#);
+    assert_eq!(filter.to_string(), r#"-args."Status Scan"."a.b".c:"keep""#);
     for bad in [r#"args."":1"#, r#"args.a"b":1"#, r#"args.x["a b"]:1"#] {
         assert!(Filter::parse(bad).is_err(), "{bad}");
     }

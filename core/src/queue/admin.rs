@@ -22,7 +22,7 @@ pub(super) struct RemovedJob {
     pub(super) job: Arc<Job>,
 }
 
-/// A retry leaves a message with its AMQP consumer for this long, so that a bulk retry repeats no healthy work.
+/// A retry leaves a message with its AMQP consumer this long, so that a bulk retry repeats no healthy work.
 const HELD_MS_MIN: u64 = 60_000;
 
 /// Whether a manual retry keeps or resets the job's attempt count.

@@ -55,8 +55,8 @@ pub struct AccessTokenView {
 }
 
 impl AccessTokenView {
-    /// Returns the milliseconds until the token expires, if it is in the last fifth of its life and in its last
-    /// week. Tokens that last less than a day are meant to expire, and are left out.
+    /// Returns the milliseconds until the token expires, if it is in the last fifth of its life and in its
+    /// last week. Tokens that last less than a day are meant to expire, and are left out.
     #[must_use]
     pub fn expires_soon_in_ms(&self, now: Timestamp) -> Option<u64> {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;

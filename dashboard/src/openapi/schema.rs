@@ -16,7 +16,7 @@ const OPEN: [&str; 8] =
 /// response are always present, even if they are null.
 const OMITTED: [(&str, &[&str]); 10] = [
     ("StepSaved", &["cancelled"]),
-    ("Job", &["message_headers"]),
+    ("Job", &["message_headers", "payload_base64"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
     ("ReportStatus", &["detail"]),
     ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),

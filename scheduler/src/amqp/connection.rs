@@ -200,9 +200,6 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             if let Some(error) = session.reservations.expire().err().or_else(|| lost_page(session)) {
                 return Some(error);
             }
-            if session.would_crowd_out_progress(&self.buffer) {
-                session.notify_if_blocked(true);
-            }
             session.deliver();
             session.flush();
             let is_idle = session.out.is_empty() && session.stream_reads.page.is_none();
@@ -312,6 +309,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             if session.handle(frame).await? == Flow::Close {
                 return Ok(Flow::Close);
             }
+        }
+        if session.would_crowd_out_progress(&self.buffer) {
+            session.notify_if_blocked(true);
         }
         Ok(Flow::Continue)
     }

@@ -65,10 +65,9 @@ pub(super) fn peek_payload(buffer: &[u8]) -> Option<Bytes> {
     buffer.get(HEAD..)?.get(..size as usize).map(Bytes::copy_from_slice)
 }
 
-/// Returns the channel if the next frame is `basic.ack`, `basic.reject` or `basic.nack`.
-pub(super) fn settling_channel(buffer: &[u8]) -> Option<u16> {
-    let [METHOD, high, low, _, _, _, _, 0, 60, 0, 80 | 90 | 120, ..] = *buffer else { return None };
-    Some(u16::from_be_bytes([high, low]))
+/// Whether the next frame is `basic.ack`, `basic.reject` or `basic.nack`.
+pub(super) fn is_settlement(buffer: &[u8]) -> bool {
+    buffer.first() == Some(&METHOD) && matches!(buffer.get(HEAD..), Some([0, 60, 0, 80 | 90 | 120, ..]))
 }
 
 /// Returns the announced body size if the next frame is a content header.

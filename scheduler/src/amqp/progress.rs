@@ -7,7 +7,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::store::Room;
 
-use super::frame::{is_publish, peek_payload, settling_channel};
+use super::frame::{is_publish, is_settlement, peek_payload};
 use super::message::Message;
 use super::method::Method;
 use super::session::AmqpSession;
@@ -59,13 +59,17 @@ impl AmqpSession {
         }
     }
 
+    pub(super) fn has_unacked(&self) -> bool {
+        self.channels.values().any(|channel| !channel.unacked.is_empty())
+    }
+
     /// Returns whether the client may have to publish a message before it can acknowledge a delivery. It
     /// could also be an ordinary producer, so it must leave half of the allowance to other work.
     fn may_forward(&self) -> bool {
         let writer = self.state.router().registry().writer();
         // A low disk has no such half, so only the consumer's own connection may use its allowance.
-        let has_delivery = self.forward_credit.left() > 0 && writer.store().room() == Room::Ample
-            || self.channels.values().any(|channel| !channel.unacked.is_empty());
+        let has_delivery =
+            self.forward_credit.left() > 0 && writer.store().room() == Room::Ample || self.has_unacked();
         has_delivery && writer.quota().has_spare_allowance()
     }
 
@@ -85,11 +89,9 @@ impl AmqpSession {
         !(is_reply || is_celery_control(&exchange) || self.may_forward())
     }
 
-    /// Returns whether the next frame settles a delivery while an earlier message of its channel waits for
-    /// space. Without confirms, the client takes that message for stored, and a restart would lose both.
+    /// Returns whether the next frame settles a delivery while a message that may replace it waits for space.
+    /// Without confirms, the client takes that message for stored, and a restart would lose both.
     pub(super) fn settles_too_early(&self, next: &[u8]) -> bool {
-        settling_channel(next).is_some_and(|channel| {
-            *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed(channel)
-        })
+        is_settlement(next) && *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed_forward()
     }
 }

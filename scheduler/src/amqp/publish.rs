@@ -43,8 +43,9 @@ const LETTERS_MAX: usize = 1_024;
 /// Identifies who must be notified when a published message has been stored or refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Publisher {
-    /// A channel without confirms, or none for a dead letter.
-    Unconfirmed(Option<u16>),
+    /// `follows_delivery` says that the connection had an unacknowledged delivery, which the message may
+    /// replace.
+    Unconfirmed { follows_delivery: bool },
     /// A channel in confirm mode. `opened` distinguishes it from later channels with the same number, and
     /// `publish` is the sequence number to confirm.
     Channel { channel: u16, opened: u64, publish: u64 },
@@ -135,9 +136,9 @@ impl Publishes {
         self.had_new_work || self.count > 0 && !self.admits_progress()
     }
 
-    /// Returns whether a message of this channel is not stored yet, and will get no confirm.
-    pub(super) fn has_unconfirmed(&self, channel: u16) -> bool {
-        self.open.values().any(|open| open.publisher == Publisher::Unconfirmed(Some(channel)))
+    /// Returns whether a message that may replace a delivery is not stored yet, and will get no confirm.
+    pub(super) fn has_unconfirmed_forward(&self) -> bool {
+        self.open.values().any(|open| open.publisher == Publisher::Unconfirmed { follows_delivery: true })
     }
 
     pub(super) fn admits_progress(&self) -> bool {
@@ -365,11 +366,10 @@ impl AmqpSession {
             });
         }
         let publish = channel.confirms.as_mut().map(Confirms::next);
-        let publisher = publish.map_or(Publisher::Unconfirmed(Some(number)), |publish| Publisher::Channel {
-            channel: number,
-            opened,
-            publish,
-        });
+        let publisher = publish
+            .map_or(Publisher::Unconfirmed { follows_delivery: self.has_unacked() }, |publish| {
+                Publisher::Channel { channel: number, opened, publish }
+            });
         if publish.is_none() && !routed.streams.is_empty() {
             // This publisher will not send the message again, so a subscription must deliver it later.
             let forwards = full.iter().filter(|(_, it)| it.dead_letters_refused && it.dead_letter.is_some());
@@ -476,8 +476,11 @@ impl AmqpSession {
         } else {
             Some((job, copies, streams))
         };
-        let of_letters =
-            if publisher == Publisher::Transaction { publisher } else { Publisher::Unconfirmed(None) };
+        let of_letters = if publisher == Publisher::Transaction {
+            publisher
+        } else {
+            Publisher::Unconfirmed { follows_delivery: false }
+        };
         for letter in letters {
             self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by, false);
         }
@@ -511,7 +514,7 @@ impl AmqpSession {
         let mut confirmed: BTreeMap<(u16, u64), Vec<u64>> = BTreeMap::new();
         for (publisher, is_stored) in settled {
             match publisher {
-                Publisher::Unconfirmed(_) => {}
+                Publisher::Unconfirmed { .. } => {}
                 Publisher::Transaction => self.committed(is_stored),
                 Publisher::Channel { channel, opened, publish } if is_stored => {
                     confirmed.entry((channel, opened)).or_default().push(publish);

@@ -150,7 +150,10 @@ impl DispatcherParts {
     /// Returns whether a queue refuses jobs because of an operator's length limit or a declared one.
     fn is_full(&self, queue: &QueueHandle) -> bool {
         let reaches = |used: u64, max: Option<u64>| max.is_some_and(|max| max > 0 && used >= max);
-        let with_one_more = || self.registry.consumers().length_with(queue, Length { jobs: 1, bytes: 1 });
+        let with_one_more = || {
+            let Length { jobs, bytes } = queue.figures().waiting();
+            self.registry.consumers().length_with(queue, Length { jobs: 1, bytes: bytes / jobs.max(1) })
+        };
         queue
             .limited_length()
             .is_some_and(|it| reaches(it.length, it.max_length) || reaches(it.bytes, it.max_bytes))

@@ -1,5 +1,5 @@
-//! Compares the outboxes, the AMQP ports, the clocks and the certificates of the nodes. A namespace has only those of its
-//! owner, so a move to a node with an incomplete configuration stops a part of its work.
+//! Compares the outboxes, the AMQP ports, the clocks and the certificates of the nodes. A namespace has only
+//! those of its owner, so a move to a node with an incomplete configuration stops a part of its work.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -120,7 +120,7 @@ fn paused_copy_extends_its_retentions_and_its_jobs_are_copied_back_unchanged() {
     let backup = server.dir.path().join("all").display().to_string();
     let payloads = [r#"{"content_type":"image/tiff","base64":"AP8B"}"#, r#"["text/plain","AP8B"]"#];
     for payload in payloads {
-        with(&server, "", &format!("job enqueue k {payload} -q scans --namespace shop")).ok();
+        with(&server, "", &format!("job enqueue k --payload {payload} -q scans --namespace shop")).ok();
     }
     with(&server, "", "queue retention scans --dead 1h --namespace shop").ok();
     with(&server, "", &format!("backup {backup}")).ok();

@@ -22,8 +22,8 @@ pub(in crate::cli) struct BackupDir {
 }
 
 impl BackupDir {
-    /// Copies `dir` if it cannot be written or its disk is nearly full. The folders of other namespaces are copied only
-    /// `with_namespaces`.
+    /// Copies `dir` if it cannot be written or its disk is nearly full. The folders of other namespaces are
+    /// copied only `with_namespaces`.
     pub(in crate::cli) fn open(dir: &Path, with_namespaces: bool) -> Result<BackupDir, CliError> {
         let refusal =
             OpenOptions::new().write(true).open(dir.join("MANIFEST")).err().map(|error| error.kind());

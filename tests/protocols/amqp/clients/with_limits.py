@@ -214,8 +214,9 @@ def forwarding_at_a_quota():
     with connect() as careless:
         own = careless.channel()
         tag = own.basic_get("parsed")[0].delivery_tag
+        other = careless.channel()
         for _ in range(20):
-            own.basic_publish("", "raw", bytes(MIB))
+            other.basic_publish("", "raw", bytes(MIB))
             connection.sleep(0.05)
         own.basic_ack(tag)
         connection.sleep(0.5)
