@@ -121,7 +121,8 @@ export class MemorySteps {
   reset(table: "steps" | "signals", name: string): void {
     const [series, number] = placeInSeries(name);
     if (table === "signals" && number > 0 && number <= this.#countOf(series)) throw conflict("the job would wait for ever at a gap in a series");
-    const signal = this.#waits.get(name)?.taken ?? name;
+    const first = this.#waits.get(name)?.taken ?? name;
+    const signal = placeInSeries(first)[1] > 0 ? name : first;
     if (!(table === "steps" ? this.#saved : this.#waits).delete(name)) throw conflict(`the job has no ${table === "steps" ? "step" : "wait or signal"} ${name}`);
     if (table === "signals") for (const [wait, { taken }] of this.#waits) if (wait === signal || taken === signal) this.#waits.delete(wait);
     if (table === "signals" && name === this.#awaited && this.#job.state === "scheduled") this.#makeReady();

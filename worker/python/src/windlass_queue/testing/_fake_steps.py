@@ -43,7 +43,8 @@ class FakeSteps:
         if key.space == "waits":
             if (place := place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
                 raise WindlassError("the job would wait for ever at a gap in a series", "conflict", 409)
-            signal = Key("waits", self.entries[key].get("taken", key.name))
+            taken = self.entries[key].get("taken", key.name)
+            signal = key if place_in_series(taken) else Key("waits", taken)
             self.entries = {
                 it: wait for it, wait in self.entries.items() if it != signal and wait.get("taken") != signal.name
             }
