@@ -25,6 +25,7 @@ export type Transaction = Query | { query: Query; /** A pool is not a transactio
 
 /** @inline */
 interface PrismaTransaction {
+  /** Runs a statement with parameters. */
   $executeRawUnsafe(sql: string, ...values: string[]): PromiseLike<unknown>;
   /** The client itself is not a transaction. */
   $connect?: never;
