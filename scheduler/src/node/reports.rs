@@ -35,7 +35,7 @@ pub(super) struct NodeReport {
     /// The time of the report by the node's system clock, in Unix milliseconds. Older versions omit it.
     pub(super) clock_ms: Option<u64>,
     certificate: Option<CertificateHash>,
-    /// What is wrong with the certificate. Clients connect to standbys too.
+    /// The problem of the certificate, if it has one. Clients connect to standbys too.
     pub(super) certificate_trouble: Option<String>,
     /// The names of the node's outboxes. Older versions do not report them.
     pub(super) outboxes: Option<Vec<String>>,
