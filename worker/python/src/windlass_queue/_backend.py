@@ -12,6 +12,7 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 
+from . import _unsent
 from ._errors import WindlassError
 from ._flows import Flows, ServerFlows
 from ._http import Connection, Headers, Settings, in_thread, is_transient, query, segment
@@ -21,7 +22,6 @@ from ._options import OutgoingJob, encode_json
 from ._outages import aoutlast, outlast
 from ._outboxes import warn_about
 from ._rules import is_plain_queue, undeclared_queue
-from ._running import running
 from ._search import Search
 from ._transaction import CustomTransaction, Destination, ainsert, insert
 from ._versions import needs_0_1_2
@@ -254,8 +254,7 @@ class Server(Connection):
         for (job, id, *_), problem in zip(batch, errors, strict=True):
             if problem is not None:
                 log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, problem)
-                for caller in running.get(((), False))[0]:
-                    caller._unsent = f"job {id} of the kind {job.kind} could not be sent: {problem}"
+                _unsent.of_caller().append(f"job {id} of the kind {job.kind} could not be sent: {problem}")
 
     def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
         job, data = batch[0].job, batch[0].data

@@ -12,9 +12,9 @@ from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
-from . import _sentry, _transaction
+from . import _sentry, _transaction, _unsent
 from ._codec import Arguments
-from ._errors import Dead, Suspended
+from ._errors import Suspended
 from ._forks import ending_forks
 from ._handlers import Handler
 from ._job import Job
@@ -108,7 +108,10 @@ class _Call:
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         outer_transactions = _transaction.list_open()
+        if _transaction.find_current is not None:  # Only Django's application sends jobs after a commit.
+            _unsent.follow_threads()
         for job in jobs:
+            job._unsent = jobs[0]._unsent
             job._app = None if handler.many else app
             job._outer_transactions = outer_transactions
             try:
@@ -182,6 +185,7 @@ class _Call:
     def guard(self) -> Iterator[None]:
         """Sets the current jobs, and turns the result or any exception into their outcomes."""
         token = running.set((self.jobs, self._handler.many is not None))
+        unsent_token = _unsent.current.set(self.jobs[0]._unsent)
         with _sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
             try:
                 # The copies of the context variables share one mutable decimal context.
@@ -189,19 +193,26 @@ class _Call:
                     yield
                 if self._error is not None:
                     raise self._error
-                if (unsent := self.jobs[0]._unsent) is not None:
-                    # An automatic retry would repeat the committed transaction.
-                    raise Dead(f"the handler has committed its transaction, but {unsent}")
                 self._record_results()
                 self._outcomes.update({job: STOPPED for job in self.jobs if self._has_stopped_early(job)})
             except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
                 self._outcomes.update(outcomes_of(self.jobs, error))
             finally:
                 running.reset(token)
+                _unsent.current.reset(unsent_token)
                 job = self.jobs[0]
                 job._has_returned = True
                 if job._steps is not None and job._steps.ending is not None:
                     self._record_suspension(job, job._steps.ending)
+                if job._unsent and self._outcomes[job].action != "suspended":
+                    self._record_unsent(job)
+
+    def _record_unsent(self, job: Job) -> None:
+        """Replaces any outcome after which the job would succeed or run again."""
+        error, own = _unsent.error_for(job._unsent), self._outcomes[job].error
+        if own is None or own.args != error.args:
+            error.__cause__ = own
+            self._outcomes.update(outcomes_of(self.jobs, error))
 
     @contextlib.contextmanager
     def _traced(self, spans: Spans) -> Iterator[None]:

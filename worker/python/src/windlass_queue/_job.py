@@ -113,8 +113,8 @@ class Job:
         self._has_enqueued = False
         #: The kinds for which this run has repeated an idempotency key.
         self._repeated_kinds: set[str] = set()
-        #: Describes a job that the handler has enqueued, and that could not be sent after its commit.
-        self._unsent: str | None = None
+        #: Describes each job that the handler has enqueued, and that could not be sent after its commit.
+        self._unsent: list[str] = []
         self._delivery = delivery
         self._log = AttemptLog()
         self._progress: tuple[int, str] | None = None

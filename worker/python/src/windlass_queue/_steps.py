@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, TypeVar
 
-from . import _transaction, _writes
+from . import _transaction, _unsent, _writes
 from ._codec import Codec
 from ._errors import Dead, Suspended, WindlassError
 from ._flows import Flows
@@ -251,6 +251,11 @@ class Steps:
         if self._snooze is not None and self.ending is None and self.scope().step is None:
             raise self._snooze
 
+    def _check_all_sent(self) -> None:
+        """A later run would not know about an unsent job, so nothing is saved and the job is not suspended."""
+        if self.job._unsent:
+            raise _unsent.error_for(self.job._unsent)
+
     def check_alive(self) -> None:
         self._check_not_ended()
         if self.job._stop.is_set() or self.job._has_returned or (self._has_ended and self.scope().step is None):
@@ -333,6 +338,7 @@ class Steps:
         """Steps may run side by side. A wait runs alone, because a step cannot be saved after a suspension."""
         with self._lock:
             self.check_alive()
+            self._check_all_sent()
             self.check_not_snoozed()
             # A stopping worker might have to interrupt the step, which would then run twice.
             release_at = step if self.job._is_worker_stopping and self.scope().step is None else None
@@ -437,6 +443,7 @@ class Steps:
         key, removed = Key("steps", name), forget or ()
         if self.job._has_lost_subprocesses:
             raise asyncio.CancelledError
+        self._check_all_sent()
         if self.table.bytes_after(key, len(data), removed) > STEP_BYTES_MAX:
             raise Dead(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
         names = {space: sorted(it.name for it in removed if it.space == space) for space in ("steps", "waits")}

@@ -355,6 +355,20 @@ def test_job_is_dead_if_a_job_of_its_commit_is_refused(worker, server):
         tasks.enqueue_on_commit.enqueue("no-room").result(DEADLINE)
 
 
+def test_refused_job_of_a_commit_is_not_forgotten_in_a_thread_or_later_run(worker, server):
+    echo.using(queue="still-no-room").enqueue("first")
+    server.request("PUT", "/queues/still-no-room/length", {"max_length": 1})
+    shared, isolated = tasks.enqueue_and_go_on, tasks.enqueue_and_go_on_isolated
+    cases = [(shared, then) for then in ("thread", "pool", "pool", "step", "sleep", "fail", "snooze")]
+    cases += [(it.using(timeout="3s"), "time out") for it in (shared, isolated)]
+    handles = [job.enqueue("still-no-room", then) for job, then in cases]
+    for handle in [*handles, tasks.enqueue_and_sleep.enqueue("still-no-room")]:
+        with pytest.raises(JobFailed, match=r"has committed .* could not be sent: .* is full"):
+            handle.result(DEADLINE)
+        assert len(server.history(handle)) == 1
+    assert shared.enqueue("with-room", "pool").result(DEADLINE) is None
+
+
 def test_job_can_be_cancelled_right_after_its_commit(outbox):
     for _ in range(3):
         with transaction.atomic():

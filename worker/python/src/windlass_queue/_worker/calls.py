@@ -14,10 +14,10 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from .. import _sentry
+from .. import _sentry, _unsent
 from .._execute import aexecute, execute
 from .._handlers import Handler
-from .._outcome import RELEASED, STOPPED, Outcome
+from .._outcome import RELEASED, STOPPED, Outcome, failure
 from .._running import worker_loops
 from . import endings, leftovers
 from .branches import cancel_branches
@@ -300,6 +300,9 @@ class Calls:
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
+            if job._unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
+                # A timeout, a stop or the end of an isolated process has replaced the handler's own outcome.
+                outcome = failure([job], _unsent.error_for(job._unsent))
             # A handler that fails because it was cancelled or has lost its lease has no failed attempt.
             if outcome.action == "fail" and (job.interruption or job._has_timed_out() or not job._stop.is_set()):
                 _sentry.capture(job, outcome)

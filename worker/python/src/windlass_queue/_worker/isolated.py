@@ -61,6 +61,7 @@ class JobState(NamedTuple):
     outages: float
     is_captured: bool
     waits_for_result: bool
+    unsent: list[str]
 
 
 class State(NamedTuple):
@@ -270,7 +271,8 @@ class _Process:
 
 
 def _state_of(job: Job) -> JobState:
-    return JobState(job._progress, job._log.entries(), job._outages.total(), job._is_captured, bool(job._result_waits))
+    is_waiting, unsent = bool(job._result_waits), list(job._unsent)
+    return JobState(job._progress, job._log.entries(), job._outages.total(), job._is_captured, is_waiting, unsent)
 
 
 def _capture_failures(call: _Call, outcomes: list[Outcome]) -> None:

@@ -186,10 +186,10 @@ class Pool:
             state: State | None = process.receive()
             if state is not None and state.leases == [(job.id, job.lease) for job in jobs]:
                 process.has_started_call, process.is_ending = state.has_started, state.is_ending
-                for job, (progress, entries, outages, is_captured, is_waiting) in zip(jobs, state.jobs, strict=True):
-                    job._progress, job._outages.past = progress, outages
-                    job._is_captured, job._result_waits = is_captured, [None] * is_waiting
-                    job._log.replace(entries)
+                for job, its in zip(jobs, state.jobs, strict=True):
+                    job._progress, job._outages.past, job._unsent = its.progress, its.outages, its.unsent
+                    job._is_captured, job._result_waits = its.is_captured, [None] * its.waits_for_result
+                    job._log.replace(its.log)
                 if state.outcomes is not None:
                     process.has_leftovers, process.resident = state.has_leftovers, state.resident
                     return state.outcomes
