@@ -12,6 +12,7 @@ import sys
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from decimal import Decimal
 from functools import cached_property
 from pathlib import PurePath
 from typing import Any
@@ -164,7 +165,7 @@ class Codec:
 
 
 def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
-    if isinstance(value, float) and not math.isfinite(value):
+    if (isinstance(value, float) and not math.isfinite(value)) or (isinstance(value, Decimal) and value.is_nan()):
         raise ValueError(at(path, f"JSON cannot represent {value}"))
     if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
         raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004

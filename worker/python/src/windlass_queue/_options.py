@@ -115,7 +115,7 @@ class Options(JobOptions, MessageOptions, total=False):
     - `run_at`: a `datetime` with a time zone, in place of `delay`.
     - `idempotency_key` (any text) or `id` (a UUID): the same value in the same queue creates no second job. If a job of
       another kind has used the key, or an id that is not of version 7, `enqueue` raises `WindlassError` with the code
-      `idempotency_key_reused`.
+      `idempotency_key_reused`. An empty string and a missing value, such as NaN or `pandas.NA`, raise `ValueError`.
     - `tx`: a database session or connection whose transaction the job joins. `None` means no transaction, and `False`
       also ignores Django's `atomic()`. In a transaction, an `id` of version 7 raises `ValueError` because the outbox
       refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page "Python".
@@ -160,6 +160,14 @@ def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
 
 def encode_json(value: object) -> bytes:
     return _ENCODER.encode(value).encode()
+
+
+def _is_missing(value: object) -> bool:
+    """Recognises NaN, NaT and `pandas.NA`, none of which equals itself."""
+    try:
+        return not value == value  # noqa: PLR0124, SIM201  For a masked value of NumPy, `!=` is false too.
+    except (TypeError, ArithmeticError):  # `pandas.NA` has no truth value, and a signalling NaN cannot be compared.
+        return True
 
 
 def unchanged(value: Any) -> Any:
@@ -242,6 +250,8 @@ class OutgoingJob(Generic[R_co]):
         if key is None:
             # A row of the outbox can be read again much later, and the server remembers random ids for longer.
             return time_ordered_id() if self.tx is None else str(uuid.uuid4())
+        if _is_missing(key):
+            raise ValueError(f"idempotency_key is {key!r}, which stands for a missing value; use None for no key")
         if key == "":
             raise ValueError("idempotency_key must not be empty")
         if self.topic is None:
