@@ -52,7 +52,7 @@ def _enter(block: Any, *_: Any, **__: Any) -> AfterCall:
     is_harmless = getattr(block, "_readonly", False) or getattr(getattr(block, "connection", None), "read_only", False)
 
     def entered(_result: object) -> None:
-        if not is_harmless and _is_in_handler() and not _is_called_by_framework():
+        if not is_harmless and is_in_handler() and not _is_called_by_framework():
             _blocks.set((*_blocks.get(), block))
         if getattr(block, "_outer_transaction", False):
             _begin(block.connection)
@@ -103,10 +103,10 @@ def _before_statement(connection: Any, query: object, has_no_rows: Callable[[Any
 
 
 def _begin(connection: Any) -> None:
-    _begun[connection] = object() if _is_in_handler() else None
+    _begun[connection] = object() if is_in_handler() else None
 
 
-def _is_in_handler() -> bool:
+def is_in_handler() -> bool:
     return running.get(None) is not None or _writes.current.get() is not None
 
 

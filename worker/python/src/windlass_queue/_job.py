@@ -76,11 +76,11 @@ class Job:
 
     - A step or wait raises `RuntimeError` inside Django's `atomic()`, after its `set_autocommit(False)`, inside a
       `begin()` block of SQLAlchemy 2, and inside a `transaction()` block of psycopg 3 or asyncpg that is not read-only.
-    - If a step's function or a turn of a loop returns with uncommitted writes of SQLAlchemy or psycopg 3, the job is
-      dead, and `save` raises after such writes. They are recognised by their text, so a `SELECT` of a function that
-      writes is missed, as are writes in other threads. Changes to a temporary table do not count if this run of the
-      handler creates it.
-    - Other drivers, such as psycopg2 and sqlite3, cannot be observed.
+    - If a step's function or a turn of a loop returns with uncommitted writes of Django, SQLAlchemy, psycopg, psycopg2
+      or asyncpg, the job is dead, and `save` raises after such writes. They are recognised by their text, so a `SELECT`
+      of a function that writes is missed, as are writes in a `threading.Thread`. Changes to a temporary table do not
+      count if this run of the handler creates it.
+    - Other drivers, such as sqlite3, cannot be observed.
     """
 
     def __init__(self, delivery: Mapping[str, Any], flows: Flows | None = None) -> None:

@@ -89,9 +89,9 @@ def _list_open_in_django() -> Sequence[object]:
     # Older versions cannot list only the connections that exist.
     if apps is None or not apps.ready or sys.modules["django"].VERSION < (4, 1):
         return ()
-    from .django._atomic import open_blocks
+    from .django import _step_writes
 
-    return open_blocks()
+    return _step_writes.list_open()
 
 
 def _list_open_in_drivers() -> Sequence[object]:

@@ -10,7 +10,7 @@ import sys
 from importlib import import_module
 
 import pytest
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.contrib.auth.models import Group
 from django.core import checks
 from django.core.cache import caches
@@ -294,6 +294,72 @@ def test_step_is_refused_after_the_handler_has_turned_autocommit_off(windlass_fa
     onboard.enqueue()
     with pytest.raises(RuntimeError, match="'create' is inside a database transaction"):
         windlass_fake.run_all(app)
+
+
+@pytest.mark.parametrize("alias", ["default", "other"])
+@pytest.mark.parametrize("begin", ["set_autocommit", "BEGIN", "atomic"])
+@pytest.mark.parametrize("method", ["step", "astep"])
+def test_step_must_commit_its_writes(windlass_fake, alias, begin, method):
+    app, database, block = Windlass(), connections[alias], transaction.atomic(alias)
+
+    def end(verb):
+        if begin == "atomic":
+            block.__exit__(None if verb == "COMMIT" else OSError, None, None)
+        elif begin == "BEGIN":
+            database.cursor().execute(verb)
+        else:
+            getattr(database, verb.lower())()
+            database.set_autocommit(True)
+
+    def start():
+        if begin == "BEGIN":
+            database.cursor().execute("BEGIN")
+        else:
+            block.__enter__() if begin == "atomic" else database.set_autocommit(False)
+
+    def write(commits: bool) -> int:
+        start()
+        Group.objects.using(alias).create(name=f"commits: {commits}")
+        if commits:
+            end("COMMIT")
+            start()  # A transaction that only reads may stay open.
+        return Group.objects.using(alias).count()
+
+    @app.job
+    def step(commits: bool) -> None:
+        current_job().step("write", write, commits)
+
+    @app.job
+    async def astep(commits: bool) -> None:
+        await current_job().astep("write", sync_to_async(write), commits)
+
+    for commits, state in ((True, "succeeded"), (False, "dead")):
+        handle = {"step": step, "astep": astep}[method].enqueue(commits)
+        windlass_fake.run_all(app, raise_errors=False)
+        end("ROLLBACK")
+        assert (handle.status().state, "has not committed" in handle.status().reason) == (state, not commits)
+
+
+@pytest.mark.parametrize("in_test_transaction", [False, True])
+def test_step_under_async_to_sync_is_refused_inside_atomic(windlass_fake, in_test_transaction):
+    app = Windlass()
+
+    async def create() -> int:
+        return (await Group.objects.acreate(name=current_job().id)).pk
+
+    async def steps() -> int:
+        return await current_job().astep("create", create)
+
+    @app.job
+    def onboard(in_transaction: bool) -> int:
+        with transaction.atomic() if in_transaction else contextlib.nullcontext():
+            return async_to_sync(steps)()
+
+    with transaction.atomic() if in_test_transaction else contextlib.nullcontext():
+        allowed, refused = onboard.enqueue(False), onboard.enqueue(True)
+        windlass_fake.run_all(app, raise_errors=False)
+    assert Group.objects.get().pk == allowed.result(0)
+    assert "'create' is inside a database transaction" in refused.status().reason
 
 
 def test_always_outbox_needs_no_server_outside_a_transaction(set_options):

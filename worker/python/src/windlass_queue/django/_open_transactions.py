@@ -37,10 +37,14 @@ def _status(connection: BaseDatabaseWrapper) -> int | None:
 
 
 def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
-    """Django does not know about a `BEGIN` in raw SQL, so the drivers of PostgreSQL and SQLite are asked too."""
-    if connection.in_atomic_block or _status(connection) in (_IN_TRANSACTION, _IN_ERROR):
-        return True
-    return connection.vendor == "sqlite" and connection.connection is not None and connection.connection.in_transaction
+    return connection.in_atomic_block or bool(is_driver_in_transaction(connection))
+
+
+def is_driver_in_transaction(connection: BaseDatabaseWrapper) -> bool | None:
+    """Django does not know about a `BEGIN` in raw SQL. Returns `None` unless the driver is for PostgreSQL or SQLite."""
+    if connection.vendor == "sqlite":
+        return connection.connection is not None and connection.connection.in_transaction
+    return None if (status := _status(connection)) is None else status in (_IN_TRANSACTION, _IN_ERROR)
 
 
 def _has_only_read(connection: BaseDatabaseWrapper) -> bool:

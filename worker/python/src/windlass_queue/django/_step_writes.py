@@ -1,0 +1,114 @@
+"""Shows the steps of a job what it has written through Django, and which transactions enclose its coroutines.
+
+Django's connections belong to threads, and a step may use several of those. Its methods are therefore wrapped once a
+handler runs, and report to the context of the step.
+"""
+
+from __future__ import annotations
+
+import functools
+import threading
+import weakref
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from typing import Any, NamedTuple
+
+from asgiref.sync import AsyncToSync
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.utils import CursorWrapper
+
+from .. import _writes
+from .._driver_blocks import is_in_handler
+from .._observed import AfterCall, observed
+from ._atomic import open_blocks
+from ._open_transactions import is_driver_in_transaction
+
+#: The open blocks of the threads that wait for this context in `async_to_sync`.
+_blocks_of_callers: ContextVar[Sequence[object]] = ContextVar("windlass_django_blocks", default=())
+#: The connections whose autocommit a handler has turned off, and not the `atomic()` of a test.
+_manual: weakref.WeakSet[BaseDatabaseWrapper] = weakref.WeakSet()
+#: An object for the present transaction of each connection, or `None` if no handler has begun it.
+_begun: weakref.WeakKeyDictionary[BaseDatabaseWrapper, object] = weakref.WeakKeyDictionary()
+_lock = threading.Lock()
+
+
+class _Transaction(NamedTuple):
+    connection: weakref.ref[BaseDatabaseWrapper]
+    identity: object
+
+    def is_open(self) -> bool:
+        if (connection := self.connection()) is None or self.identity is None:
+            return False
+        return _begun.get(connection) is self.identity and not _is_idle(connection)
+
+
+def list_open() -> list[object]:
+    """Returns the blocks that enclose the caller. The first call starts the observation."""
+    with _lock:
+        _observe()
+    return [*_blocks_of_callers.get(), *open_blocks()]
+
+
+def _is_idle(connection: BaseDatabaseWrapper) -> bool:
+    if connection.connection is None or connection.closed_in_transaction:
+        return True
+    is_open = is_driver_in_transaction(connection)
+    return connection.autocommit if is_open is None else not is_open
+
+
+def _execute(cursor: CursorWrapper, sql: object = "", *_: Any, **__: Any) -> AfterCall:
+    connection = cursor.db
+    if _is_idle(connection) or connection not in _begun:
+        # With autocommit, only a `BEGIN` in raw SQL opens a transaction.
+        is_own = is_in_handler() and (connection.autocommit or connection in _manual)
+        _begun[connection] = object() if is_own else None
+    if (writes := _writes.current.get()) is None:
+        return None
+    transaction = _Transaction(weakref.ref(connection), _begun[connection])
+    # Other databases, such as MySQL, commit a definition by themselves.
+    definitions = connection.vendor in ("postgresql", "sqlite")
+    return lambda _: writes.record(
+        transaction, _Transaction.is_open, sql, has_no_rows=cursor.rowcount == 0, with_definitions=definitions
+    )
+
+
+def _set_autocommit(connection: BaseDatabaseWrapper, autocommit: bool, *_: Any, **__: Any) -> AfterCall:
+    if autocommit or not is_in_handler():
+        _manual.discard(connection)
+    else:
+        _manual.add(connection)
+    return _end(connection) if connection.autocommit != autocommit else None
+
+
+def _end(connection: BaseDatabaseWrapper) -> AfterCall:
+    """Not every driver reports whether a transaction is open."""
+
+    def ended(_result: object) -> None:
+        _begun.pop(connection, None)
+
+    return ended
+
+
+@functools.cache
+def _observe() -> None:
+    for target, methods, notify in (
+        (CursorWrapper, ("execute", "executemany"), _execute),
+        (BaseDatabaseWrapper, ("set_autocommit",), _set_autocommit),
+        (BaseDatabaseWrapper, ("commit", "rollback"), _end),
+    ):
+        for method in methods:
+            setattr(target, method, observed(getattr(target, method), notify))
+    _writes.follow_thread_pools()
+    call: Callable[..., Any] = AsyncToSync.__call__
+
+    @functools.wraps(call)
+    def call_inside_blocks(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if not is_in_handler():
+            return call(self, *args, **kwargs)
+        token = _blocks_of_callers.set(list_open())
+        try:
+            return call(self, *args, **kwargs)
+        finally:
+            _blocks_of_callers.reset(token)
+
+    AsyncToSync.__call__ = call_inside_blocks  # type: ignore[method-assign, assignment]
