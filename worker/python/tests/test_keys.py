@@ -3,8 +3,10 @@
 import asyncio
 import math
 import uuid
+from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 
+import pydantic
 import pytest
 
 from windlass_queue import Unique, Windlass
@@ -45,3 +47,36 @@ def test_missing_value_is_refused_as_a_key(windlass_fake, missing):
 def test_idempotency_key_of_another_type_counts_as_its_text(windlass_fake, key):
     load = Windlass().job(kind="load")(lambda: None)
     assert load.using(idempotency_key=key).enqueue().id == load.using(idempotency_key=str(key)).enqueue().id
+
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=timezone.utc)
+NOON_ELSEWHERE = NOON.astimezone(timezone(timedelta(hours=1)))
+
+
+class Line(pydantic.BaseModel):
+    price: Decimal
+    tax: Decimal
+
+
+def bill(due: datetime, lines: list[Line], sent: datetime) -> None: ...
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_normalized_unique_key_is_the_same_for_equal_times_and_decimals(runner, strict):
+    as_written = Windlass(strict_values=strict).job(unique=Unique(by=["due", "lines.price"]))(bill)
+    normalized = as_written.using(unique=Unique(by=["due", "lines.price"], normalize=True))
+    holder = as_written.enqueue(NOON, [Line(price="10", tax="0")], NOON)
+    equal = NOON_ELSEWHERE, [Line(price="10.00", tax="1.50")], NOON_ELSEWHERE
+    assert (as_written.find(*equal), normalized.find(*equal).id) == (None, holder.id)
+    assert normalized.job(*equal).payload == {
+        "due": "2030-01-01T12:00:00Z",
+        "lines": [{"price": "10", "tax": "1.50"}],
+        "sent": "2030-01-01T13:00:00+01:00",
+    }
+
+
+def test_normalized_message_keeps_its_values(windlass_fake):
+    long = "1." + "1" * 40
+    values = [*map(Decimal, ["-0.0", "1E+2", "-0.0100", f"{long}0", "10E+999"]), "1.10", NOON.replace(tzinfo=None)]
+    Windlass().publish("prices", values, unique=Unique(normalize=True))
+    assert windlass_fake.published() == [["0", "100", "-0.01", long, "1E+1000", "1.10", "2030-01-01T12:00:00"]]

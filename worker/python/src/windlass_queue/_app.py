@@ -27,7 +27,7 @@ from ._hints import CeleryHints
 from ._http import Settings, in_thread
 from ._inserts_in_flight import wait_for_inserts
 from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
-from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, refuse_unknown
+from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, normalized_paths, refuse_unknown
 from ._origin import Origin
 from ._quantities import Duration, names, seconds
 from ._rules import queue_name
@@ -809,7 +809,8 @@ def _message(
     app: Windlass, topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
 ) -> OutgoingJob[Any]:
     refuse_unknown(options, MessageOptions)
-    topic, payload = topic.strip(), codec_for(payload, app.strict_values, "message").encode(payload, refuses_used=True)
+    codec = codec_for(payload, app.strict_values, "message")
+    topic, payload = topic.strip(), codec.encode(payload, refuses_used=True, normalized=normalized_paths(options))
     if not topic:
         raise ValueError("the topic is empty")
     return OutgoingJob(topic, payload, queue="", topic=topic, exchange=exchange, must_route=must_route, **options)

@@ -25,6 +25,7 @@ from typing_extensions import NotRequired, TypedDict
 from ._comparison import Comparison, at, check_validated, class_of, fingerprint, is_built_in
 from ._iterables import read_iterators, with_lists
 from ._models import adjust, validation_paths
+from ._normal_forms import normalize
 from ._positions import Position
 from ._sets import sort_sets
 
@@ -71,12 +72,15 @@ class Codec:
             cause = error.message.partition(". ")[0]
             raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
 
-    def encode(self, value: Any, *, refuses_used: bool = False) -> Any:
+    def encode(self, value: Any, *, refuses_used: bool = False, normalized: Sequence[str] | None = None) -> Any:
         """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore.
 
         Payloads set `refuses_used`. A result or a state may have an iterator that the handler has read to its end.
+        `normalized` is the result of `normalized_paths`.
         """
         valid, plain = self._encode(value, refuses_used)
+        if normalized is not None:
+            plain = normalize(valid, plain, normalized)
         return sort_sets(valid, plain) if self._has_sets else plain
 
     def _encode(self, value: Any, refuses_used: bool) -> tuple[Any, Any]:
@@ -317,17 +321,19 @@ class Signature:
             advice = "; if a decorator supplies it, call the decorated function from a job that lacks this parameter"
             raise TypeError(f"invalid arguments of {self._name}: {error}{advice if is_wrapped else ''}") from None
 
-    def _encode(self, codec: Codec, value: Any) -> Any:
+    def _encode(self, codec: Codec, value: Any, normalized: Sequence[str] | None = None) -> Any:
         try:
-            return codec.encode(value, refuses_used=True)
+            return codec.encode(value, refuses_used=True, normalized=normalized)
         except TypeError:
             if (found := _find_placeholder(value, ())) is None:
                 raise
         advice = "a node must be a whole argument of flow.add(job_type, ...); to collect many results, use a batch"
         raise TypeError(f"invalid arguments of {self._name}: {found}; {advice}")
 
-    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        return self._encode(self.payload, self._bind(args, kwargs))
+    def encode_arguments(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], normalized: Sequence[str] | None = None
+    ) -> Any:
+        return self._encode(self.payload, self._bind(args, kwargs), normalized)
 
     def encode_around_placeholders(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Inputs]:
         """Returns the payload without the arguments that are placeholders, and those arguments."""
@@ -396,10 +402,12 @@ class MessageSignature(Signature):
     def payload(self) -> Codec:
         return Codec(self._payload_type(), f"payload of {self._name}", strict=self._strict)
 
-    def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    def encode_arguments(
+        self, args: Sequence[Any], kwargs: Mapping[str, Any], normalized: Sequence[str] | None = None
+    ) -> Any:
         if len(args) != 1 or kwargs:
             raise TypeError(f"a job of {self._name} takes exactly one item, as a positional argument")
-        return self._encode(self.payload, args[0])
+        return self._encode(self.payload, args[0], normalized)
 
     def encode_around_placeholders(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Any, Inputs]:
         if len(args) == 1 and not kwargs and isinstance(args[0], Placeholder):

@@ -16,7 +16,7 @@ from ._handle import Handle
 from ._hints import CeleryHints
 from ._http import in_thread
 from ._inserts_in_flight import wait_for_inserts
-from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, refuse_tx, refuse_unknown
+from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, normalized_paths, refuse_tx, refuse_unknown
 from ._quantities import names
 from ._rules import check_unique_paths, queue_name
 from ._transaction import Row
@@ -101,7 +101,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
         """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain`, a batch or `run_all`."""
-        return self._job_with(self._signature.encode_arguments(args, kwargs))
+        return self._job_with(self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
 
     def _job_with(self, payload: Any) -> OutgoingJob[R]:
         decode, origin = self._signature.decode_result, self.app._origin
@@ -162,7 +162,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """
         if (unique := self._options.get("unique")) is None:
             raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
-        return self._find(unique, self._signature.encode_arguments(args, kwargs))
+        return self._find(unique, self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
 
     async def afind(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Like `find`, without blocking the event loop."""
@@ -172,7 +172,9 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """Like `find`, for a job that was enqueued with `Unique(key=key)`."""
         if not isinstance(key, str):
             raise TypeError(f"the unique key must be a string, not {key!r}")
-        return self._find(dataclasses.replace(self._options.get("unique") or Unique(), key=key, by=()), None)
+        return self._find(
+            dataclasses.replace(self._options.get("unique") or Unique(), key=key, by=(), normalize=False), None
+        )
 
     async def afind_by_key(self, key: str) -> Handle[R] | None:
         """Like `find_by_key`, without blocking the event loop."""

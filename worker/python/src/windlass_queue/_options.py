@@ -50,12 +50,28 @@ class Unique:
     """What happens if another job holds the key. The default is `skip`."""
     rerun: bool = False
     """Whether a request during a run creates one waiting job, which starts when that run has ended."""
+    normalize: bool = False
+    """Whether equal values give the same key even if they are written differently.
+
+    The values that form the key are then sent, and arrive, in one form: an aware `datetime` in UTC, and a `Decimal`
+    without trailing zeros. It applies when the arguments are encoded, so a `before_enqueue` hook cannot turn it on.
+    """
 
     def body(self) -> dict[str, Any]:
         """@private Returns the option in its form in the HTTP API."""
+        if not isinstance(self.normalize, bool):
+            raise TypeError(f"normalize of Unique must be True or False, not {self.normalize!r}")
+        if self.normalize and self.key is not None:
+            raise ValueError("normalize of Unique applies to the payload, so it cannot be combined with key")
         for_ms = None if self.for_ is None else milliseconds(self.for_, "for_")
         fields = {"key": self.key, "until": self.until, "per": self.per, "on_conflict": self.on_conflict}
         return without_none({"by": names(self.by) or None, "for_ms": for_ms, "rerun": self.rerun or None, **fields})
+
+
+def normalized_paths(options: Mapping[str, Any]) -> list[str] | None:
+    """Returns the paths whose values are to be normalised. An empty list stands for the whole payload."""
+    unique = options.get("unique")
+    return names(unique.by) if isinstance(unique, Unique) and unique.normalize else None
 
 
 class CommonOptions(TypedDict, total=False):
