@@ -142,3 +142,34 @@ def test_wrapper_may_supply_arguments_or_take_them_only_by_position(app, windlas
     assert [handle.result() for handle in handles] == ["session 7 2027"] * 2
     with pytest.raises(TypeError, match="missing.*if a decorator supplies it"):
         app.job(functools.wraps(invoice)(lambda *args, **kwargs: None)).enqueue(7, datetime.now(timezone.utc))
+
+
+def test_variadic_wrapper_may_read_and_supply_arguments(app, windlass_fake):
+    def with_session(function):
+        @functools.wraps(function)
+        def wrapper(*args, **kwargs):
+            seen.append(args[0])
+            return function("session", *args, **kwargs)
+
+        return wrapper
+
+    @app.job(supplied=["session"], by_position=True)
+    @with_session
+    async def invoice(session: Windlass, sample: int, *, to: str = "ada") -> str:
+        return f"{session} {sample} {to}"
+
+    @app.many(supplied=["session"])
+    @with_session
+    def index(session, samples: list[int]) -> None: ...
+
+    @app.subscribe("samples", supplied=["session"])
+    @with_session
+    def archive(session, sample: int) -> None: ...
+
+    seen, handle = [], invoice.enqueue(sample=7)
+    index.enqueue(8)
+    app.publish("samples", 9)
+    windlass_fake.run_all(app)
+    assert (handle.result(), seen) == ("session 7 ada", [7, [8], 9])
+    with pytest.raises(ValueError, match="'sesion', which is not a parameter of invoice"):
+        app.job(kind="typo", supplied=["sesion"])(invoice.function)

@@ -185,16 +185,30 @@ class Windlass(CeleryHints):
         kind: str | None = None,
         aliases: Sequence[str] = (),
         isolate: bool = False,
+        supplied: Sequence[str] = (),
+        by_position: bool = False,
         **options: Unpack[JobOptions],
     ) -> JobDecorator: ...
     def job(
-        self, function: Any = None, /, *, kind: Any = None, aliases: Any = (), isolate: bool = False, **options: Any
+        self,
+        function: Any = None,
+        /,
+        *,
+        kind: Any = None,
+        aliases: Any = (),
+        isolate: bool = False,
+        supplied: Any = (),
+        by_position: bool = False,
+        **options: Any,
     ) -> Any:
         """Declares a `def` or `async def` as a `JobType`. Write `@jobs.job`, or `@jobs.job(...)` with arguments.
 
         - `kind`: the name under which the jobs are stored. Defaults to the function's name, without its module.
         - `aliases`: further kinds that a worker runs with this function, such as its name before a rename.
         - `isolate`: gives each job a process to itself, so that a crash or timeout ends no other job.
+        - `supplied`: the parameters that a decorator below this one supplies. `enqueue` does not take them.
+        - `by_position`: passes the arguments by position instead of by name, for a decorator that reads `args`.
+          Keyword-only ones are still passed by name.
         - `options`: the default `Options` of its jobs.
 
         The payload is a JSON object with the arguments by name, including defaults. A function with `*args`, `**kwargs`
@@ -221,7 +235,7 @@ class Windlass(CeleryHints):
         """
 
         def declare(function: Callable[..., Any]) -> Any:
-            signature = Signature(function, self.strict_values)
+            signature = Signature(function, self.strict_values, names(supplied), by_position)
             return self._declare(JobType, function, signature, kind, aliases, isolate, options)
 
         if isinstance(function, str):
@@ -236,6 +250,7 @@ class Windlass(CeleryHints):
         kind: str | None = None,
         aliases: Sequence[str] = (),
         isolate: bool = False,
+        supplied: Sequence[str] = (),
         **options: Unpack[JobOptions],
     ) -> ManyDecorator:
         """Declares a function that takes the items of many jobs as a list, and returns a `ManyJobType`.
@@ -273,7 +288,7 @@ class Windlass(CeleryHints):
         many = Many(max_jobs, seconds(max_wait, "max_wait"))
 
         def declare(function: Callable[..., Any]) -> Any:
-            signature = ManySignature(function, self.strict_values)
+            signature = ManySignature(function, self.strict_values, names(supplied))
             return self._declare(ManyJobType, function, signature, kind, aliases, isolate, options, many)
 
         return declare
@@ -300,7 +315,14 @@ class Windlass(CeleryHints):
         return declared
 
     def subscribe(
-        self, topic: str, /, *topics: str, queue: str = DEFAULT_QUEUE, filter: str = "", isolate: bool = False
+        self,
+        topic: str,
+        /,
+        *topics: str,
+        queue: str = DEFAULT_QUEUE,
+        filter: str = "",
+        isolate: bool = False,
+        supplied: Sequence[str] = (),
     ) -> Callable[[F], F]:
         """Declares a function that gets the payload of each message on these topics, through `queue`.
 
@@ -317,7 +339,7 @@ class Windlass(CeleryHints):
 
         The function has one parameter, which gets the whole message. In a topic, `*` matches one word and `#` any
         number of words. `filter` is a filter such as `args.total>100`, and must be the same for all subscribers of a
-        queue. `isolate` is as in `Windlass.job`.
+        queue. `isolate` and `supplied` are as in `Windlass.job`.
 
         A queue gets one copy of a message, so only one of its subscribers is called: the one with the exact topic, or
         else the one with the longest matching pattern. Overlapping topics in one queue are logged as a warning. To call
@@ -331,7 +353,7 @@ class Windlass(CeleryHints):
         queue = queue_name(queue)
 
         def declare(function: F) -> F:
-            signature = MessageSignature(function, self.strict_values)
+            signature = MessageSignature(function, self.strict_values, names(supplied))
             self.handlers.add(_handler(function, signature, patterns, queue, is_subscriber=True, isolate=isolate))
             self.declarations.subscribe(queue, patterns, filter)
             return function

@@ -235,12 +235,18 @@ class Signature:
     Annotations are evaluated at first use, so that they may name classes that are defined further down.
     """
 
-    def __init__(self, function: Callable[..., Any], strict: bool = False) -> None:
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        strict: bool = False,
+        supplied: Sequence[str] = (),
+        by_position: bool = False,
+    ) -> None:
         self._function, self._strict = function, strict
         self._name = getattr(function, "__name__", type(function).__name__)
-        self._signature = _signature_for_callers(function)
+        self._signature = self._without(supplied, _signature_for_callers(function))
         #: Arguments are passed by name, unless a wrapper such as `def wrapper(*args)` would refuse that.
-        self._passes_by_position = any(map(_takes_only_positions, _wrapper_signatures(function)))
+        self._passes_by_position = by_position or any(map(_takes_only_positions, _wrapper_signatures(function)))
         self.parameters = self._signature.parameters
         self._positional = [name for name, it in self.parameters.items() if it.kind is it.POSITIONAL_OR_KEYWORD]
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
@@ -248,6 +254,12 @@ class Signature:
         self._payloads_without: dict[frozenset[str], Codec] = {}
         self._logged_keys: set[str] = set()
         self._check_parameters()
+
+    def _without(self, supplied: Sequence[str], signature: inspect.Signature) -> inspect.Signature:
+        for name in supplied:
+            if name not in signature.parameters and name not in signature_of(self._function).parameters:
+                raise ValueError(f"supplied names {name!r}, which is not a parameter of {self._name}")
+        return signature.replace(parameters=[it for name, it in signature.parameters.items() if name not in supplied])
 
     def _check_parameters(self) -> None:
         for parameter in self.parameters.values():
@@ -318,7 +330,7 @@ class Signature:
             return {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         except TypeError as error:
             is_wrapped = hasattr(self._function, "__wrapped__") and str(error).startswith("missing")
-            advice = "; if a decorator supplies it, call the decorated function from a job that lacks this parameter"
+            advice = "; if a decorator supplies it, name it in @jobs.job(supplied=[...])"
             raise TypeError(f"invalid arguments of {self._name}: {error}{advice if is_wrapped else ''}") from None
 
     def _encode(self, codec: Codec, value: Any, normalized: Sequence[str] | None = None) -> Any:
