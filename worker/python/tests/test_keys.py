@@ -80,3 +80,16 @@ def test_normalized_message_keeps_its_values(windlass_fake):
     values = [*map(Decimal, ["-0.0", "1E+2", "-0.0100", f"{long}0", "10E+999"]), "1.10", NOON.replace(tzinfo=None)]
     Windlass().publish("prices", values, unique=Unique(normalize=True))
     assert windlass_fake.published() == [["0", "100", "-0.01", long, "1E+1000", "1.10", "2030-01-01T12:00:00"]]
+
+
+@pytest.mark.parametrize("rerun", [False, True])
+def test_job_that_enqueues_its_own_unique_key_needs_rerun_or_gets_a_warning(windlass_server, caplog, rerun):
+    app = Windlass()
+
+    @app.job(kind=f"poll-{rerun}", unique=Unique(by=["feed"], rerun=rerun))
+    def poll(feed: str, page: int) -> None:
+        if page < 3:
+            poll.enqueue(feed, page + 1)
+
+    poll.enqueue("news", 1)
+    assert (windlass_server.run_all(app), "its own unique key" in caplog.text) == ((3, False) if rerun else (1, True))

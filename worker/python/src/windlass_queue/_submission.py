@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import _transaction
 from ._backend import Backend, Prepared, Receipt, Server
@@ -21,8 +21,12 @@ from ._origin import Origin
 from ._rules import PAYLOAD_BYTES_MAX, check_unique_paths, is_plain_queue, queue_name, undeclared_queue
 from ._running import running
 from ._spread import Spread
+from ._step_warnings import warn_once
 from ._tracing import current_spans
 from ._transaction import CallersTransaction, CustomTransaction, resolve
+
+if TYPE_CHECKING:
+    from ._job import Job
 
 BeforeEnqueue = Callable[[OutgoingJob[Any]], object]
 #: The outcome is a `Handle`, `Published`, `WorkflowHandle` or exception. A hook need not name those that never occur.
@@ -244,8 +248,11 @@ class Submission:
                     receipt.deferred,
                     _strict=self._strict,
                 )
+                callers = running.get(((), False))[0]
                 if receipt.after_commit is not None:
-                    receipt.after_commit.add_done_callback(partial(_follow_holder, result))
+                    receipt.after_commit.add_done_callback(partial(_follow_holder, result, callers))
+                elif receipt.id != sent_id:
+                    _warn_if_own_key(result, callers)
             else:
                 result = Published(receipt.id, receipt.queues)
             self._results[index] = result
@@ -285,10 +292,19 @@ def _note_in_callers(job: OutgoingJob[Any], *, is_duplicate: bool) -> None:
             caller._has_enqueued = True
 
 
-def _follow_holder(handle: Handle[Any], sent: Future[Receipt]) -> None:
+def _follow_holder(handle: Handle[Any], callers: Sequence[Job], sent: Future[Receipt]) -> None:
     """A job whose unique key was held at the commit is never stored, so its handle moves to the job that holds it."""
     if (id := sent.result().id) != handle.id:
         handle.id, handle.duplicate = id, True
+        _warn_if_own_key(handle, callers)
+
+
+def _warn_if_own_key(duplicate: Handle[Any], callers: Sequence[Job]) -> None:
+    """It is no error, because the key may be what keeps a job from enqueueing itself without end."""
+    for job in callers:
+        if (job.id, job.queue) == (duplicate.id, duplicate.queue):
+            advice = 'to enqueue a successor, declare the job with Unique(rerun=True) or Unique(until="start")'
+            warn_once(job.kind, "%s has enqueued its own unique key, so no job was created; %s", advice)
 
 
 def _split_or_raise(batch: list[Prepared], error: WindlassError) -> list[list[Prepared]]:
