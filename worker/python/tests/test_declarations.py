@@ -164,6 +164,18 @@ def test_prune_deletes_only_the_schedules_that_the_application_no_longer_declare
     assert "deleted the schedule flow" in command.log()
 
 
+def test_prune_keeps_the_schedules_of_another_object_with_the_same_name(server):
+    server.request("PUT", "/namespaces/other")
+    apps = {name: Windlass(server.url, name="parts") for name in ("first", "second", "gone")}
+    for name in list(apps):
+        apps[name].schedule(name, apps[name].job(kind="report")(lambda: None).job(), every="1d")
+        apps[name].apply()
+    apps["gone"] = Windlass(f"{server.url}/n/other", name="parts")
+    apps["gone"].schedule("gone", apps["gone"].job(kind="report")(lambda: None).job(), every="1d")
+    apps["first"].apply(prune=True)
+    assert sorted(it["name"] for it in server.request("GET", "/schedules")) == ["first", "second"]
+
+
 def test_put_schedule_stores_one_schedule_that_apply_leaves_alone(server):
     jobs = Windlass(server.url, name="shop", timeout=DEADLINE)
     report = jobs.job(kind="report")(lambda customer: None)

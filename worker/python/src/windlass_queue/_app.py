@@ -672,8 +672,8 @@ class Windlass(CeleryHints):
         All except subscriptions need an operator's token. `windlass-worker app:jobs --apply` does the same.
 
         With `prune`, it then deletes and logs the schedules that were stored under this application's `name` and are no
-        longer declared. It raises `ValueError` if the application has no name. If several objects share a name, pass
-        all of them to one command `windlass-worker --apply --prune` instead.
+        longer declared. It raises `ValueError` if the application has no name. The schedules of all objects of the
+        process that have this name count as declared, so import all of those first.
         """
         first, *others = self._servers()
         if prune:

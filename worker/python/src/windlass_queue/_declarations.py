@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import logging
+import weakref
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, NamedTuple, TypedDict
@@ -21,6 +23,9 @@ from ._workflow import Workflow
 
 #: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
 _DECLARED_BY = "windlass-declared-by"
+
+#: The declarations of every `Windlass` of the process.
+_instances: weakref.WeakSet[Declarations] = weakref.WeakSet()
 
 log = logging.getLogger("windlass")
 
@@ -100,6 +105,7 @@ class Declarations:
         self._declared: dict[str, Declaration] = {}
         #: The topics and the filter of each queue that has subscribers.
         self.subscriptions: dict[str, dict[str, Any]] = {}
+        _instances.add(self)
 
     def require_name(self) -> None:
         if self.name is None:
@@ -226,9 +232,14 @@ def _owners_of(schedule: dict[str, Any]) -> set[str | None]:
 
 
 def prune_schedules(server: Connection, declarations: Sequence[Declarations]) -> list[str]:
-    """Deletes the schedules that have the name of one of these applications and that none of them declares."""
+    """Deletes the schedules that have the name of one of these applications and that are no longer declared.
+
+    Objects with the same name are parts of one application, even if the caller has passed only one of them.
+    """
     owners = {it.name for it in declarations} - {None}
-    declared = {path for it in declarations for path, _ in it._declared.values()}
+    gc.collect()  # An object that the application has replaced may still be in a reference cycle.
+    namesakes = [it for it in _instances if it.name in owners and it._origin.may_overlap(declarations[0]._origin)]
+    declared = {path for it in (*declarations, *namesakes) for path, _ in it._declared.values()}
     deleted = []
     for schedule in _schedules_in(server.request("GET", "/schedules")):
         path = f"/schedules/{segment(schedule['name'])}"

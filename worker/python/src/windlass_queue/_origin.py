@@ -29,6 +29,10 @@ class Origin:
         except ValueError:
             return frozenset()  # A client that only declares jobs needs no valid settings.
 
+    def may_overlap(self, other: Origin) -> bool:
+        """Whether both may use one namespace. Servers are not compared, because one server can have several URLs."""
+        return not (self._names and other._names and self._names.isdisjoint(other._names))
+
     def warn_if_foreign(self, kind: str, declared: Origin | None) -> None:
         """Checks a job that this client sends. It raises no error, because a program may do this on purpose."""
         if declared is None or declared is self or not declared._names or self._names <= declared._names:
