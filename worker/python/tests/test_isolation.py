@@ -112,3 +112,11 @@ def test_isolated_job_ends_when_its_worker_is_killed(server, start_worker, trace
 def test_worker_inside_the_application_refuses_isolated_kinds():
     with pytest.raises(ValueError, match="nap has isolate=True.*use windlass-worker"):
         isolated.jobs.worker()
+
+
+@pytest.mark.parametrize("job", [isolated.call_of, isolated.isolated_call_of], ids=["shared", "isolated"])
+def test_max_jobs_counts_a_call_with_many_jobs_as_one(server, start_worker, job):
+    handles = isolated.jobs.enqueue_many(job.job(n) for n in range(20))
+    start_worker(server, "apps.isolated:jobs", "--max-jobs", "2", "--concurrency", "1")
+    pids, sizes = zip(*(handle.result(DEADLINE) for handle in handles), strict=True)
+    assert (len(set(pids)), set(sizes)) == (2, {5})

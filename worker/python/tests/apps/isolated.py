@@ -51,6 +51,14 @@ def wait_for(gate: Path, trace: Path) -> None:
         time.sleep(0.02)
 
 
+def _call_of(numbers: list[int]) -> list[tuple[int, int]]:
+    return [(os.getpid(), len(numbers))] * len(numbers)
+
+
+call_of = jobs.many(kind="call_of", max_jobs=5)(_call_of)
+isolated_call_of = jobs.many(kind="isolated_call_of", max_jobs=5, isolate=True)(_call_of)
+
+
 @jobs.many(isolate=True, max_jobs=2, max_wait="1h")
 def halve(numbers: list[int]) -> list[int | Exception]:
     return [Dead("it is odd") if number % 2 else number // 2 for number in numbers]

@@ -15,7 +15,7 @@ log = logging.getLogger("windlass")
 
 
 class Allowance:
-    """Counts the jobs of all fetchers of a worker."""
+    """Counts the jobs of all fetchers of a worker. A call with many jobs counts as one."""
 
     def __init__(self, options: WorkerOptions, *, is_replaceable: bool) -> None:
         self._is_replaceable = is_replaceable

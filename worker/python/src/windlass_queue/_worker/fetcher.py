@@ -121,13 +121,14 @@ class Fetcher:
         wait = FETCH_WAIT if first is None else min(max(first.deadline - time.monotonic(), 0), FETCH_WAIT)
         free = self._free_slots(0 if first else TICK)
         allowed = min(self.allowance.remaining(), _FETCH_JOBS_MAX)
-        if allowed <= 0 or self.calls.is_closed:
+        # The last call may still take a backlog, but it does not wait, because that would delay the replacement.
+        if (allowed <= 0 and not (first and first.expects_more)) or self.calls.is_closed:
             return False
         if not self.reporter.wait_for_room(min(wait, TICK)):
             for gathering in gatherings:
                 gathering.expects_more = False
         elif first is not None and (first.expects_more or free <= 0):
-            self._top_up(first, allowed, 0 if first.expects_more else min(wait, _GATHER_WAIT))
+            self._top_up(first, 0 if first.expects_more else min(wait, _GATHER_WAIT))
         elif free > 0:
             self._fill(min(free, allowed), wait)
         return True
@@ -154,12 +155,12 @@ class Fetcher:
         """Adds a job to a call. Returns `False` if the job must return to its queue."""
         return self.calls.add(job, call)
 
-    def _top_up(self, gathering: _Gathering, allowed: int, wait: float) -> None:
+    def _top_up(self, gathering: _Gathering, wait: float) -> None:
         """Fetches only jobs that can join this call, which need no slot of their own."""
         queues = list({job.queue for job in gathering.call.jobs})
         request = {**self.request, "queues": queues, "weights": {}, "kinds": gathering.call.handler.kinds}
         gathering.expects_more = False
-        self._fetch(request, min(gathering.room(), allowed), wait)
+        self._fetch(request, min(gathering.room(), _FETCH_JOBS_MAX), wait)
 
     def _fetch(self, request: Mapping[str, Any], count: int, wait: float) -> int:
         """Returns the number of jobs that have arrived."""
@@ -231,9 +232,6 @@ class Fetcher:
 
     def _assign(self, job: LeasedJob) -> Call | None:
         """Adds a job to a call, and returns the call if it is ready to start."""
-        if not self.allowance.take():
-            self.reporter.submit(job, RELEASED)
-            return None
         handler = self.handlers.find(job.queue, job.kind)
         if handler is None:
             log.warning("the queue %s has no handler for the kind %s; job %s waits", job.queue, job.kind, job.id)
@@ -252,7 +250,7 @@ class Fetcher:
             self.reporter.submit(job, RELEASED)
             return None
         call = Call(handler, self._is_isolated(handler)) if gathering is None or is_alone else gathering.call
-        if not self._add(job, call):
+        if (not call.jobs and not self.allowance.take()) or not self._add(job, call):
             self.reporter.submit(job, RELEASED)  # The worker was stopped or became full during the fetch.
             return None
         if handler.many is None or is_alone:

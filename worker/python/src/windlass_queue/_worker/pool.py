@@ -174,7 +174,7 @@ class Pool:
 
     def _follow(self, process: _Process, jobs: Sequence[LeasedJob]) -> list[Outcome]:
         """Passes changes in both directions until the handler has ended."""
-        process.jobs_taken += len(jobs)
+        process.jobs_taken += 1  # A call with many jobs counts as one.
         process.has_started_call = False
         process.send(Run([(job._namespace, job._delivery) for job in jobs]))
         sent, kill_at, limit = Orders([False] * len(jobs), False), math.inf, self._options.max_memory_bytes
