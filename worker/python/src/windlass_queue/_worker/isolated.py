@@ -31,7 +31,9 @@ from . import endings, leftovers
 from .branches import cancel_branches
 from .connection import WorkerConnection
 from .guard import die_with
+from .options import STOP_GRACE
 from .process import Plan, load_application, on_stop_signals, run_loop
+from .sql_statements import CANCEL_TIME, cancel_statements
 from .stacks import log_stack
 from .subprocesses import ISOLATED_MARK_VARIABLE
 from .worker import open_lifespan
@@ -86,7 +88,7 @@ def main(plan: Plan, mark: str, worker: Connection) -> None:
     if (parent := multiprocessing.parent_process()) is not None:
         die_with(parent.sentinel)
     os.environ[ISOLATED_MARK_VARIABLE] = mark
-    _Process(load_application(plan), worker).run()
+    _Process(load_application(plan), worker, min(STOP_GRACE, plan.options.stuck_timeout)).run()
 
 
 class _Call:
@@ -99,13 +101,16 @@ class _Call:
         self.task: asyncio.Task[Any] | None = None
         self.sent: State | None = None
         self.leftovers = leftovers.Leftovers()
+        self.are_statements_cancelled = threading.Event()
 
 
 class _Process:
     """Runs `def` handlers in the main thread, where a signal can interrupt them. The event loop has its own thread."""
 
-    def __init__(self, apps: Sequence[Windlass], worker: Connection) -> None:
+    def __init__(self, apps: Sequence[Windlass], worker: Connection, kill_delay: float) -> None:
         self._apps, self._worker = apps, worker
+        #: How long after a stop the worker kills this process, in seconds.
+        self._kill_delay = kill_delay
         self._flows = [ServerFlows(WorkerConnection(server.settings)) for server in apps[0]._servers()]
         self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
         self._handlers = Registry()
@@ -152,6 +157,8 @@ class _Process:
             has_events = any(job._is_captured for job in call.jobs)
             # An interrupted process is killed once it has reported. In any other, Sentry must not use up the timeout.
             is_interrupted = any(job._stop.is_set() or job._has_timed_out() for job in call.jobs)
+            if is_interrupted:
+                cancel_statements()
             if has_events and is_interrupted:
                 _sentry.flush()
             # An exception may be impossible to pickle, and the worker does not need it.
@@ -242,10 +249,14 @@ class _Process:
             call.is_stopped = True
             self._loop.call_soon_threadsafe(_cancel, call)
             threading.Timer(_RAISE_DELAY, _interrupt_main_thread, [call]).start()
+            # The handler may not end in time, for example because it waits for a statement in another thread.
+            threading.Timer(max(self._kill_delay - CANCEL_TIME, 0), cancel_statements).start()
 
     def _raise_if_due(self) -> None:
         if (call := self._call) is not None and call.should_raise and not call.has_ended:
             call.should_raise = False
+            # The handler's clean-up may close a connection, after which its statement cannot be cancelled.
+            call.are_statements_cancelled.wait(CANCEL_TIME)
             raise asyncio.CancelledError
 
     def _send_state(self, call: _Call, outcomes: list[Outcome] | None) -> None:
@@ -300,3 +311,6 @@ def _interrupt_main_thread(call: _Call) -> None:
     if call.task is None and not call.has_ended:
         call.should_raise = True
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+        # psycopg2 sees the signal only once its statement has ended.
+        cancel_statements()
+        call.are_statements_cancelled.set()
