@@ -23,6 +23,7 @@ from ._options import Changes, OutgoingJob, refuse_tx, refuse_unknown
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result, warn_if_blocking_worker
 from ._step_values import check_name, check_series_name, codec_for, encode
+from ._transaction import note_change
 from ._unawaited import must_be_awaited
 
 T = TypeVar("T")
@@ -81,6 +82,8 @@ class Handle(CeleryHints, Generic[R_co]):
     A job of a transaction reaches the server only after the commit. Until then, `result` waits for it, so after a
     rollback it ends only at its timeout. The other methods raise `WindlassError` with the code `not_found`, and
     `result` of a handle from `Enqueueable.handle` raises `ResultGone`.
+
+    A change such as `cancel` is never part of a transaction. In Django, write `transaction.on_commit(handle.cancel)`.
     """
 
     _instead: ClassVar = {"get": "result()", "ready": "status()", "state": "status().state", "revoke": "cancel()"}
@@ -150,7 +153,7 @@ class Handle(CeleryHints, Generic[R_co]):
 
         A job that has called `Job.on_cancel` runs its compensation first.
         """
-        self._request(self._backend.cancel)
+        self._change(self._backend.cancel)
 
     @must_be_awaited
     async def acancel(self) -> None:
@@ -159,7 +162,7 @@ class Handle(CeleryHints, Generic[R_co]):
 
     def terminate(self) -> None:
         """Like `cancel`, but skips or stops the compensation of a job that has called `on_cancel`."""
-        self._request(self._backend.terminate)
+        self._change(self._backend.terminate)
 
     @must_be_awaited
     async def aterminate(self) -> None:
@@ -185,7 +188,7 @@ class Handle(CeleryHints, Generic[R_co]):
             body["payload"] = self._checked_payload(changes["payload"])
         if not body:
             raise TypeError(f"update needs at least one of {', '.join(sorted(Changes.__optional_keys__))}")
-        self._request(self._backend.update, body)
+        self._change(self._backend.update, body)
 
     @must_be_awaited
     async def aupdate(self, **changes: Unpack[Changes]) -> None:
@@ -197,7 +200,7 @@ class Handle(CeleryHints, Generic[R_co]):
 
         `reset_attempts` restores all of its attempts.
         """
-        self._request(self._backend.retry, reset_attempts)
+        self._change(self._backend.retry, reset_attempts)
 
     @must_be_awaited
     async def aretry(self, *, reset_attempts: bool = False) -> None:
@@ -211,7 +214,7 @@ class Handle(CeleryHints, Generic[R_co]):
         the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
         """
         check_name(name)
-        return self._request(self._backend.signal, name, encode(codec_for(value, self._strict), value)[1])
+        return self._change(self._backend.signal, name, encode(codec_for(value, self._strict), value)[1])
 
     @must_be_awaited
     async def asignal(self, name: str, value: object = None) -> bool:
@@ -228,7 +231,7 @@ class Handle(CeleryHints, Generic[R_co]):
         if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
             raise ValueError(f"idempotency_key must be a string that is not empty, not {idempotency_key!r}")
         key = uuid.uuid4().hex if idempotency_key is None else _header_value(idempotency_key)
-        is_new = self._request(self._backend.append, name, encode(codec_for(value, self._strict), value)[1], key)
+        is_new = self._change(self._backend.append, name, encode(codec_for(value, self._strict), value)[1], key)
         # The server can know a random key only from an earlier try of this same request.
         return is_new or idempotency_key is None
 
@@ -243,7 +246,7 @@ class Handle(CeleryHints, Generic[R_co]):
         The error for a job in another state has the code `conflict`.
         """
         check_name(name)
-        self._request(self._backend.reset, "steps", name)
+        self._change(self._backend.reset, "steps", name)
 
     @must_be_awaited
     async def areset_step(self, name: str) -> None:
@@ -256,7 +259,7 @@ class Handle(CeleryHints, Generic[R_co]):
         With a signal it also deletes the `wait_for_first` that has taken it. A signal of a series is a `conflict`.
         """
         check_name(name)
-        self._request(self._backend.reset, "waits", name)
+        self._change(self._backend.reset, "waits", name)
 
     @must_be_awaited
     async def areset_wait(self, name: str) -> None:
@@ -273,6 +276,11 @@ class Handle(CeleryHints, Generic[R_co]):
         assert stored is not None
         self._check_kind(stored)
         return job.payload
+
+    def _change(self, method: Callable[..., T], *args: object) -> T:
+        result = self._request(method, *args)
+        note_change(f"the change of job {self.id} ({self._kinds[0]})")
+        return result
 
     def _request(self, method: Callable[..., T], *args: object) -> T:
         """Calls a method of the backend with the job's id and queue."""

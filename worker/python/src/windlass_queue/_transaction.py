@@ -69,6 +69,14 @@ class InsertedByCaller(CustomTransaction):
 
 #: Returns the `tx` for a job that was given none. The Django application sets it.
 find_current: Callable[[], object] | None = None
+#: Gets the description of each change that the server has made at once. The Django application sets it.
+on_change: Callable[[str], None] | None = None
+
+
+def note_change(description: str) -> None:
+    """Follows a request that cannot be part of the caller's transaction."""
+    if on_change is not None:
+        on_change(description)
 
 
 def observe_drivers() -> None:

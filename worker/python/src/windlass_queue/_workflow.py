@@ -19,6 +19,7 @@ from ._members import Hooks, check_member
 from ._nodes import Batch, BatchCounts, Edge, Node, edge_of
 from ._options import OutgoingJob, without_none
 from ._quantities import Duration, milliseconds
+from ._transaction import note_change
 from ._unawaited import must_be_awaited
 from ._workflow_handle import WorkflowHandle
 
@@ -244,6 +245,8 @@ class Workflow(Generic[R]):
             self._app, flows, started["name"], duplicate, self, _id=started["id"]
         )
         hooks.confirm(handle)
+        if not duplicate:
+            note_change(f"the start of the workflow {self.name}")
         return handle
 
 

@@ -9,6 +9,7 @@ import math
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, overload
 
 from typing_extensions import TypeVar
@@ -24,6 +25,7 @@ from ._options import unchanged
 from ._quantities import Duration, seconds
 from ._running import waiting_for_result
 from ._step_values import check_name, codec_for, encode
+from ._transaction import note_change
 from ._unawaited import must_be_awaited
 
 if TYPE_CHECKING:
@@ -146,7 +148,7 @@ class WorkflowHandle(Generic[R]):
 
         The node of `Workflow.on_failure` and the compensation of the jobs still run.
         """
-        self._flows.cancel(self._address)
+        self._change(self._flows.cancel)
 
     @must_be_awaited
     async def acancel(self) -> None:
@@ -155,7 +157,7 @@ class WorkflowHandle(Generic[R]):
 
     def terminate(self) -> None:
         """Like `cancel`, but neither the node of `on_failure` nor the compensation of a job runs."""
-        self._flows.terminate(self._address)
+        self._change(self._flows.terminate)
 
     @must_be_awaited
     async def aterminate(self) -> None:
@@ -164,7 +166,7 @@ class WorkflowHandle(Generic[R]):
 
     def delete(self) -> None:
         """Deletes a workflow that has ended, so that its name is free. Otherwise the error is `conflict`."""
-        self._flows.delete(self._address)
+        self._change(self._flows.delete)
 
     @must_be_awaited
     async def adelete(self) -> None:
@@ -175,7 +177,7 @@ class WorkflowHandle(Generic[R]):
         """Like `Handle.signal`, for the job of a node. The signal is kept if the node is still held."""
         check_name(name)
         data = encode(codec_for(value, self._app.strict_values), value)[1]
-        return self._flows.signal_node(self._address, self._name_of(node), name, data)
+        return self._change(self._flows.signal_node, self._name_of(node), name, data)
 
     @must_be_awaited
     async def asignal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
@@ -184,7 +186,7 @@ class WorkflowHandle(Generic[R]):
 
     def retry(self) -> int:
         """Retries all dead jobs, and returns their number. The error for a cancelled workflow is `conflict`."""
-        return self._flows.retry(self._address)
+        return self._change(self._flows.retry)
 
     @must_be_awaited
     async def aretry(self) -> int:
@@ -238,6 +240,7 @@ class WorkflowHandle(Generic[R]):
     def add(self, batch: Batch[Any] | str, jobs: Jobs) -> None:
         """Adds jobs to a batch and leaves it open. Every call adds its jobs, even if an earlier one had the same."""
         self._addition(batch, _random_key).send(jobs)
+        note_change(f"the change of the workflow {self.name}")
 
     @must_be_awaited
     async def aadd(self, batch: Batch[Any] | str, jobs: AnyJobs) -> None:
@@ -246,12 +249,17 @@ class WorkflowHandle(Generic[R]):
 
     def close(self, batch: Batch[Any] | str) -> int:
         """Lets a batch end once its jobs have ended, and returns their number so far."""
-        return self._flows.close(self._address, self._name_of(batch))
+        return self._change(self._flows.close, self._name_of(batch))
 
     @must_be_awaited
     async def aclose(self, batch: Batch[Any] | str) -> int:
         """Like `close`."""
         return await in_thread(self.close, batch)
+
+    def _change(self, method: Callable[..., T], *args: object) -> T:
+        result = method(self._address, *args)
+        note_change(f"the change of the workflow {self.name}")
+        return result
 
     def _addition(self, batch: Batch[Any] | str, next_key: NextKey) -> Addition:
         return Addition(self._app, self._flows, self._address, self._name_of(batch), next_key, self)

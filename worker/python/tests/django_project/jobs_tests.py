@@ -443,6 +443,25 @@ def test_job_can_be_cancelled_right_after_its_commit(outbox):
         assert handle.status().state == "cancelled"
 
 
+@pytest.mark.parametrize("rolls_back", [False, True])
+def test_change_that_outlasts_a_rollback_gets_a_warning(caplog, rolls_back):
+    direct, deferred = (echo.using(delay="1d").enqueue("reminder") for _ in range(2))
+    flow = jobs.workflow()
+    batch = flow.batch("all")
+    with transaction.atomic():
+        direct.cancel()
+        transaction.on_commit(deferred.cancel)
+        flow.start().fill(batch, [])
+        deferred.status()
+        transaction.set_rollback(rolls_back)
+    changes = [
+        f"change of job {direct.id} (echo)",
+        *(f"{it} of the workflow {flow.name}" for it in ("change", "start")),
+    ]
+    assert sorted(re.findall("rolled back, but the (.*) stays", caplog.text)) == (changes if rolls_back else [])
+    assert deferred.status().state == ("scheduled" if rolls_back else "cancelled")
+
+
 def test_async_to_sync_follows_the_transaction_of_its_caller(outbox, server):
     with transaction.atomic():
         rolled_back = async_to_sync(echo.aenqueue)("rolled back")

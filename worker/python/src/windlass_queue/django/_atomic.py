@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
+import weakref
 from collections.abc import Callable
 
 from asgiref.sync import AsyncToSync, sync_to_async
@@ -14,6 +16,8 @@ from django.db.transaction import Atomic, TransactionManagementError
 from .._backend import redirected
 from .._transaction import CallersTransaction, CustomTransaction
 from ._settings import Entry, entries
+
+log = logging.getLogger("windlass")
 
 
 def _open_transactions() -> list[BaseDatabaseWrapper]:
@@ -78,6 +82,23 @@ class _OnCommit(CustomTransaction):
 
 # Jobs are sent in one batch only if they have the same `tx` object.
 _ON_COMMIT = _OnCommit()
+
+
+def warn_at_rollback(change: str) -> None:
+    """The change cannot wait for the commit, because its caller may need the server's response."""
+    blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
+    # A `TestCase` always rolls back.
+    if not blocks or any(getattr(block, "_from_testcase", False) for block in blocks):
+        return
+
+    def committed() -> None:
+        warning.detach()
+
+    # Django has no callback for a rollback, but it then drops those for the commit.
+    text = "a transaction was rolled back, but %s stays in effect; make that call through transaction.on_commit"
+    warning = weakref.finalize(committed, log.warning, text, change)
+    warning.atexit = False
+    _ON_COMMIT.defer(committed)
 
 
 def _is_manual(connection: BaseDatabaseWrapper) -> bool:

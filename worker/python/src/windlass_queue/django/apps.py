@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.core import checks
 
 from .. import _transaction
-from ._atomic import transaction_for_jobs, transaction_of_caller
+from ._atomic import transaction_for_jobs, transaction_of_caller, warn_at_rollback
 from ._checks import check_outbox, check_settings
 
 
@@ -17,5 +17,6 @@ class WindlassConfig(AppConfig):
     def ready(self) -> None:
         _transaction.find_current = transaction_for_jobs
         _transaction.find_callers = transaction_of_caller
+        _transaction.on_change = warn_at_rollback
         checks.register(check_settings)
         checks.register(check_outbox)
