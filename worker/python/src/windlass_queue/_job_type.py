@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, overload
 
 from typing_extensions import ParamSpec, Self, TypeVar, Unpack
 
+from . import _transaction
 from ._codec import MessageSignature, Signature
 from ._handle import Handle
 from ._hints import CeleryHints
@@ -160,31 +161,50 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         No enqueue hook runs, so if a hook changes the queue or the unique key, pass the final values to `using`. Raises
         `TypeError` without the option `unique`, and `ValueError` with the option `tx`.
         """
-        if (unique := self._options.get("unique")) is None:
-            raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
-        return self._find(unique, self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
+        return self._find(self._lookup(args, kwargs))
 
     async def afind(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Like `find`, without blocking the event loop."""
-        return await in_thread(functools.partial(self.find, *args, **kwargs))
+        return await self._afind(self._lookup(args, kwargs))
 
     def find_by_key(self, key: str) -> Handle[R] | None:
         """Like `find`, for a job that was enqueued with `Unique(key=key)`."""
-        if not isinstance(key, str):
-            raise TypeError(f"the unique key must be a string, not {key!r}")
-        return self._find(
-            dataclasses.replace(self._options.get("unique") or Unique(), key=key, by=(), normalize=False), None
-        )
+        return self._find(self._lookup_by_key(key))
 
     async def afind_by_key(self, key: str) -> Handle[R] | None:
         """Like `find_by_key`, without blocking the event loop."""
-        return await in_thread(self.find_by_key, key)
+        return await self._afind(self._lookup_by_key(key))
 
-    def _find(self, unique: Unique, payload: Any) -> Handle[R] | None:
+    def _lookup(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        if (unique := self._options.get("unique")) is None:
+            raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
+        return self._lookup_with(
+            unique, self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+        )
+
+    def _lookup_by_key(self, key: str) -> dict[str, Any]:
+        if not isinstance(key, str):
+            raise TypeError(f"the unique key must be a string, not {key!r}")
+        unique = self._options.get("unique") or Unique()
+        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), None)
+
+    def _lookup_with(self, unique: Unique, payload: Any) -> dict[str, Any]:
+        """Returns the body of `POST /jobs/find`."""
         refuse_tx(self._options.get("tx"), "find")
         body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique).body()
         check_unique_paths(names(unique.by), payload)
-        id = self.app.backend.find(body)
+        return body
+
+    def _find(self, lookup: dict[str, Any]) -> Handle[R] | None:
+        if _transaction.wait_for_outbox is not None:
+            _transaction.wait_for_outbox(self.queue)
+        id = self.app.backend.find(lookup)
+        return None if id is None else self._handle(id, any_queue=False)
+
+    async def _afind(self, lookup: dict[str, Any]) -> Handle[R] | None:
+        if _transaction.await_outbox is not None:
+            await _transaction.await_outbox(self.queue)
+        id = await in_thread(self.app.backend.find, lookup)
         return None if id is None else self._handle(id, any_queue=False)
 
     def _handle(self, id: str, *, any_queue: bool) -> Handle[R]:

@@ -69,6 +69,9 @@ class InsertedByCaller(CustomTransaction):
 
 #: Returns the `tx` for a job that was given none. The Django application sets it.
 find_current: Callable[[], object] | None = None
+#: Wait until the server has taken the committed rows with unique keys for a queue. The Django application sets them.
+wait_for_outbox: Callable[[str], None] | None = None
+await_outbox: Callable[[str], Awaitable[None]] | None = None
 #: Gets the description of each change that the server has made at once. The Django application sets it.
 on_change: Callable[[str], None] | None = None
 

@@ -368,6 +368,32 @@ def test_always_outbox_needs_no_server_outside_a_transaction(set_options):
     until(lambda: exists(echo.handle(handle.id)))
 
 
+def test_always_outbox_also_takes_the_jobs_of_async_code(set_options):
+    set_options(outbox="default", always_outbox=True)
+    app = Windlass("127.0.0.1:1", timeout="100ms")
+
+    async def enqueue():
+        try:
+            return await app.aenqueue_many([echo.job("x")])
+        finally:
+            await sync_to_async(connections.close_all)()
+
+    for [handle] in (asyncio.run(enqueue()), async_to_sync(enqueue)()):
+        until(lambda id=handle.id: exists(echo.handle(id)))
+
+
+def test_find_waits_for_committed_rows_of_the_outbox(set_options, monkeypatch, caplog):
+    monkeypatch.setattr("windlass_queue.django._outbox._ARRIVAL_WAIT", 10)
+    set_options(outbox="default")
+    remind = echo.using(delay="1d", unique=Unique(by=["text"]))
+    for n, find in enumerate([remind.find, async_to_sync(remind.afind), transaction.atomic(remind.find)] * 2):
+        with transaction.atomic():
+            handle = remind.enqueue(f"find \u0000 {n}")
+            assert find(f"find \u0000 {n}") is None
+        assert find(f"find \u0000 {n}").id == handle.id
+    assert "may miss" not in caplog.text
+
+
 def test_entry_whose_backend_cannot_be_imported_does_not_affect_jobs(settings):
     settings.TASKS = {**settings.TASKS, "missing": {"BACKEND": "does.not.exist"}}
     assert exists(echo.enqueue("x"))

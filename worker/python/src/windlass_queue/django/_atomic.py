@@ -146,8 +146,11 @@ def transaction_for_jobs() -> object:
 
 
 async def transaction_of_caller() -> CallersTransaction | None:
-    """Returns the transaction of the thread that runs this coroutine through `async_to_sync`, if it has one."""
-    if getattr(AsyncToSync.executors, "current", None) is None:
+    """Returns the transaction of the thread that runs this coroutine through `async_to_sync`, if it has one.
+
+    With `always_outbox` it otherwise returns a connection, so that the job cannot overtake earlier rows.
+    """
+    if getattr(AsyncToSync.executors, "current", None) is None and not _always_uses_outbox():
         return None
     try:
         tx = await sync_to_async(_transaction_of_block)()
@@ -157,4 +160,9 @@ async def transaction_of_caller() -> CallersTransaction | None:
 
 
 def _transaction_of_block() -> object:
-    return transaction_for_jobs() if any(isinstance(it, Atomic) for it in open_blocks()) else None
+    is_in_block = any(isinstance(it, Atomic) for it in open_blocks())
+    return transaction_for_jobs() if is_in_block or _always_uses_outbox() else None
+
+
+def _always_uses_outbox() -> bool:
+    return redirected() is None and any(entry.always_outbox() for entry in entries()[:1])

@@ -6,9 +6,12 @@ import contextlib
 import json
 import logging
 import threading
+import time
 from collections.abc import Iterator
 from typing import Any
 
+from asgiref.sync import sync_to_async
+from django.core.exceptions import SynchronousOnlyOperation
 from django.db import Error, connections
 
 from .._backend import redirected
@@ -17,6 +20,8 @@ from ._settings import Entry, entries
 
 #: A row that has waited this long is reported, and the worker looks for one at this interval, in seconds.
 _ROW_AGE_MAX = _WATCH_INTERVAL = 60
+#: How long `find` waits for the server to take a row, in seconds.
+_ARRIVAL_WAIT = 1.0
 
 log = logging.getLogger("windlass")
 
@@ -49,6 +54,38 @@ def read_job(alias: str, id: str) -> dict[str, Any] | None:
         "attempts": [],
         "result": None,
     }
+
+
+def _outbox_of_jobs() -> str | None:
+    entry = next(iter(entries()), None)
+    return None if entry is None or redirected() is not None else entry.outbox()
+
+
+def wait_for_unique_rows(queue: str) -> None:
+    """Precedes `find`, because the server knows the unique key of a job only once it has taken the row."""
+    if (alias := _outbox_of_jobs()) is None:
+        return
+    # The text is searched because PostgreSQL's JSON operators fail on a payload with \u0000. The caller's own rows are
+    # newer than its transaction. At a higher isolation level, the caller would never see a row disappear.
+    newest = (
+        "SELECT seq FROM windlass_outbox WHERE current_setting('transaction_isolation') = 'read committed' "
+        "AND refused IS NULL AND at < transaction_timestamp() AND strpos(CAST(job AS text), 'unique') > 0 "
+        "AND strpos(CAST(job AS text), %s) > 0 ORDER BY seq DESC LIMIT 1"
+    )
+    with contextlib.suppress(Error, SynchronousOnlyOperation):  # `find` itself needs no database.
+        row = _select(alias, newest, [json.dumps(queue, ensure_ascii=False)])
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        while row is not None and time.monotonic() < deadline:
+            time.sleep(_ARRIVAL_WAIT / 40)
+            row = _select(alias, "SELECT seq FROM windlass_outbox WHERE seq = %s AND refused IS NULL", [row[0]])
+        if row is not None:
+            log.warning("find may miss a job, because row %d for the queue %s is still in the outbox", row[0], queue)
+
+
+async def await_unique_rows(queue: str) -> None:
+    """Like `wait_for_unique_rows`, in the thread that has Django's connection."""
+    if _outbox_of_jobs() is not None:
+        await sync_to_async(wait_for_unique_rows)(queue)
 
 
 def find_unread(entry: Entry, *, reads_table: bool) -> str | None:
