@@ -23,6 +23,7 @@ mod jobs;
 mod messages;
 mod namespaces;
 mod overview;
+mod ownership;
 mod request_limits;
 mod restore;
 mod series;
@@ -180,7 +181,7 @@ impl Dispatcher {
             // alive.
             let polls = parts.polls.clone();
             drop(parts);
-            polls.call(&caller, request).await
+            ownership::confirmed(polls.writer(), polls.call(&caller, request).await).await
         }
     }
 
@@ -285,10 +286,12 @@ impl DispatcherParts {
         if let (Some((queue, text)), Ok(_)) = (annotation, &result) {
             self.history.series.note(self.clock.now().wall, queue, text);
         }
-        // Requests by this process itself are not audited.
-        if caller.principal != Principal::Process {
-            self.audit.note(caller, operation, target, result.as_ref().map(count)).await;
+        // Requests by this process itself are not audited, and their effects are fenced by their commits.
+        if caller.principal == Principal::Process {
+            return result;
         }
+        let result = ownership::confirmed(&self.writer, result).await;
+        self.audit.note(caller, operation, target, result.as_ref().map(count)).await;
         result
     }
 

@@ -41,7 +41,8 @@ impl Backend for Dispatcher {
             let parts = parts.filter(|parts| !parts.stopping.load(Ordering::Relaxed)).ok_or_else(stopping)?;
             // The caller needs the rights for a single wait, and finds only the jobs of its queues.
             parts.check(&caller, &JobAct::Wait { timeout_ms: 0 }.on(JobId([0; 16]), None)).await?;
-            parts.access.hold(&caller, parts.wait_for_jobs(&caller.grant, jobs, timeout)).await
+            let ended = parts.access.hold(&caller, parts.wait_for_jobs(&caller.grant, jobs, timeout)).await;
+            super::ownership::confirmed(&parts.writer, ended).await
         })
     }
 

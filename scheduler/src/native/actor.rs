@@ -17,7 +17,7 @@ use windlass_core::wire::{ClientFrame, LeaseRef, Report, ServerFrame, Token, Ver
 
 use super::SessionParts;
 use super::connection::ConnectionEnd;
-use super::fan_in::ReportFanIn;
+use super::fan_in::{ReplyTo, ReportFanIn};
 use super::reader::Frames;
 use super::worker_session::WorkerSession;
 use crate::access::rights::{check_queues, refused};
@@ -388,7 +388,8 @@ impl SessionActor {
         // An unknown queue has no leases, so its outcomes keep the default result, `StaleLease`.
         let known: Vec<_> =
             by_queue.into_iter().filter_map(|(name, outcomes)| Some((self.find(&name)?, outcomes))).collect();
-        let join = ReportFanIn::new(Arc::clone(&self.link), report.request, count, known.len());
+        let to = ReplyTo::new(&self.link, self.parts.registry.writer());
+        let join = ReportFanIn::new(to, report.request, count, known.len());
         for (handle, (positions, outcomes)) in known {
             let then = join.part(handle.name().clone(), positions);
             self.gather(&handle, Op::Ask(Command::Report { reply: next_request(), outcomes }, then));

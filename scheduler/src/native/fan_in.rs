@@ -10,11 +10,42 @@ use windlass_core::wire::{LeaseRef, ReportResult, ServerFrame, Token};
 
 use crate::mutex::lock;
 use crate::queue::Then;
+use crate::store::writer::StoreWriter;
 use crate::workers::outbound::Outbound;
+
+const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
+
+/// The way back to a worker.
+pub(super) struct ReplyTo {
+    link: Arc<Outbound>,
+    /// The writer, if the store is shared with other nodes.
+    shared: Option<StoreWriter>,
+}
+
+impl ReplyTo {
+    pub(super) fn new(link: &Arc<Outbound>, writer: &StoreWriter) -> ReplyTo {
+        ReplyTo { link: Arc::clone(link), shared: writer.store().is_shared().then(|| writer.clone()) }
+    }
+
+    /// Sends a frame that says that leases have ended. A replaced owner does not know the leases that its
+    /// successor has granted, so it closes the connection instead, and the worker asks again.
+    fn send_as_owner(&self, frame: ServerFrame) {
+        let (link, Some(writer)) = (Arc::clone(&self.link), self.shared.clone()) else {
+            self.link.send(&frame);
+            return;
+        };
+        tokio::spawn(async move {
+            match link.broken.run_until_cancelled(writer.confirm_ownership()).await {
+                Some(Ok(())) => _ = link.send(&frame),
+                _ => link.broken.cancel(),
+            }
+        });
+    }
+}
 
 /// Collects the replies to a worker's report from all queues that have a job in the report.
 pub(super) struct ReportFanIn {
-    link: Arc<Outbound>,
+    to: ReplyTo,
     request: u64,
     state: Mutex<(Vec<ReportResult>, usize)>,
 }
@@ -22,9 +53,8 @@ pub(super) struct ReportFanIn {
 impl ReportFanIn {
     /// Creates the collector. `parts` is the number of queues that will reply. An outcome for which no queue
     /// replies is refused with `StaleLease`.
-    pub(super) fn new(link: Arc<Outbound>, request: u64, outcomes: usize, parts: usize) -> Arc<ReportFanIn> {
-        let results = vec![ReportResult::Refused(ErrorCode::StaleLease); outcomes];
-        let join = Arc::new(ReportFanIn { link, request, state: Mutex::new((results, parts)) });
+    pub(super) fn new(to: ReplyTo, request: u64, outcomes: usize, parts: usize) -> Arc<ReportFanIn> {
+        let join = Arc::new(ReportFanIn { to, request, state: Mutex::new((vec![STALE; outcomes], parts)) });
         // Respond immediately if no queue is involved.
         join.answer(&mut lock(&join.state));
         join
@@ -53,12 +83,12 @@ impl ReportFanIn {
             };
             // Remove the lease only if the outcome was recorded or the lease is stale. After any other error,
             // such as `Busy`, the worker will retry the report.
-            if matches!(result, ReportResult::Recorded | ReportResult::Refused(ErrorCode::StaleLease)) {
+            if matches!(result, ReportResult::Recorded | STALE) {
                 ended.push(*token);
             }
             state.0[*position] = result;
         }
-        self.link.remove_leases(queue, ended);
+        self.to.link.remove_leases(queue, ended);
         state.1 = state.1.saturating_sub(1);
         self.answer(&mut state);
     }
@@ -67,16 +97,20 @@ impl ReportFanIn {
         if *parts > 0 {
             return;
         }
+        let has_stale = results.contains(&STALE);
         let frame = ServerFrame::Reported { request: self.request, results: std::mem::take(results) };
+        if has_stale {
+            return self.to.send_as_owner(frame);
+        }
         // Delay the acknowledgement briefly. No job handler waits for it, and it can often be sent in the
         // same write as the next delivery.
-        self.link.send_soon(&frame);
+        self.to.link.send_soon(&frame);
     }
 }
 
 /// Collects the replies to a worker's `Resume` request from all queues in which it holds leases.
 pub(super) struct ResumeFanIn {
-    link: Arc<Outbound>,
+    to: ReplyTo,
     state: Mutex<ResumeState>,
 }
 
@@ -89,9 +123,9 @@ struct ResumeState {
 impl ResumeFanIn {
     /// Creates the collector. `parts` is the number of queues that will reply, and `lost` holds the leases
     /// whose queue does not exist.
-    pub(super) fn new(link: Arc<Outbound>, lost: Vec<LeaseRef>, parts: usize) -> Arc<ResumeFanIn> {
+    pub(super) fn new(to: ReplyTo, lost: Vec<LeaseRef>, parts: usize) -> Arc<ResumeFanIn> {
         let state = Mutex::new(ResumeState { kept: Vec::new(), lost, parts });
-        let join = Arc::new(ResumeFanIn { link, state });
+        let join = Arc::new(ResumeFanIn { to, state });
         join.answer(&mut lock(&join.state));
         join
     }
@@ -103,13 +137,13 @@ impl ResumeFanIn {
             Ok(Reply::Resumed { kept, lost }) => join.answered(&queue, kept, lost),
             // The queue returned an error, so the leases may still be valid. Close the connection instead of
             // reporting the leases as lost, so that the worker reconnects and tries again to resume them.
-            _ => join.link.broken.cancel(),
+            _ => join.to.link.broken.cancel(),
         })
     }
 
     fn answered(&self, queue: &QueueName, kept: Vec<(JobId, Token)>, lost: Vec<(JobId, Token)>) {
         let lease = |(id, token)| LeaseRef { queue: queue.clone(), id, token };
-        self.link.remove_leases(queue, lost.iter().map(|(_, token)| *token));
+        self.to.link.remove_leases(queue, lost.iter().map(|(_, token)| *token));
         let mut state = lock(&self.state);
         state.kept.extend(kept.into_iter().map(lease));
         state.lost.extend(lost.into_iter().map(lease));
@@ -120,7 +154,11 @@ impl ResumeFanIn {
     fn answer(&self, state: &mut ResumeState) {
         if state.parts == 0 {
             let (kept, lost) = (std::mem::take(&mut state.kept), std::mem::take(&mut state.lost));
-            self.link.send(&ServerFrame::Resumed { kept, lost });
+            if lost.is_empty() {
+                self.to.link.send(&ServerFrame::Resumed { kept, lost });
+            } else {
+                self.to.send_as_owner(ServerFrame::Resumed { kept, lost });
+            }
         }
     }
 }

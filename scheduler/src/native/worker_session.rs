@@ -14,7 +14,7 @@ use windlass_core::requests::ApiError;
 use windlass_core::wire::{LeaseRef, ServerFrame, Subscription, Token, Verdict};
 
 use super::actor::{SessionActor, broken};
-use super::fan_in::ResumeFanIn;
+use super::fan_in::{ReplyTo, ResumeFanIn};
 use super::{DELIVER_BYTES_MAX, OUTGOING_BYTES_SOFT};
 use crate::queue::{Op, QueueHandle, WorkerLink, next_request};
 use crate::workers::outbound::{Subscribed, delivery};
@@ -73,7 +73,8 @@ impl SessionActor {
                 lost.push(lease);
             }
         }
-        let join = ResumeFanIn::new(Arc::clone(&self.link), lost, by_queue.len());
+        let to = ReplyTo::new(&self.link, self.parts.registry.writer());
+        let join = ResumeFanIn::new(to, lost, by_queue.len());
         for (name, (handle, leases)) in by_queue {
             self.link.touch(&handle);
             self.link.hold(&name, leases.iter().map(|(_, token)| *token));

@@ -51,6 +51,7 @@ use crate::access::Access;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueRegistry, WorkerEvent, busy, stopping};
 use crate::rng::Rng;
+use crate::store::writer::StoreWriter;
 
 /// Maximum number of HTTP workers per access token. A worker can hold its slot for an hour by requesting a
 /// long lease, so without this limit one client could use up all slots.
@@ -148,6 +149,10 @@ impl HttpWorkers {
 
     fn parts(&self) -> &HttpWorkersParts {
         &self.inner.parts
+    }
+
+    pub(crate) fn writer(&self) -> &StoreWriter {
+        self.parts().registry.writer()
     }
 
     /// Locks the table. The lock is held for a few map operations and never across an await.

@@ -15,12 +15,12 @@ use super::maintenance::windlass;
 use super::namespaces::{TIMEOUT, enqueue, fleet, put, through, wait_for_owner};
 
 /// Returns a URL with a role that [`cut`] locks out.
-fn fragile_url(postgres: &Postgres) -> Result<String> {
+pub(super) fn fragile_url(postgres: &Postgres) -> Result<String> {
     postgres.sql("CREATE ROLE fragile SUPERUSER LOGIN")?;
     Ok(postgres.url().replace("windlass@", "fragile@"))
 }
 
-fn cut(postgres: &Postgres) -> Result<()> {
+pub(super) fn cut(postgres: &Postgres) -> Result<()> {
     postgres.sql("ALTER ROLE fragile NOLOGIN")?;
     postgres.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'fragile'").map(drop)
 }
@@ -74,6 +74,21 @@ async fn replaced_owner_without_the_database_is_not_ready() -> Result<()> {
     fleet.wait_for_new_owner("a", TIMEOUT).await?;
     let is_unready = async || fleet.get("a", "/readyz").is_ok_and(|it| it.0 == 503);
     until("a is not ready", TIMEOUT, is_unready).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn standby_without_the_database_is_named_in_the_status() -> Result<()> {
+    let (Some(fleet), dir) = (fleet(&["a"], &[])?, tempfile::tempdir()?) else { return Ok(()) };
+    let (url, seed) =
+        (fragile_url(&fleet.postgres)?, fleet.nodes["a"].gossip.context("no gossip")?.to_string());
+    let _b = Server::start(dir.path(), &["--store", &url, "--name", "b", "--seed", &seed])?;
+    let is_named =
+        || windlass(&fleet, "cluster status").map(|it| it.contains("node b cannot reach the database"));
+    anyhow::ensure!(!is_named()?);
+    cut(&fleet.postgres)?;
+    until("b is named", TIMEOUT, async || is_named().is_ok_and(|it| it)).await?;
+    fleet.postgres.sql("ALTER ROLE fragile LOGIN")?;
+    until("b has recovered", TIMEOUT, async || is_named().is_ok_and(|it| !it)).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,10 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
 use socket2::{Domain, Socket, Type};
+use windlass_core::id::WorkerId;
 use windlass_core::limits;
 use windlass_core::requests::{Request, Response};
 use windlass_core::wire::{
-    ClientFrame, Hello, PROTOCOL, ServerFrame, Welcome, decode_exact, encode_frame, next_frame,
+    ClientFrame, Hello, PROTOCOL, ServerFrame, Welcome, WorkerHello, decode_exact, encode_frame, next_frame,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -34,14 +35,19 @@ pub(crate) struct Native {
 
 impl Native {
     /// Sends the prefix `before`, such as a PROXY header, and then performs the handshake.
-    pub(crate) fn open(mut stream: TcpStream, before: &[u8]) -> Result<Native> {
-        let hello = Hello {
-            magic: *b"WLSS",
-            protocol: PROTOCOL,
-            client: "raw".to_owned(),
-            token: None,
-            worker: None,
-        };
+    pub(crate) fn open(stream: TcpStream, before: &[u8]) -> Result<Native> {
+        Native::greet(stream, before, None)
+    }
+
+    pub(crate) fn open_as_worker(node: SocketAddr) -> Result<Native> {
+        let (id, name, host) = (WorkerId([7; 16]), "raw".to_owned(), String::new());
+        let worker = WorkerHello { id, name, host, pid: 0, kinds: Vec::new(), gossip_id: String::new() };
+        Native::greet(dial("127.0.0.1", node)?, b"", Some(worker))
+    }
+
+    fn greet(mut stream: TcpStream, before: &[u8], worker: Option<WorkerHello>) -> Result<Native> {
+        let hello =
+            Hello { magic: *b"WLSS", protocol: PROTOCOL, client: "raw".to_owned(), token: None, worker };
         let mut out = BytesMut::from(before);
         encode_frame(&mut out, &ClientFrame::Hello(hello));
         stream.write_all(&out)?;
@@ -50,6 +56,16 @@ impl Native {
             ServerFrame::Welcome(welcome) => Ok(Native { stream, buffer, welcome }),
             other => bail!("expected Welcome, got {other:?}"),
         }
+    }
+
+    /// Sends a resume or a report, and returns whether its response arrives in time.
+    pub(crate) fn is_answered(&mut self, request: &ClientFrame, limit: Duration) -> Result<bool> {
+        let mut out = BytesMut::new();
+        encode_frame(&mut out, request);
+        self.stream.write_all(&out)?;
+        self.stream.set_read_timeout(Some(limit))?;
+        let mut frames = std::iter::from_fn(|| frame(&mut self.stream, &mut self.buffer).ok());
+        Ok(frames.any(|frame| matches!(frame, ServerFrame::Resumed { .. } | ServerFrame::Reported { .. })))
     }
 
     /// Sends a request, and reads until the reply arrives or the connection closes.

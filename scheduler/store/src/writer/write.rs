@@ -69,6 +69,16 @@ impl StoreWriter {
         }
     }
 
+    /// Confirms that this node still owned the store when the call was made. Only the owner can commit, so a
+    /// shared store gets an empty commit, which waits for as long as the database is unreachable.
+    ///
+    /// # Errors
+    /// Fails if another node has taken over, or if the writer is busy or has stopped.
+    #[doc(hidden)]
+    pub async fn confirm_ownership(&self) -> Result<(), Unwritten> {
+        if self.store().is_shared() { self.write(Vec::new(), true).await } else { Ok(()) }
+    }
+
     /// Like [`write_when_free`](StoreWriter::write_when_free), but also retries while the disk is full.
     ///
     /// # Errors
