@@ -24,6 +24,7 @@ pub(crate) mod steps;
 pub(crate) mod streams;
 pub(crate) mod test_clock;
 pub(crate) mod tokens;
+pub(crate) mod undeclared;
 pub(crate) mod wait_many;
 pub(crate) mod workflows;
 

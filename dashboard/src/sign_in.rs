@@ -55,9 +55,9 @@ pub(crate) fn caller_of(req: &HttpRequest) -> Dashboard {
     }
 }
 
-/// Authenticates the caller, and checks the right that the route needs.
+/// Authenticates the caller, and checks the right that the route needs and the parameters that it has.
 pub(crate) async fn authorize(
-    req: ServiceRequest,
+    mut req: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
     path: &'static str,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
@@ -66,12 +66,12 @@ pub(crate) async fn authorize(
         let response = routes::unknown(req.request()).await;
         return Ok(req.into_response(response));
     }
-    let gate = gate(req.method(), path);
+    let route = route(req.method(), path);
     let known = identify(&dashboard, req.request()).await;
     if let Ok(caller) = &known {
         req.extensions_mut().insert(Arc::clone(caller));
     }
-    let refused = match (gate, known) {
+    let refused = match (route.map(|route| route.gate), known) {
         // Unsupported methods are refused without authentication.
         (None | Some(Gate::Open), _) => None,
         // The token could not be checked, so the client must retry instead of giving up.
@@ -98,18 +98,23 @@ pub(crate) async fn authorize(
         }
         (Some(Gate::Needs(_)), Ok(_)) => None,
     };
-    match refused {
-        Some(response) => Ok(req.into_response(response)),
-        None => Ok(next.call(req).await?.map_into_boxed_body()),
+    if let Some(response) = refused {
+        return Ok(req.into_response(response));
     }
+    if let Some(route) = route
+        && let Err(problem) = crate::api::undeclared::check(&dashboard, route, &mut req).await
+    {
+        return Ok(req.into_response(problem.error_response()));
+    }
+    Ok(next.call(req).await?.map_into_boxed_body())
 }
 
-fn gate(method: &Method, path: &str) -> Option<Gate> {
+fn route(method: &Method, path: &str) -> Option<&'static routes::Route> {
     let serves = |verb: RouteMethod| {
         verb.name() == method.as_str() || (verb == RouteMethod::Get && *method == Method::HEAD)
     };
     // Include the test routes, because only requests for registered routes get here.
-    routes::served(true).find(|route| route.path == path && serves(route.verb)).map(|route| route.gate)
+    routes::served(true).find(|route| route.path == path && serves(route.verb))
 }
 
 /// Authenticates by the token in the request, or by the browser's session.

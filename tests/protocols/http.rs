@@ -22,6 +22,7 @@ mod statuses;
 mod support;
 mod test_clock;
 mod trace_context;
+mod undeclared;
 mod updates;
 mod waiting;
 mod warnings;

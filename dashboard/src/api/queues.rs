@@ -121,9 +121,6 @@ pub(crate) struct Purge {
 }
 
 pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    if !req.query_string().is_empty() {
-        return Err(Problem::malformed(r#"a purge has no query parameters; send {"all":true} as its body"#));
-    }
     let bytes = read_body(&dashboard, &req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
     let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
     forward(&dashboard, Request::PurgeQueue { queue: path(&req, "queue")?, all }).await

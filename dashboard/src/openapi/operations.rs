@@ -104,6 +104,15 @@ impl OperationDoc {
         OperationDoc { errors, ..self }
     }
 
+    /// Returns the names of the query parameters.
+    pub(crate) fn parameters(&self) -> impl Iterator<Item = &'static str> {
+        self.query.iter().map(|parameter| parameter.name)
+    }
+
+    pub(crate) fn has_body(&self) -> bool {
+        self.body.is_some()
+    }
+
     /// Returns all error statuses of the route.
     pub(super) fn error_statuses(&self, needs_token: bool) -> Vec<u16> {
         let mut all = vec![400, 421, 429, 500, 503];
