@@ -54,6 +54,8 @@ impl Queue {
                     self.ready.groups.not_started(place);
                 } else if let Some(key) = self.reruns.key_in_use(&entry.job) {
                     self.block(key, entry, fx);
+                } else if self.reruns.follows_begun(&entry.job) {
+                    self.delay_behind_begun(now, entry, fx);
                 } else {
                     let permit = match is_suspect(&entry.job).then(|| self.suspects.admit(worker)) {
                         Some(None) => {
@@ -82,6 +84,14 @@ impl Queue {
             self.waiting_workers.add(worker);
         }
         fx.now(QueueOutput::Deliver { worker, jobs, drained });
+    }
+
+    /// Stops tracking a job that a fetch has pulled but does not start. The caller must move it.
+    pub(super) fn put_aside(&mut self, entry: &WaitingJob, fx: &mut EffectsBuilder) {
+        self.split_batch(fx);
+        self.ready.groups.not_started(entry.place);
+        self.unwatch_expiry(entry);
+        self.slots.remove(&entry.job.id);
     }
 
     /// The token of the next lease.

@@ -20,6 +20,7 @@ impl Queue {
     /// none is written, because an id that appears only in the chunk's list of ids is read as succeeded.
     pub(super) fn erase(&mut self, place: JobPosition, job: &Arc<Job>, end: End, fx: &mut EffectsBuilder) {
         self.free_key(job, fx);
+        self.reruns.forget(&job.id);
         self.steps.sizes.remove(job);
         Queue::report_erased(place, job, end, fx);
         if matches!(place, JobPosition::Dead { .. }) {

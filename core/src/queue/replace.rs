@@ -74,7 +74,8 @@ impl Queue {
         job.group() == old.group() && (job.kind == old.kind || is_plain || groups.keeps_place(place, job))
     }
 
-    /// Ensures that a running or retrying job never starts again, because the job `successor` replaces it.
+    /// Ensures that a running or retrying job never starts again, because the job `successor` replaces it. A
+    /// job with steps and the setting `rerun` goes on instead.
     pub(super) fn supersede(
         &mut self,
         now: Now,
@@ -85,7 +86,9 @@ impl Queue {
     ) {
         if let Some(no) = self.lease_no(id) {
             self.supersede_running(no, successor, fx);
-        } else if let Some(RemovedJob { place: Some(place), job }) = self.remove_job(id, known) {
+        } else if !self.reruns.has_begun(id)
+            && let Some(RemovedJob { place: Some(place), job }) = self.remove_job(id, known)
+        {
             match job.on_cancel() {
                 Some(_) => self.wake_to_compensate(now, place, job, fx),
                 None => {

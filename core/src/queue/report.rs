@@ -119,8 +119,12 @@ impl Queue {
     pub(super) fn end_lease(&mut self, id: &JobId, fx: &mut EffectsBuilder) -> Option<Lease> {
         let no = self.lease_no(id)?;
         self.slots.remove(id);
-        let lease = self.leases.remove(no);
+        let mut lease = self.leases.remove(no);
         self.reruns.ended(&lease.job);
+        // The job may have been replaced before it saved its first step.
+        if self.reruns.pauses(&lease.job) && replaced_reason(&lease.job).is_some() {
+            Arc::make_mut(&mut lease.job).past_mut().reason.clear();
+        }
         if !self.ready.groups.is_empty() {
             self.ready.groups.ended(lease.place, &lease.job, lease.started_at);
         }
@@ -282,6 +286,7 @@ impl Queue {
     }
 
     fn notify_end(&mut self, job: &Arc<Job>, state: JobState, fx: &mut EffectsBuilder) {
+        self.reruns.forget(&job.id);
         self.return_key(job, fx);
         self.record_end(job, state, fx);
         self.report_ended(job, state, fx);

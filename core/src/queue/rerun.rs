@@ -7,8 +7,13 @@
 //!
 //! The [`unique`](super::unique) module allows only one waiting job per key, so there are no more blocked
 //! jobs than leases.
+//!
+//! A job with steps keeps its key in use between its runs, because a newer job would otherwise cancel it in
+//! the middle of its work. There is no bound on the number of such jobs, so the newer job is not held in
+//! memory. It is delayed, and tries again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::machine::{EffectsBuilder, JobSlot, Queue};
 use super::size::JobBytes;
@@ -17,7 +22,12 @@ use crate::id::JobId;
 use crate::job::Job;
 use crate::requests::JobView;
 use crate::store::keys::JobPosition;
+use crate::time::Now;
 use crate::unique::{UniqueKey, UniqueOption};
+
+/// A job that waits for a job with steps is delayed by a tenth of its age, within these bounds, in
+/// milliseconds.
+const DELAY_MS: std::ops::RangeInclusive<u64> = 1_000..=60_000;
 
 /// The running jobs that have the setting `rerun`, and the jobs that wait for them.
 #[derive(Debug, Default)]
@@ -25,6 +35,9 @@ pub(super) struct Reruns {
     running: BTreeMap<UniqueKey, Run>,
     /// The positions of blocked jobs whose key has become free during the current command.
     freed: Vec<JobPosition>,
+    /// The jobs with steps that have had a run and have not ended, by key and by id.
+    begun: BTreeMap<UniqueKey, JobId>,
+    keys_of_begun: BTreeMap<JobId, UniqueKey>,
 }
 
 #[derive(Debug)]
@@ -51,6 +64,38 @@ impl Reruns {
         }
     }
 
+    /// Records that a job is between two runs. Returns whether it keeps its key in use meanwhile.
+    #[inline]
+    pub(super) fn pauses(&mut self, job: &Job) -> bool {
+        let Some(key) = job.has_steps().then(|| job.rerun_key()).flatten() else { return false };
+        self.forget(&job.id);
+        if let Some(other) = self.begun.insert(key, job.id) {
+            self.keys_of_begun.remove(&other);
+        }
+        self.keys_of_begun.insert(job.id, key);
+        true
+    }
+
+    /// Records that a job has ended or was deleted.
+    #[inline]
+    pub(super) fn forget(&mut self, id: &JobId) {
+        if let Some(key) = self.keys_of_begun.remove(id) {
+            self.begun.remove(&key);
+        }
+    }
+
+    /// Whether this job with steps has had a run, and newer jobs with its key wait for its end.
+    pub(super) fn has_begun(&self, id: &JobId) -> bool {
+        self.keys_of_begun.contains_key(id)
+    }
+
+    /// Whether a job must wait for the end of another job with steps.
+    #[inline]
+    pub(super) fn follows_begun(&self, job: &Job) -> bool {
+        !self.begun.is_empty()
+            && job.rerun_key().and_then(|key| self.begun.get(&key)).is_some_and(|id| *id != job.id)
+    }
+
     /// Returns the job's key if the job has the setting `rerun` and a job with that key is running.
     #[inline]
     pub(super) fn key_in_use(&self, job: &Job) -> Option<UniqueKey> {
@@ -69,9 +114,9 @@ impl Reruns {
         job.unique_key().and_then(|key| Some((key, self.running(&key)?)))
     }
 
-    /// Returns the running job with this key.
+    /// Returns the job with this key that is running, or that has steps and is between two runs.
     pub(super) fn running(&self, key: &UniqueKey) -> Option<JobId> {
-        self.running.get(key).map(|run| run.id)
+        self.running.get(key).map(|run| run.id).or_else(|| self.begun.get(key).copied())
     }
 
     /// Whether the end of some lease will unblock the job at this position.
@@ -104,6 +149,16 @@ impl Queue {
         }
         self.ready.count_in(JobBytes::of(&entry.job));
         self.ready.blocked.insert(entry.place, entry);
+    }
+
+    /// Delays a job that a fetch has pulled, because a job with steps and the same key has not ended.
+    #[cold]
+    pub(super) fn delay_behind_begun(&mut self, now: Now, mut entry: WaitingJob, fx: &mut EffectsBuilder) {
+        self.put_aside(&entry, fx);
+        let delay_ms =
+            (now.wall.since_ms(entry.job.enqueued_at) / 10).clamp(*DELAY_MS.start(), *DELAY_MS.end());
+        Arc::make_mut(&mut entry.job).run_at = now.wall.plus_ms(delay_ms);
+        self.move_to_timer(entry.place, entry.job, fx);
     }
 
     /// Returns the blocked jobs whose key has become free to the delivery order.

@@ -104,10 +104,7 @@ impl Queue {
     /// with a job of another queue, whose end this queue does not see.
     #[cold]
     pub(super) fn postpone(&mut self, now: Now, mut entry: WaitingJob, fx: &mut EffectsBuilder) {
-        self.split_batch(fx);
-        self.ready.groups.not_started(entry.place);
-        self.unwatch_expiry(&entry);
-        self.slots.remove(&entry.job.id);
+        self.put_aside(&entry, fx);
         Arc::make_mut(&mut entry.job).run_at = now.wall.plus_ms(limits::SUSPECT_WAIT_MS);
         self.delay(entry.place, entry.job, fx);
     }

@@ -78,6 +78,9 @@ impl DispatcherParts {
     /// Explains why a ready job is not running, if the cause is a pause, a limit or the lack of a suitable
     /// worker.
     async fn why_waiting(&self, queue: &QueueHandle, job: &JobView) -> Option<String> {
+        if job.state == JobState::Scheduled {
+            return why_key_waits(queue, job).await;
+        }
         if job.state != JobState::Ready {
             return None;
         }
@@ -119,6 +122,9 @@ impl DispatcherParts {
             let advice =
                 "close the consumers that have stalled (see `windlass worker list`), or raise --memory";
             return Some(format!("unacknowledged AMQP messages have reached their memory limit; {advice}"));
+        }
+        if let Some(why) = self.router.why_single_consumer_waits(queue).await {
+            return Some(why);
         }
         let needs = needs_in(&job.headers).map(str::to_owned).collect::<Vec<_>>();
         if !needs.is_empty() && !self.has_worker(&job.queue, &needs).await {
@@ -308,6 +314,10 @@ async fn why_key_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
     Some(format!("job {running} has the same unique key and is still running"))
 }
 
+pub(super) fn blocked_by_dead_job(group: &str, dead: JobId) -> String {
+    format!("group {group} is blocked by the dead job {dead}; retry or delete that job")
+}
+
 /// Explains why the group of a ready job may not start any job at the moment.
 async fn why_group_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
     let (_, name) = job.headers.iter().find(|(name, _)| name == GROUP)?;
@@ -317,7 +327,7 @@ async fn why_group_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
     let name = &group.group;
     let in_words = |ms| humantime::format_duration(Duration::from_millis(ms));
     if let Some(dead) = group.blocked_by {
-        return Some(format!("group {name} is blocked by the dead job {dead}; retry or delete that job"));
+        return Some(blocked_by_dead_job(name, dead));
     }
     if let Some(until) = group.throttled_until {
         return Some(format!(

@@ -274,7 +274,6 @@ fn newer_request_with_the_same_unique_key_does_not_inherit_the_steps_of_a_suspen
     for (unique, old_state) in [
         (json!({"key": "k", "on_conflict": "replace"}), "cancelled"),
         (json!({"key": "k", "on_conflict": "debounce", "until": "start"}), "cancelled"),
-        (json!({"key": "k", "rerun": true}), "cancelled"),
         (json!({"key": "k", "until": "start"}), "scheduled"),
     ] {
         let site = Site::new();
@@ -286,6 +285,22 @@ fn newer_request_with_the_same_unique_key_does_not_inherit_the_steps_of_a_suspen
         assert_eq!((new.payload(), new.steps()), (&json!("new"), json!({})), "{unique}");
         assert_eq!(old.view()["state"], old_state, "{unique}");
     }
+}
+
+#[test]
+fn request_with_rerun_waits_for_a_suspended_job_and_says_so() {
+    let (site, unique) = (Site::new(), json!({"key": "k", "rerun": true}));
+    let old = site.running_job("sync", json!({"payload": "old", "unique": unique}));
+    old.wait("confirmed", None);
+    let new = site.ok("POST /jobs", &json!({"kind": "sync", "payload": "new", "unique": unique}));
+    assert!(site.fetch(json!({"wait_ms": 0})).is_empty());
+    let waiting = site.get(&format!("/jobs/{}", text(&new["id"])));
+    assert_mentions(text(&waiting["reason"]), &[text(&old.job["id"])]);
+    old.signal("confirmed", &json!(1));
+    site.take("sync").ack(Value::Null);
+    site.advance(1_000);
+    let new = site.take("sync");
+    assert_eq!((new.payload(), new.steps()), (&json!("new"), json!({})));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests the unique setting `rerun`: at most one job with the key runs, and at most one waits.
 
 use super::*;
+use crate::step::{StepAction, StepCommand};
 use crate::unique::UniqueOption;
 
 impl Bench {
@@ -170,4 +171,47 @@ fn lookup_by_key_prefers_the_waiting_job_to_the_running_one() {
     assert_eq!(bench.find(&plain(0)), Some(id(1)));
     bench.one(plain(2));
     assert_eq!(bench.find(&plain(0)), Some(id(2)));
+}
+
+impl Bench {
+    /// Makes the running job 1 wait for a signal.
+    fn suspend(&mut self, token: Token) {
+        let step = StepCommand::new("children".to_owned(), StepAction::Wait { token, timeout_ms: None });
+        let step = Box::new(step.unwrap());
+        self.take(Op::Ask(Command::Step { reply: RequestId(6), id: id(1), known: None, step }, ())).unwrap();
+    }
+}
+
+#[test]
+fn newer_job_waits_until_a_job_with_steps_has_ended_in_any_way() {
+    let cases = [None, Some("g")].into_iter().flat_map(|group| [(group, false), (group, true)]);
+    for ((group, arrives_early), end) in
+        cases.flat_map(|case| ["finish", "cancel", "delete"].map(|end| (case, end)))
+    {
+        let what = format!("group {group:?}, early {arrives_early}, {end}");
+        let (mut bench, spec) = (Bench::new(), |n| rerun(n, Unique::key("a"), group));
+        bench.one(spec(1));
+        let (_, token, _) = bench.fetch();
+        if arrives_early {
+            bench.one(spec(2));
+            assert!(bench.fetches_nothing(), "{what}");
+        }
+        bench.suspend(token);
+        assert_eq!([bench.one(spec(2)).0, bench.one(spec(3)).0], [id(2); 2], "{what}");
+        assert!(bench.fetches_nothing(), "{what}");
+        let mut bench = bench.restarted();
+        bench.pass(60_000);
+        assert!(bench.fetches_nothing(), "{what}");
+        assert_eq!(bench.view(1).state, JobState::Scheduled, "{what}");
+        assert!(bench.view(1).reason.starts_with("suspended"), "{what}");
+        assert_eq!(bench.driver.queue().running_before(&bench.view(2)), Some(id(1)), "{what}");
+        if end == "finish" {
+            bench.act(retry, 1).unwrap();
+            bench.end(Verdict::Done(None));
+            assert_eq!(bench.view(1).state, JobState::Succeeded, "{what}");
+        } else {
+            bench.act(if end == "cancel" { cancel } else { delete }, 1).unwrap();
+        }
+        assert_eq!(bench.drain(), ["2"], "{what}");
+    }
 }
