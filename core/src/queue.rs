@@ -130,6 +130,8 @@ mod length_test;
 #[cfg(test)]
 mod needs_test;
 #[cfg(test)]
+mod quota_test;
+#[cfg(test)]
 mod rules_test;
 #[cfg(test)]
 mod split_test;

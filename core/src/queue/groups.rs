@@ -125,6 +125,8 @@ pub(super) struct Groups {
     pub(super) group_by: Option<String>,
     /// The job kinds whose rate limiter state has changed and must be written to the store.
     dirty_kinds: BTreeSet<String>,
+    /// When a dead job blocked each of these groups, or when the queue was recovered.
+    blocked_since: BTreeMap<GroupNo, Timestamp>,
     /// The groups whose state has changed and must be written.
     dirty: BTreeSet<GroupNo>,
 }
@@ -495,10 +497,10 @@ impl Groups {
         self.stored
     }
 
-    /// Returns the time at which the oldest job in memory became ready.
+    /// Returns the time at which the oldest job in memory became ready, or a group on disk was blocked.
     pub(super) fn oldest(&self) -> Option<Timestamp> {
         let heads = self.classes.held().filter_map(|no| self.groups.get(no)?.head());
-        heads.map(|head| head.job.run_at).min()
+        heads.map(|head| head.job.run_at).chain(self.blocked_on_disk().map(|(since, _)| since)).min()
     }
 
     /// Returns all jobs in memory.

@@ -7,8 +7,8 @@
 //!
 //! A rate limit whose burst size equals its number of starts per window is called a quota. For such a limit,
 //! a token bucket would refill by only one start per window, so a quota counts its
-//! [recent starts](RecentStarts) instead. Only the bucket is written to the store. After a restart, the
-//! starts recorded in the bucket count against the quota for one more window.
+//! [recent starts](RecentStarts) instead. They are stored in a note beside the bucket, because older versions
+//! read only the bucket. Without a matching note, the starts in the bucket count for one more window.
 
 mod quota;
 
@@ -18,6 +18,7 @@ use self::quota::RecentStarts;
 use super::machine::EffectsBuilder;
 use crate::job::BadRecord;
 use crate::requests::{QueueLimits, QueueLimitsView, StartRate};
+use crate::store::Write;
 use crate::store::keys::{self, QueueNo};
 use crate::time::{Mono, Now, Timestamp};
 
@@ -29,8 +30,8 @@ pub(super) struct Limiter {
     full_at: u64,
     /// An upper bound of the time of the last start, in microseconds of the monotonic clock.
     last_start: u64,
-    /// The recent starts, if the rate limit is a quota (its burst size equals its number of starts).
-    /// Otherwise it is empty.
+    /// The recent starts, if the rate limit is a quota (its burst size equals its number of starts) or has
+    /// been one. Otherwise it is empty.
     recent: RecentStarts,
     /// When to wake the workers that are waiting for the rate limit.
     wake_at: Option<Mono>,
@@ -88,6 +89,7 @@ impl Limiter {
         if limits.is_empty() {
             fx.delete(key);
             fx.delete(keys::rate_key(queue));
+            fx.delete(keys::starts_key(&keys::rate_key(queue)));
         } else {
             // Serialising plain data cannot fail.
             fx.put(key, serde_json::to_vec(&limits).unwrap_or_default().into());
@@ -96,12 +98,17 @@ impl Limiter {
 
     /// Sets the limits in memory. Earlier starts count against the new rate limit, up to one burst.
     pub(super) fn change(&mut self, now: Mono, limits: QueueLimits) {
-        let stays_quota = self.limits.rate.is_some_and(is_quota) && limits.rate.is_some_and(is_quota);
+        // A quota whose rate and burst are changed one after the other is no quota in between.
+        let knows_starts = self.counts_starts() && limits.rate.is_some();
         self.limits = limits;
         self.cap_at_one_burst(now);
-        if !stays_quota {
+        if !knows_starts {
             self.count_starts_in_bucket(now);
         }
+    }
+
+    fn counts_starts(&self) -> bool {
+        self.limits.rate.is_some_and(is_quota) || !self.recent.is_empty()
     }
 
     /// Estimates a quota's recent job starts from the tokens used in the bucket. The start times are unknown,
@@ -143,7 +150,9 @@ impl Limiter {
     /// survives a restart.
     pub(super) fn started(&mut self, now: Now, jobs: usize, queue: QueueNo, fx: &mut EffectsBuilder) {
         if self.take(now, jobs) {
-            fx.put(keys::rate_key(queue), Bytes::copy_from_slice(&self.full_at(now).0.to_be_bytes()));
+            let key = keys::rate_key(queue);
+            fx.writes.extend(self.note(&key, now));
+            fx.put(key, Bytes::copy_from_slice(&self.full_at(now).0.to_be_bytes()));
         }
     }
 
@@ -154,12 +163,13 @@ impl Limiter {
         let Bucket { interval, window, .. } = Bucket::of(rate);
         let taken = (jobs as u64).saturating_mul(interval);
         let ahead = if is_quota(rate) {
-            let earlier = self.recent.count(micros(now.mono), window);
-            self.recent.add(micros(now.mono), jobs as u64, window);
-            earlier.saturating_mul(interval)
+            self.recent.count(micros(now.mono), window).saturating_mul(interval)
         } else {
             self.ahead(window, now.mono)
         };
+        if self.counts_starts() {
+            self.recent.add(micros(now.mono), jobs as u64, window);
+        }
         self.last_start = micros(now.mono);
         self.full_at = self.last_start.saturating_add(ahead).saturating_add(taken);
         true
@@ -169,6 +179,21 @@ impl Limiter {
     pub(super) fn full_at(&self, now: Now) -> Timestamp {
         let Some(rate) = self.limits.rate else { return now.wall };
         now.wall.plus_ms(self.ahead(Bucket::of(rate).window, now.mono).div_ceil(1_000))
+    }
+
+    /// Returns the time from which no earlier start counts against the limit.
+    pub(super) fn idle_at(&self, now: Now) -> Timestamp {
+        let Some(rate) = self.limits.rate else { return now.wall };
+        let left = self.last_start.saturating_add(Bucket::of(rate).window).saturating_sub(micros(now.mono));
+        self.full_at(now).min(now.wall.plus_ms(left.div_ceil(1_000)))
+    }
+
+    /// Returns the write that stores the starts of a quota beside the bucket with the key `bucket`.
+    pub(super) fn note(&self, bucket: &[u8], now: Now) -> Option<Write> {
+        self.limits.rate.filter(|rate| is_quota(*rate))?;
+        let mut value = self.full_at(now).0.to_be_bytes().to_vec();
+        self.recent.encode(now, &mut value);
+        Some(Write::Put { key: keys::starts_key(bucket), value: value.into() })
     }
 
     /// Schedules a wake-up for the next time that the rate limit allows a start, or cancels it if `waits` is
@@ -222,21 +247,26 @@ impl Limiter {
         Ok(())
     }
 
-    /// Restores the token bucket from the stored wall-clock time at which it is full.
-    pub(super) fn recover_rate(&mut self, full_at: Timestamp, now: Now) {
+    /// Restores the token bucket from the stored wall-clock time at which it is full, and a quota from the
+    /// value of its [note](Limiter::note).
+    pub(super) fn recover_rate(&mut self, full_at: Timestamp, note: Option<&Bytes>, now: Now) {
         let ahead = full_at.since_ms(now.wall).saturating_mul(1_000);
         // The time of the last job start is not stored, so assume that it was just now.
         self.last_start = micros(now.mono);
         self.full_at = self.last_start.saturating_add(ahead);
         self.cap_at_one_burst(now.mono);
-        self.count_starts_in_bucket(now.mono);
+        // If the times differ, an older version has changed the bucket since the note was written.
+        let starts = note.and_then(|note| note.strip_prefix(&full_at.0.to_be_bytes()));
+        match starts.zip(self.limits.rate.filter(|rate| is_quota(*rate))) {
+            Some((starts, rate)) => self.recent = RecentStarts::decode(starts, now, Bucket::of(rate).window),
+            None => self.count_starts_in_bucket(now.mono),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Write;
 
     fn limiter(starts: u32, per_ms: u64, burst: Option<u32>) -> Limiter {
         let limits = QueueLimits { at_once: None, rate: Some(StartRate { starts, per_ms, burst }) };
@@ -330,14 +360,14 @@ mod tests {
         let limits = std::mem::take(&mut before.limits);
         before.set(Mono(0), limits, 1, &mut fx);
         before.started(at(0), 4, 1, &mut fx);
-        let [Write::Put { value: limits, .. }, Write::Put { value: full_at, .. }] = &fx.writes[..] else {
+        let [Write::Put { value: limits, .. }, _, Write::Put { value: full_at, .. }] = &fx.writes[..] else {
             panic!("{:?}", fx.writes)
         };
         let recovered = |wall: u64| {
             let mut limiter = Limiter::default();
             limiter.recover(limits).unwrap();
             let full_at = Timestamp(u64::from_be_bytes((**full_at).try_into().unwrap()));
-            limiter.recover_rate(full_at, Now { wall: Timestamp(wall), mono: Mono(50) });
+            limiter.recover_rate(full_at, None, Now { wall: Timestamp(wall), mono: Mono(50) });
             limiter
         };
         let room = |wall, later: u64| recovered(wall).room(Mono(50 + later), 0);
@@ -345,6 +375,38 @@ mod tests {
         // The clock went back by a day.
         assert_eq!((room(1, 0), room(1, 4_100)), (0, 4));
         assert!(Limiter::default().recover(b"{").is_err());
+    }
+
+    #[test]
+    fn quota_that_is_raised_in_two_steps_keeps_its_starts() {
+        let mut limiter = limiter(20, 60_000, Some(20));
+        limiter.take(at(0), 20);
+        limiter.change(Mono(1_000), self::limiter(100, 60_000, Some(20)).limits);
+        limiter.take(at(30_000), 5);
+        limiter.change(Mono(40_000), self::limiter(100, 60_000, Some(100)).limits);
+        assert_eq!([40_000, 60_001].map(|ms| limiter.room(Mono(ms), 0)), [75, 95]);
+    }
+
+    #[test]
+    fn stored_starts_keep_their_age_although_the_monotonic_clock_begins_anew() {
+        let mut before = limiter(10, 60_000, Some(10));
+        before.take(at(0), 4);
+        before.take(at(30_000), 6);
+        let Some(Write::Put { value, .. }) = before.note(b"key", at(30_000)) else { panic!("no note") };
+        let room = |full_at, wall, later: [u64; 3]| {
+            let mut limiter = Limiter { limits: before.limits, ..Limiter::default() };
+            limiter.recover_rate(full_at, Some(&value), Now { wall, mono: Mono(5) });
+            later.map(|ms| limiter.room(Mono(5 + ms), 0))
+        };
+        let full_at = before.full_at(at(30_000));
+        assert_eq!(room(full_at, at(50_000).wall, [9_999, 10_002, 40_002]), [0, 4, 10]);
+        assert_eq!(room(full_at, at(95_000).wall, [0; 3]), [10; 3]);
+        assert_eq!(room(full_at, Timestamp(1), [0, 59_000, 60_002]), [0, 0, 10], "the clock went back");
+        assert_eq!(
+            room(full_at.plus_ms(1), at(30_000).wall, [0, 40_000, 60_002]),
+            [0, 0, 10],
+            "a stale note"
+        );
     }
 
     #[test]

@@ -32,6 +32,8 @@ pub struct Recovery {
     /// When the token bucket of the queue's rate limit is full.
     rate_full_at: Timestamp,
     start_states: Vec<StartState>,
+    /// The other notes of the queue by key, which hold the recent starts of quotas.
+    notes: BTreeMap<Bytes, Bytes>,
     /// The steps whose job has not been found yet.
     steps: StepSizes,
 }
@@ -58,7 +60,7 @@ impl Recovery {
     ];
 
     /// The regions to read before [`REGIONS`](Recovery::REGIONS). Without them, the queue's size leaves out
-    /// the steps that are already stored.
+    /// the steps that are already stored, and the starts of quotas count for longer.
     pub const SIZE_REGIONS: &[u8] = &[region::QUEUE_NOTES, region::STEPS];
 
     /// Starts a recovery from the queue's own record.
@@ -72,6 +74,7 @@ impl Recovery {
             holes: BTreeMap::new(),
             rate_full_at: Timestamp(0),
             start_states: Vec::new(),
+            notes: BTreeMap::new(),
             steps: StepSizes::new(config.seed),
         }
     }
@@ -89,6 +92,8 @@ impl Recovery {
             Some(&region::QUEUE_NOTES) => {
                 if key == &keys::counts_steps_key(self.queue.record.no)[..] {
                     self.queue.ended.history.set_counts_steps(true);
+                } else {
+                    self.notes.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&value));
                 }
                 Ok(())
             }
@@ -129,6 +134,9 @@ impl Recovery {
             let job = decode_job(value)?;
             queue.steps.sizes.adopt(&mut self.steps, &job);
             step_bytes = queue.steps.sizes.of(&job);
+            if job.past.as_ref().is_some_and(|past| past.ended.is_none()) {
+                queue.reruns.pauses(&job);
+            }
         }
         let size = || payload_bytes_of(value).map(|payload| JobBytes::of_record(payload, value.len()));
         match place {
@@ -261,10 +269,14 @@ impl Recovery {
     /// during which their workers can resume them.
     #[must_use]
     pub fn finish(self, now: Now) -> (Queue, Effects) {
-        let Recovery { mut queue, lease_records, leased, rate_full_at, start_states, .. } = self;
+        let Recovery { mut queue, lease_records, leased, rate_full_at, start_states, notes, .. } = self;
         queue.ready.groups.set_now(now);
-        start_states.into_iter().for_each(|state| queue.ready.groups.recover_state(state));
-        queue.limiter.recover_rate(rate_full_at, now);
+        let no = queue.record.no;
+        for state in start_states {
+            let note = notes.get(&keys::starts_key(&state.key(no)));
+            queue.ready.groups.recover_state(state, note);
+        }
+        queue.limiter.recover_rate(rate_full_at, notes.get(&keys::starts_key(&keys::rate_key(no))), now);
         queue.ids.set_now(now.wall);
         queue.ids.recovered();
         queue.ended.history.restart(now.wall);

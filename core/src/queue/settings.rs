@@ -146,6 +146,18 @@ impl Queue {
         self.ready.groups.view_one(name)
     }
 
+    /// Returns the group whose jobs have waited longest, if a dead job blocks it.
+    #[must_use]
+    pub fn oldest_blocked_group(&self) -> Option<GroupView> {
+        let oldest = self.oldest_ready();
+        let on_disk = self.ready.groups.blocked_on_disk();
+        let name = match on_disk.filter(|(since, _)| oldest.as_ref().is_none_or(|job| *since <= job.run_at)) {
+            Some((_, name)) => name,
+            None => oldest.as_ref()?.group()?,
+        };
+        self.group(name).filter(|group| group.blocked_by.is_some())
+    }
+
     /// Returns the limits of the queue and their current usage.
     #[must_use]
     pub fn limits(&self, now: Now) -> QueueLimitsView {

@@ -84,6 +84,7 @@ use crate::id::{JobId, QueueName};
 use crate::limits;
 use crate::time::Timestamp;
 use crate::wire::Token;
+pub(crate) use groups::starts_key;
 pub use groups::{
     GROUP_PART, GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,
     kind_rate_key,

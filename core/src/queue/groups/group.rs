@@ -202,7 +202,7 @@ impl Group {
     /// or a dead job blocks it.
     pub(super) fn drop_at(&self, now: Now) -> Option<Timestamp> {
         let is_idle = self.jobs == 0 && self.running == 0 && self.blocked_by.is_none();
-        is_idle.then(|| self.limiter.full_at(now).max(self.retry_at).max(self.throttled_until(now)))
+        is_idle.then(|| self.limiter.idle_at(now).max(self.retry_at).max(self.throttled_until(now)))
     }
 
     /// Returns the wall-clock time at which throttling ends, or the current time if the group is not

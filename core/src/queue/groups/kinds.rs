@@ -25,7 +25,8 @@ impl Groups {
         let key = keys::kind_limits_key(queue, kind);
         if limits.is_empty() {
             self.classes.kinds.remove(kind);
-            writes.extend([key, keys::kind_rate_key(queue, kind)].map(|key| Write::Delete { key }));
+            let bucket = keys::kind_rate_key(queue, kind);
+            writes.extend([key, keys::starts_key(&bucket), bucket].map(|key| Write::Delete { key }));
             self.review_all();
             return Ok(());
         }
@@ -63,16 +64,18 @@ impl Groups {
         for name in std::mem::take(&mut self.dirty_kinds) {
             if let Some(kind) = self.classes.kinds.get(&name) {
                 let value = kind.limiter.full_at(self.now).0.to_be_bytes().to_vec().into();
-                writes.push(Write::Put { key: keys::kind_rate_key(queue, &name), value });
+                let key = keys::kind_rate_key(queue, &name);
+                writes.extend(kind.limiter.note(&key, self.now));
+                writes.push(Write::Put { key, value });
             }
         }
     }
 
     /// Restores the state of a kind's rate limit after a restart.
-    pub(super) fn recover_kind_rate(&mut self, name: &str, full_at: Timestamp) {
+    pub(super) fn recover_kind_rate(&mut self, name: &str, full_at: Timestamp, note: Option<&bytes::Bytes>) {
         let now = self.now;
         if let Some(kind) = self.classes.kinds.get_mut(name) {
-            kind.limiter.recover_rate(full_at, now);
+            kind.limiter.recover_rate(full_at, note, now);
         }
     }
 

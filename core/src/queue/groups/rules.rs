@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::super::record::GroupRecord;
 use super::group::{DeadInOrder, Group, Throttle};
 use super::{Gate, Groups, group_of_part, is_named};
@@ -26,6 +28,16 @@ pub(in crate::queue) enum StartState {
     Group(GroupNo, GroupRecord),
     /// The time at which the token bucket of a kind is full.
     Kind(String, Timestamp),
+}
+
+impl StartState {
+    /// Returns the key from which the state was read.
+    pub(in crate::queue) fn key(&self, queue: QueueNo) -> Bytes {
+        match self {
+            StartState::Group(no, _) => keys::group_state_key(queue, *no),
+            StartState::Kind(kind, _) => keys::kind_rate_key(queue, kind),
+        }
+    }
 }
 
 /// The configured limits of groups.
@@ -235,19 +247,20 @@ impl Groups {
     }
 
     /// Restores the rate, throttle and blocking state of a group or kind after a restart.
-    pub(in crate::queue) fn recover_state(&mut self, state: StartState) {
+    pub(in crate::queue) fn recover_state(&mut self, state: StartState, note: Option<&Bytes>) {
         let (no, record) = match state {
             StartState::Group(no, record) => (no, record),
-            StartState::Kind(kind, full_at) => return self.recover_kind_rate(&kind, full_at),
+            StartState::Kind(kind, full_at) => return self.recover_kind_rate(&kind, full_at, note),
         };
         let GroupRecord { name, full_at, throttled_until, throttled_ms: ms, blocked_by } = record;
         let limits = self.rules.of(&name);
         let mut group = Group::new(name.into(), limits, self.run_ms, self.now.mono);
-        group.limiter.recover_rate(full_at, self.now);
+        group.limiter.recover_rate(full_at, note, self.now);
         let left_ms = throttled_until.since_ms(self.now.wall).min(ms);
         group.throttle = Throttle { until: self.now.mono.plus_ms(left_ms), ms };
         group.blocked_by = blocked_by.map(|(id, seq)| DeadInOrder { id, seq });
         group.is_stored = true;
+        self.blocked_since.extend(blocked_by.map(|_| (no, self.now.wall)));
         *self.groups.get_or_insert_with(no, Group::default) = group;
         self.review(no);
     }
@@ -263,12 +276,27 @@ impl Groups {
         for no in std::mem::take(&mut self.dirty) {
             let key = keys::group_state_key(queue, no);
             let now = self.now;
-            let group = self.groups.get_mut(no);
-            writes.push(match group.and_then(|group| group.record(now)) {
-                Some(record) => Write::Put { key, value: record.to_bytes() },
-                None => Write::Delete { key },
-            });
+            let state =
+                self.groups.get_mut(no).and_then(|it| Some((it.record(now)?, it.limiter.note(&key, now))));
+            if state.as_ref().is_some_and(|(record, _)| record.blocked_by.is_some()) {
+                self.blocked_since.entry(no).or_insert(now.wall);
+            } else {
+                self.blocked_since.remove(&no);
+            }
+            match state {
+                Some((record, note)) => {
+                    writes.extend(note.into_iter().chain([Write::Put { key, value: record.to_bytes() }]));
+                }
+                None => writes.extend([keys::starts_key(&key), key].map(|key| Write::Delete { key })),
+            }
         }
+    }
+
+    /// Returns the group that a dead job has blocked longest among those with jobs on disk, and since when.
+    /// Such jobs are not loaded, so their own times are unknown.
+    pub(in crate::queue) fn blocked_on_disk(&self) -> Option<(Timestamp, &str)> {
+        let waiting = self.blocked_since.iter().filter(|(no, _)| self.has_tail(**no));
+        waiting.filter_map(|(no, since)| Some((*since, &*self.groups.get(*no)?.name))).min()
     }
 
     /// Prevents the group of this job from starting jobs for `ms` milliseconds, as a worker has requested.

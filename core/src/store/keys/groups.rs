@@ -63,3 +63,9 @@ pub fn kind_rate_key(queue: QueueNo, kind: &str) -> Bytes {
 pub fn group_by_key(queue: QueueNo) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"g"])
 }
+
+/// Returns the key of the note with the recent starts of a quota, for the key of its token bucket.
+pub(crate) fn starts_key(bucket: &[u8]) -> Bytes {
+    let (queue, rest) = bucket.split_at(bucket.len().min(1 + size_of::<QueueNo>()));
+    [&[region::QUEUE_NOTES], &queue[1..], b"r", &queue[..1], rest].concat().into()
+}
