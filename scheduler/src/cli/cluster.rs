@@ -6,7 +6,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use futures_util::future::join_all;
 use windlass_core::requests::{
-    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, Request, ShardView,
+    Alert, AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState,
+    Request, ShardView,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -82,6 +83,8 @@ struct Status {
     view: Box<ClusterView>,
     names: Vec<NamespaceView>,
     maintenance: Vec<String>,
+    /// The texts of the alerts about the servers, such as a standby without the database.
+    problems: Vec<String>,
 }
 
 /// Connects unless `kept` has a connection. It keeps only one that has worked.
@@ -94,8 +97,17 @@ async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<S
     // Older servers have no maintenance.
     let maintenance = server.get(Request::ListMaintenance).await.unwrap_or_default();
     let names = names(&server, &view).await;
+    // Older servers have no alerts either.
+    let alerts: Vec<Alert> = server.get(Request::ListAlerts).await.unwrap_or_default();
+    let is_new = |text: &String| view.trouble.as_ref().is_none_or(|trouble| !text.starts_with(trouble));
+    let problems = alerts
+        .into_iter()
+        .filter(|it| it.code == AlertCode::Server)
+        .map(|it| it.text)
+        .filter(is_new)
+        .collect();
     *kept = Some(server);
-    Ok(Status { view, names, maintenance })
+    Ok(Status { view, names, maintenance, problems })
 }
 
 /// Prints the response of each address, and returns the error for the exit code. Only an owner can check a
@@ -152,13 +164,14 @@ fn table_by_shard(
     out.table(&[&["NAMESPACE"], headings].concat(), rows.collect())
 }
 
-fn print(Status { view, names, maintenance }: &Status, out: Output) -> Result<(), CliError> {
+fn print(Status { view, names, maintenance, problems }: &Status, out: Output) -> Result<(), CliError> {
     if out.json {
         let mut value = serde_json::json!(view);
         for (index, shard) in view.shards.iter().enumerate() {
             value["shards"][index]["has_figures"] = has_figures(shard, names).into();
         }
         value["maintenance"] = serde_json::json!(maintenance);
+        value["problems"] = serde_json::json!(problems);
         return out.json_value(&value);
     }
     let now = value::now();
@@ -168,7 +181,7 @@ fn print(Status { view, names, maintenance }: &Status, out: Output) -> Result<()
         view.store,
         cell(&view.node)
     ))?;
-    if let Some(trouble) = &view.trouble {
+    for trouble in view.trouble.iter().chain(problems) {
         out.line(out.paint(31, &cell(trouble)))?;
     }
     out.line("")?;

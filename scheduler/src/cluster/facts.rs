@@ -41,6 +41,8 @@ pub const WORKERS: &str = "workers";
 /// The gossip key for the number of open connections on the native port, including those forwarded by other
 /// nodes.
 pub const CONNECTIONS: &str = "connections";
+/// The gossip key that is `true` while the node cannot read the database.
+pub(crate) const CUT_OFF: &str = "cut_off";
 
 /// Maximum number of gossip key-value pairs kept per member. A node publishes about half as many.
 pub(super) const FACTS_MAX: usize = 32;

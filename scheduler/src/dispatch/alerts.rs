@@ -2,8 +2,10 @@
 
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::timeout;
 use windlass_core::access::{Grant, Need};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
@@ -25,6 +27,8 @@ const UNROUTED_MS: u64 = 10 * MINUTE_MS;
 const LONG_DELIVERY_MS: u64 = 30 * MINUTE_MS;
 /// There is an alert if a job without a timeout has run this long.
 const LONG_RUN_MS: u64 = 12 * 60 * MINUTE_MS;
+/// A queue that does not respond in this time must not hold back the alerts, which may say why.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of alerts with the same code. Further queues and schedules are only counted.
 const NAMED_MAX: usize = 5;
 
@@ -162,9 +166,13 @@ impl DispatcherParts {
 
     async fn long_wait(&self, queue: &QueueView) -> Alert {
         let (name, minutes) = (&queue.name, queue.oldest_wait_ms / MINUTE_MS);
-        let why = self.why_oldest_waits(name).await.unwrap_or_else(|| "add workers".to_owned());
+        let blocked = self.blocked_group(name).await;
+        let why = match &blocked {
+            Some((group, dead)) => super::jobs::blocked_by_dead_job(group, *dead),
+            None => self.why_oldest_waits(name).await.unwrap_or_else(|| "add workers".to_owned()),
+        };
         let text = format!("the oldest job of queue {name} has waited for {minutes} minutes; {why}");
-        Alert { job: self.blocking_job(name).await, ..about(name, AlertCode::Wait, text) }
+        Alert { job: blocked.map(|(_, dead)| dead), ..about(name, AlertCode::Wait, text) }
     }
 
     fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
@@ -180,6 +188,7 @@ impl DispatcherParts {
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());
+            texts.extend(self.cut_off_nodes().take(NAMED_MAX));
             let scope = self.access.scope();
             texts.extend(scope.places.iter().flat_map(|places| places.problems(scope.record.shard)));
             texts.extend(self.registry.background().problems().into_iter().take(NAMED_MAX));
@@ -196,10 +205,10 @@ impl DispatcherParts {
         texts.into_iter().map(|text| Alert::new(AlertCode::Server, text)).chain(stopped).chain(held).collect()
     }
 
-    /// Returns the dead job that blocks the group of the queue's oldest job.
-    async fn blocking_job(&self, name: &QueueName) -> Option<JobId> {
-        let read = |queue: &Queue, _| queue.group(queue.oldest_ready()?.group()?)?.blocked_by;
-        self.registry.find(name)?.read(read).await.ok()?
+    /// Returns the group of the queue's oldest job and the dead job that blocks it.
+    async fn blocked_group(&self, name: &QueueName) -> Option<(String, JobId)> {
+        let group = self.registry.find(name)?.read(|queue, _| queue.oldest_blocked_group()).await.ok()??;
+        Some((group.group, group.blocked_by?))
     }
 
     async fn new_failures(&self, grant: &Grant) -> Vec<Alert> {
@@ -221,8 +230,8 @@ impl DispatcherParts {
     async fn long_runs(&self, grant: &Grant) -> Vec<Alert> {
         let (queues, now) = (self.visible_queues(grant), self.clock.now().wall);
         let read = move |queue: &Queue, _| long_run(&queue.longest_running(None, 1).pop()?, now);
-        let alerts = join_all(queues.iter().map(|queue| queue.read(read))).await;
-        alerts.into_iter().flatten().flatten().take(NAMED_MAX).collect()
+        let alerts = join_all(queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(read)))).await;
+        alerts.into_iter().flatten().flatten().flatten().take(NAMED_MAX).collect()
     }
 
     fn expiring_tokens(&self, grant: &Grant) -> Vec<Alert> {

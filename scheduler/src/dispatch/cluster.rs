@@ -55,6 +55,19 @@ impl DispatcherParts {
         }))
     }
 
+    /// Describes the other nodes that cannot reach the database although this one can.
+    pub(super) fn cut_off_nodes(&self) -> impl Iterator<Item = String> {
+        let members =
+            if self.writer.store().trouble().is_none() { self.cluster.members() } else { Vec::new() };
+        let is_cut_off = |node: &cluster::Member| {
+            node.id != self.node
+                && node.facts.get(cluster::facts::CUT_OFF).is_some_and(|value| value == "true")
+        };
+        members.into_iter().filter(is_cut_off).map(|node| {
+            format!("node {} cannot reach the database, so it cannot take over; check its log", node.id)
+        })
+    }
+
     /// Drains a node, so that another node takes over its shards.
     pub(super) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<Response, ApiError> {
         if let Some(trouble) = self.writer.store().trouble().filter(|_| !self.seats.is_alone()) {

@@ -58,6 +58,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const START_RETRY: Duration = Duration::from_millis(500);
 /// The age at which the catalog no longer proves that a cluster token is valid, in milliseconds.
 const CATALOG_AGE_MS_MAX: u64 = 3_000;
+/// A node that has not read the database for this long tells the others, in milliseconds.
+const CUT_OFF_MS: u64 = 10_000;
 /// Interval at which the age of the catalog is checked, and changes of ownership are read for display.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -273,8 +275,10 @@ impl SharedNode {
         let age = async {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
-                let expires = views.borrow().read_at.map(|at| at.plus_ms(CATALOG_AGE_MS_MAX));
-                table.catalog.set_outdated(expires.is_some_and(|at| table.clock.now().mono > at));
+                let age_ms =
+                    views.borrow().read_at.map_or(0, |at| table.clock.now().mono.0.saturating_sub(at.0));
+                table.catalog.set_outdated(age_ms > CATALOG_AGE_MS_MAX);
+                self.host.joined.cluster.set(facts::CUT_OFF, (age_ms > CUT_OFF_MS).to_string());
             }
         };
         let history = async {
