@@ -30,6 +30,7 @@ macro_rules! durably {
 
 mod availability;
 mod block_store;
+mod cancel;
 pub mod catalog;
 mod checkpoint;
 mod commit_task;

@@ -114,6 +114,32 @@ fn commits_complete_in_order_behind_a_connection_pooler() -> Result<()> {
     interrupt_commits(&server, &database(&server.url()), &database(&pooler.url("windlass")))
 }
 
+/// PgBouncer 1.18 crashes if the sender of a cancel request closes its socket first.
+#[test]
+fn abandoned_statements_are_cancelled_through_a_pooler_which_keeps_running() -> Result<()> {
+    let Some(server) = Postgres::start()? else { return Ok(()) };
+    let Some(pooler) = server.pooler()? else { return Ok(()) };
+    let url = pooler.url("windlass");
+    let wait_for = |count: &str| {
+        let begun = Instant::now();
+        while server.sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")? != count {
+            ensure!(begun.elapsed() < TIMEOUT, "the number of sleeping statements is not {count}");
+        }
+        Ok(())
+    };
+    for url in [url.replace("disable", "prefer"), url.clone(), url] {
+        let through = database(&url);
+        let mut session = DbConnection::new(through.clone());
+        let sleeping = through.spawn(async move { session.batch("SELECT pg_sleep(600)").await })?;
+        wait_for("1")?;
+        sleeping.abort();
+        wait_for("0")?;
+        let mut session = DbConnection::new(through.clone());
+        through.wait(async move { session.batch("SELECT pg_sleep(0.2)").await })?;
+    }
+    Ok(())
+}
+
 /// PgBouncer before 1.21 mixes up the bytes of its clients if they pipeline large statements. PostgreSQL then
 /// closes the connection, and the store continues with a new epoch.
 #[test]

@@ -17,6 +17,7 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use tokio_util::sync::CancellationToken;
 use windlass_core::limits;
 
+use super::cancel::CancelTarget;
 use super::database::Param;
 use super::error::{DbError, source_text};
 use super::{pooler, tls};
@@ -24,8 +25,7 @@ use crate::support::mutex::lock;
 
 const LOG_TARGET: &str = "windlass_scheduler::store::postgres::connection";
 
-/// How long a closing connection waits for a pending statement before it sends a cancel request. The cancel
-/// request has the same timeout.
+/// How long a closing connection waits for a pending statement before it sends a cancel request.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cancel requests sent when a connection is closed. This is one more than the maximum
 /// number of commits in flight.
@@ -80,7 +80,8 @@ impl Connection {
             source_text(&error) + &advice.map_or_else(String::new, |advice| format!("; {advice}"))
         })?;
         let (unreplicated, end) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
-        let driven = drive(wire, Arc::clone(&unreplicated), end.clone(), client.cancel_token(), tls.clone());
+        let target = CancelTarget { config: config.clone(), tls: tls.clone() };
+        let driven = drive(wire, Arc::clone(&unreplicated), end.clone(), client.cancel_token(), target);
         let task = tokio::spawn(driven).abort_handle();
         Ok(Connection {
             client,
@@ -169,8 +170,8 @@ async fn drive(
     mut wire: Wire,
     unreplicated: Arc<AtomicBool>,
     end: CancellationToken,
-    cancel: CancelToken,
-    tls: MakeRustlsConnect,
+    token: CancelToken,
+    target: CancelTarget,
 ) {
     if end.run_until_cancelled(read(&mut wire, &unreplicated)).await.is_some() {
         return;
@@ -179,8 +180,9 @@ async fn drive(
         if timeout(CLOSE_WAIT, read(&mut wire, &unreplicated)).await.is_ok() {
             return;
         }
-        // If the cancel request fails, the connection is simply closed.
-        let _ = timeout(CLOSE_WAIT, cancel.cancel_query(tls.clone())).await;
+        let Some(request) = pooler::cancel_request(&token).await else { return };
+        // A slow request goes on in its own task, so that it does not delay the end of this connection.
+        let _ = timeout(CLOSE_WAIT, tokio::spawn(target.clone().cancel(request))).await;
     }
 }
 

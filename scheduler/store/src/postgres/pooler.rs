@@ -10,8 +10,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_postgres::Client;
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
+use tokio_postgres::{CancelToken, Client};
+
+use super::cancel::CancelRequest;
 
 /// Returns whether the connection is known to keep one session for its lifetime.
 pub(super) async fn has_own_session(client: &Client) -> bool {
@@ -19,13 +21,17 @@ pub(super) async fn has_own_session(client: &Client) -> bool {
     announced_process(client).await.is_some_and(|announced| row.try_get(0).ok() == Some(announced))
 }
 
-/// Returns the announced process id. tokio-postgres reveals it only in a cancel request, so this writes one
-/// to memory. The request ends with the id and a key, of four bytes each.
 async fn announced_process(client: &Client) -> Option<i32> {
+    let request = cancel_request(&client.cancel_token()).await?;
+    Some(i32::from_be_bytes(*request[8..].first_chunk()?))
+}
+
+/// Returns the request that cancels a connection's statement. tokio-postgres reveals it only by sending it,
+/// so this sends it to memory.
+pub(super) async fn cancel_request(token: &CancelToken) -> Option<CancelRequest> {
     let mut written = Vec::new();
-    client.cancel_token().cancel_query_raw(Recorder(&mut written), Unencrypted).await.ok()?;
-    let id = written.last_chunk::<8>()?.first_chunk::<4>()?;
-    Some(i32::from_be_bytes(*id))
+    token.cancel_query_raw(Recorder(&mut written), Unencrypted).await.ok()?;
+    written.last_chunk().copied()
 }
 
 /// Stands in for the server that receives a cancel request.
