@@ -18,9 +18,11 @@ use super::{Client, Connection, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::error::Error;
 use crate::job::{HasResult, IntoJob, now};
 
-/// The longest time for which one request waits, in milliseconds. The server does not learn that a caller has
-/// dropped its wait, so the request keeps its place until it ends.
+/// The longest time for which the first request waits, in milliseconds. The server does not learn that a
+/// caller has dropped its wait, so the request keeps its place until it ends.
 const WAIT_PART_MS: u64 = 10_000;
+/// The time doubles up to this limit. A slow server could otherwise spend all its time on repeated waits.
+const WAIT_PART_MS_MAX: u64 = 160_000;
 /// How long a wait looks for an unknown job that an outbox may be about to relay.
 const OUTBOX_DELAY_MAX: Duration = Duration::from_secs(2);
 const OUTBOX_POLL: Duration = Duration::from_millis(50);
@@ -272,9 +274,9 @@ impl JobHandle<'_> {
     /// - [`Error::Server`] if the job does not exist. A job from an [outbox](crate::outbox) has 2 s to
     ///   arrive.
     pub async fn wait_end(&self, timeout: Duration) -> Result<JobView, Error> {
-        let began = Instant::now();
+        let (began, mut part_ms) = (Instant::now(), WAIT_PART_MS);
         loop {
-            let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, WAIT_PART_MS);
+            let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, part_ms);
             let limit = timeout.saturating_sub(began.elapsed()).saturating_add(WAIT_SLACK);
             let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms }, "wait");
             let answer = tokio::select! {
@@ -299,7 +301,9 @@ impl JobHandle<'_> {
                     tokio::time::sleep(Duration::from_millis(e.retry_after_ms.unwrap_or(BUSY_WAIT_MS))).await;
                 }
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
-                Ok(Err(_)) | Err(_) if began.elapsed() < timeout => {}
+                Ok(Err(_)) | Err(_) if began.elapsed() < timeout => {
+                    part_ms = WAIT_PART_MS_MAX.min(2 * part_ms)
+                }
                 Ok(Err(_)) | Err(_) => break,
             }
         }
