@@ -16,10 +16,11 @@ use crate::retry::Backoff;
 use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use crate::time::Timestamp;
 
-/// The headers that describe the firing of a schedule or a setting of the original's queue.
-const NOT_COPIED: [&str; 4] = [HEADER_SCHEDULE, HEADER_NOMINAL, HEADER_TRIGGER, DEAD_LETTER];
-/// The headers that hold the fields of an AMQP message or a Faktory job.
-const ENVELOPE: [&str; 4] = [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, "faktory"];
+/// The headers that say why the original was started, or describe a setting of its queue.
+const NOT_COPIED: [&str; 2] = [HEADER_TRIGGER, DEAD_LETTER];
+/// The headers that hold the fields of an AMQP message, a Faktory job or the firing of a schedule.
+const ENVELOPE: [&str; 6] =
+    [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, "faktory", HEADER_SCHEDULE, HEADER_NOMINAL];
 
 /// A request to run a job again with changes.
 #[derive(Debug, Clone, Copy)]
@@ -87,7 +88,7 @@ impl JobCopyRequest<'_> {
             return Err(BodyError::invalid("a copy gets its own id, so leave out id"));
         }
         let queue = queue.unwrap_or_else(|| original.queue.clone());
-        // New headers replace the old ones, but consumers of other protocols cannot read a job without these.
+        // New headers replace the old ones, but the handler or consumer cannot run the job without these.
         for header in original.headers.iter().filter(|(name, _)| ENVELOPE.contains(&name.as_str())) {
             let headers = &mut copy.options_mut().headers;
             if headers.iter().all(|(name, _)| *name != header.0) {

@@ -74,3 +74,16 @@ fn derived_group_follows_a_new_payload_and_an_explicit_group_stays() {
         );
     }
 }
+
+#[test]
+fn copy_of_a_firing_keeps_its_schedule_and_planned_time() {
+    let site = Site::open();
+    site.post("/api/v1/schedules", json!({"name": "report", "cron": "0 3 1 1 *", "kind": "k"}));
+    let fired =
+        site.post("/api/v1/schedules/report/trigger", json!({"nominal": "2026-01-01T03:00:00Z"})).json();
+    for changes in [json!({}), json!({"changes": {"headers": {"reason": "again"}}})] {
+        let (_, id) = copy(&site, fired["id"].as_str().unwrap(), changes);
+        let headers = site.job(&id)["headers"].to_string();
+        assert!(headers.contains("1767236400000") && headers.contains("report"), "{headers}");
+    }
+}
