@@ -77,9 +77,14 @@ const EDITABLE: [&[&str]; 11] = [
     &["max_attempts"],
 ];
 
+/// Returns a text as it is after a round trip through a browser, which changes line breaks and replaces NUL.
+fn plain(text: &str) -> String {
+    text.trim().replace("\r\n", "\n").replace('\r', "\n").replace('\0', "\u{fffd}")
+}
+
 /// A digest stands for the initial value, because a payload can be too large to send twice.
 fn digest(fields: &Fields, names: &[&str]) -> String {
-    let values = names.iter().map(|name| fields.get(name).trim().replace("\r\n", "\n"));
+    let values = names.iter().map(|name| plain(fields.get(name)));
     let hash = values.fold(Sha256::new(), |hash, value| hash.chain_update(Sha256::digest(value)));
     URL_SAFE_NO_PAD.encode(hash.finalize())
 }
@@ -120,8 +125,6 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 /// changed payload keeps its content type.
 fn read_payload(fields: &Fields, before: Option<&Payload>) -> Result<Payload, Problem> {
     let text = fields.given("payload").unwrap_or("null");
-    // Browsers send line breaks as CRLF.
-    let plain = |text: &str| text.trim().replace("\r\n", "\n");
     match before {
         Some(before) if plain(text) == plain(&String::from_utf8_lossy(&before.data)) => Ok(before.clone()),
         Some(before) if !before.is_json() => {
@@ -241,6 +244,14 @@ mod tests {
         sent.0[0].1 = "0 4 * * *".to_owned();
         let merged = with_present_values(&sent, &Fields::of([("every_s", "60"), ("payload", "2")]));
         assert_eq!(["cron", "every_s", "payload"].map(|name| merged.get(name)), ["0 4 * * *", "", "2"]);
+    }
+
+    #[test]
+    fn payload_that_only_the_browser_has_changed_keeps_its_bytes() {
+        let before =
+            Payload { content_type: "application/octet-stream".to_owned(), data: b"a\0b\rc\xff"[..].into() };
+        let sent = Fields::of([("payload", "a\u{fffd}b\r\nc\u{fffd}")]);
+        assert_eq!(read_payload(&sent, Some(&before)), Ok(before));
     }
 
     #[test]
