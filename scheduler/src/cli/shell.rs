@@ -5,6 +5,8 @@
 //! contains the last part of stderr and stdout. The environment contains `WINDLASS_JOB_ID`, `WINDLASS_QUEUE`,
 //! `WINDLASS_ATTEMPT`, `WINDLASS_TOKEN` and, for the job of a schedule, `WINDLASS_NOMINAL_MS`.
 
+mod start_error;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
@@ -25,6 +27,7 @@ use windlass_core::schedule::HEADER_NOMINAL;
 use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
+use self::start_error::not_started;
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
 use super::process_tree::{groups_below, is_running};
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
@@ -139,14 +142,10 @@ async fn run(
         log(&text);
     }
     let place = line.dir.as_ref().map(|dir| format!(" in {}", dir.display()));
-    let failure = |why| format!("could not start the command{}: {why}", place.unwrap_or_default());
     let waits_for_background = line.wait_for_background;
     match spawn(line, context) {
         Ok(spawned) => watch(spawned, (waits_for_background, context), stop, log).await,
-        Err(why) if why.kind() == std::io::ErrorKind::ArgumentListTooLong => {
-            Verdict::dead(format!("{}; put a long command into a script", failure(why)))
-        }
-        Err(why) => Verdict::retry(failure(why)),
+        Err(why) => not_started(&why, &place.unwrap_or_default()),
     }
 }
 
