@@ -32,6 +32,9 @@ fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keep
         |name| with(&server, &ops, &format!("audit --namespace {name}")).ok().out.contains("shop");
     assert_eq!(["default", "main"].map(names_shop), [true, false]);
     with(&server, &ops, "namespace delete shop --force").ok();
+    restore("shop --without-tokens").ok();
+    assert!(with(&server, &web, "queue list").fails(4).err.contains("token"));
+    with(&server, &ops, "namespace delete shop --force").ok();
     restore("shop").ok();
     server.kill_and_restart();
     assert!(with(&server, &web, "queue list").ok().out.contains("orders"));

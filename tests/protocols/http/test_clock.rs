@@ -188,3 +188,15 @@ fn test_routes_exist_and_are_documented_only_with_the_flag() {
         }
     }
 }
+
+#[test]
+fn job_without_a_timeout_raises_an_alert_after_twelve_hours() {
+    let site = site();
+    let id = site.enqueue(json!({"kind": "k"}));
+    assert_eq!(fetch_all(&site, "default").len(), 1);
+    let is_named = || site.get("/api/v1/alerts").to_string().contains(&id);
+    advance(&site, 12 * HOUR_MS - 1);
+    assert!(!is_named());
+    advance(&site, 1);
+    assert!(is_named());
+}
