@@ -39,10 +39,11 @@ async function saveStart(run: StepRun, operation: Operation, name: string, start
 async function runTurn(run: StepRun, operation: Operation, name: string, work: (state: unknown) => unknown, before: Progress): Promise<Progress> {
   const record = await savedStep(run, name, operation.turn);
   run.checkMayWork(operation);
-  const turn = new Turn(operation.turn, name, before.turn, record?.at);
+  const turn = new Turn(operation, name, before.turn, record?.at);
   const checkTransactions = watchStep(run, operation, turn);
   const given = run.decode(name, before.state);
   let next: unknown;
+  run.openTurns.add(turn);
   try {
     next = await run.within(operation, { turn }, async () => work(given));
     if (errorIn(next)) throw errorIn(next);
@@ -53,6 +54,7 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
     throw error;
   } finally {
     turn.hasEnded = true;
+    run.openTurns.delete(turn);
   }
   run.checkTurnIsComplete(operation, turn);
   // The turn may have returned early because of the stop.

@@ -2,6 +2,7 @@
 
 import { stepName } from "../../limits.js";
 import type { Keys } from "../../workflow/additions.js";
+import type { Operation } from "./place.js";
 import type { Known, Table } from "./values.js";
 
 /** The number of names that the server deletes in one commit. */
@@ -9,6 +10,7 @@ const TURN_NAMES_MAX = 1_000;
 
 /** One call of the function of `loop`. */
 export class Turn {
+  readonly loop: Operation;
   readonly outer: Turn | undefined;
   /** Differs from that of every other turn of the job, as in `@pages:3`. */
   readonly suffix: string;
@@ -23,10 +25,11 @@ export class Turn {
   readonly #beganAt: number;
 
   /** `beganAt` is the time of the loop's record. One that this run has saved has none, and is newer than all loaded entries. */
-  constructor(outer: Turn | undefined, loop: string, number: number, beganAt = Infinity) {
-    this.outer = outer;
+  constructor(loop: Operation, name: string, number: number, beganAt = Infinity) {
+    this.loop = loop;
+    this.outer = loop.turn;
     this.#beganAt = beganAt;
-    this.suffix = `${outer?.suffix ?? ""}@${loop}:${number}`;
+    this.suffix = `${this.outer?.suffix ?? ""}@${name}:${number}`;
   }
 
   /** Returns whether an entry is left from before this turn, as when other code has finished the turn that wrote it. */

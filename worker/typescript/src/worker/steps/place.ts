@@ -32,7 +32,16 @@ export interface Operation extends Place {
   isSetAside?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
+  /** Whether the handler has had a step or wait beside this loop, which shows that it has another branch. */
+  hasNeighbour?: boolean;
 }
 
 /** A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory. */
 export const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
+
+/** Returns whether an operation was called by the function of `outer`, at any depth. */
+export function isWithin({ inside, turn }: Place, outer: Operation): boolean {
+  for (let step = inside; step; step = step.inside) if (step === outer) return true;
+  for (let own = turn; own; own = own.outer) if (own.loop === outer) return true;
+  return false;
+}

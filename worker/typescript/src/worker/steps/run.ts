@@ -6,7 +6,7 @@ import { parseValue } from "../../json.js";
 import { Dead } from "../../outcomes.js";
 import type { Producer } from "../../producer.js";
 import type { Keys } from "../../workflow/additions.js";
-import { subjectOf } from "../call-context.js";
+import { currentCall, subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
 import { LeaseLost } from "../stop-reasons.js";
@@ -14,7 +14,7 @@ import { mayBeInTransaction } from "../transactions.js";
 import { never } from "../unwinding.js";
 import { watch } from "../watched-promise.js";
 import { Names, type Turn } from "./names.js";
-import { currentPlace, type Operation, type Place } from "./place.js";
+import { currentPlace, isWithin, type Operation, type Place } from "./place.js";
 import { UnreadSignals } from "./stored-series.js";
 import { StepValues, type Table } from "./values.js";
 
@@ -27,6 +27,9 @@ const WORKER_IS_STOPPING = Symbol("the worker is stopping");
 
 /** These methods are also unfinished while they have no work in `#running`. */
 const LONG_METHODS = ["tryStep", "loop", "onCancel"];
+/** These methods do the same inside and outside of a turn. */
+const TURNLESS_METHODS = ["save", "saved"];
+const BIND_ADVICE = "if a limiter or queue calls it, wrap that callback in AsyncResource.bind() of node:async_hooks";
 
 /** How long one run holds back `StepFailed` for other steps. One of them may wait for that error. */
 const SIBLINGS_WAIT_MS = 60_000;
@@ -46,6 +49,8 @@ export class StepRun {
   readonly names = new Names();
   /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
   readonly batchKeys = new Map<string, Keys>();
+  /** The turns whose functions are running, in the order of their start. */
+  readonly openTurns = new Set<Turn>();
   /** The steps whose last call has thrown an error into the handler. */
   readonly failedSteps = new Set<string>();
   /** The first step that has begun after such an error. */
@@ -58,6 +63,8 @@ export class StepRun {
   onCancelState: string | undefined;
   hasCalledOnCancel = false;
   readonly #owner = Symbol();
+  /** The loops among the pending operations. */
+  readonly #loops = new Set<Operation>();
   readonly #unawaited = new Set<Operation>();
   /** The operations that have not settled. The promises never reject. */
   readonly #pending = new Map<Operation, Promise<unknown>>();
@@ -93,6 +100,7 @@ export class StepRun {
   /** Runs a call of the handler. The promise is abandoned if the run ends first. */
   begin<Value>(method: string, name: string | undefined, run: (operation: Operation) => Promise<Value>): Promise<Value> {
     const operation: Operation = { method, label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`, ...this.#place() };
+    const misplacement = TURNLESS_METHODS.includes(method) ? undefined : this.#findTurn(operation);
     if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
       this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
     }
@@ -100,8 +108,14 @@ export class StepRun {
     this.calls++;
     if (this.failedSteps.size > 0 && !operation.inside && (method === "step" || method === "tryStep") && !this.failedSteps.has(name ?? "")) this.#stepAfterError ??= operation;
     this.#unawaited.add(operation);
-    const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
-    const settle = (): unknown => this.#pending.delete(operation) && (this.#settledAt = performance.now());
+    if (method === "loop") this.#loops.add(operation);
+    const refusal = misplacement && (async (): Promise<never> => this.refuse(misplacement));
+    const work = (refusal || run)(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
+    const settle = (): void => {
+      this.#pending.delete(operation);
+      this.#loops.delete(operation);
+      this.#settledAt = performance.now();
+    };
     this.#pending.set(operation, work.then(settle, settle));
     const outcome = work.then(
       (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
@@ -367,10 +381,41 @@ export class StepRun {
 
   #place(): Place {
     const place = currentPlace.getStore();
-    if (place?.owner !== this.#owner) return { inside: undefined, turn: undefined, isCompensation: false };
+    if (place?.owner !== this.#owner) return { inside: undefined, turn: undefined, isCompensation: this.#isCompensating && this.#isContextLost };
     let { turn } = place;
     while (turn?.hasEnded) turn = turn.outer;
     return { inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined, turn, isCompensation: place.isCompensation };
+  }
+
+  /**
+   * Whether the async context cannot be that of the caller. A limiter such as p-queue runs a callback in the context of an earlier
+   * one, which may be that of another job, or of a turn or step that has ended.
+   */
+  get #isContextLost(): boolean {
+    const place = currentPlace.getStore();
+    if (place?.owner !== this.#owner) return currentCall.getStore() !== this.job.context;
+    return !!place.turn?.hasEnded || (!!place.inside && !this.#running.has(place.inside));
+  }
+
+  /** Gives the running turn to a call whose context is lost. Returns the misuse if another branch may have made that call. */
+  #findTurn(operation: Operation): string | undefined {
+    const outside = [...this.openTurns].filter(({ loop }) => !isWithin(operation, loop));
+    const innermost = outside.at(-1);
+    if (innermost) {
+      const hasBranches = outside.some(({ loop }) => loop.hasNeighbour);
+      const { label } = innermost.loop;
+      if (this.#isContextLost) {
+        if (hasBranches) return `${operation.label} has lost its async context, and may or may not belong to ${label}; ${BIND_ADVICE}`;
+        operation.turn = innermost;
+      } else if (!hasBranches) {
+        // The first call of another branch looks the same as a callback that a limiter runs in the handler's own context.
+        this.warnOnce("outside of a turn", `${operation.label} is not part of the running turn of ${label}, so it runs only once; ${BIND_ADVICE}`);
+      }
+    }
+    for (const loop of this.#loops) loop.hasNeighbour ||= !isWithin(operation, loop);
+    const isNeighbour = (other: Operation): boolean => other.method !== "onCancel" && !TURNLESS_METHODS.includes(other.method) && !isWithin(operation, other);
+    if (operation.method === "loop") operation.hasNeighbour = [...this.#pending.keys()].some(isNeighbour);
+    return undefined;
   }
 
   /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */
