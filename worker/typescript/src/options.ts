@@ -40,7 +40,11 @@ export interface JobDefaults<Payload = unknown> {
    * `windlass-unique` is left out if the job has the option `unique`, or if a handler passes on that of its job to another kind.
    */
   headers?: Readonly<Record<string, string>> | undefined;
-  /** Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. */
+  /**
+   * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. An object for one job
+   * keeps the members of its type's object that it does not set; `key` and `by` replace each other, and so do `until`, `for` and
+   * `rerun` where they do not fit together. `true` and `false` replace the whole object.
+   */
   unique?: Unique<Payload> | boolean | undefined;
 }
 
@@ -118,6 +122,7 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   for (const [key, value] of Object.entries(options)) {
     if (value !== undefined) (merged as Record<string, unknown>)[key] = value;
   }
+  if (tagOf(defaults.unique) === "Object" && tagOf(options.unique) === "Object") merged.unique = mergeUnique(defaults.unique as Unique, options.unique as Unique);
   if (typeof merged.unique === "object") merged.unique = copyOf(merged.unique) as Unique;
   for (const key of ["runAt", "expiresAt"] as const) {
     const date = merged[key];
@@ -126,6 +131,17 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   if (merged.needs) merged.needs = texts("needs", merged.needs);
   const tags = [...new Set([...texts("tags", defaults.tags ?? []), ...texts("tags", options.tags ?? [])])];
   return Object.assign(merged, { tags, headers: { ...plainHeaders(defaults.headers), ...plainHeaders(options.headers) } });
+}
+
+/** Leaves out the defaults that contradict an option of the job. */
+function mergeUnique(defaults: Unique, own: Unique): Unique {
+  const kept = { ...defaults };
+  const drop = (...names: (keyof Unique)[]): void => names.forEach((name) => delete kept[name]);
+  if ("key" in own || own.by !== undefined) drop("key", "by");
+  if (own.rerun || (own.until !== undefined && own.until !== (defaults.until ?? (defaults.rerun ? "start" : "end")))) drop("until", "for", "rerun");
+  if (own.for !== undefined) drop("rerun");
+  // An undefined key stays, so that it is refused.
+  return { ...kept, ...Object.fromEntries(Object.entries(own).filter(([name, value]) => value !== undefined || name === "key")) };
 }
 
 function plainHeaders(headers: JobDefaults["headers"] = {}): Readonly<Record<string, string>> {
