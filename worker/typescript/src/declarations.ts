@@ -1,6 +1,6 @@
 // Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
 
-import { checkKeys, trimmedName, wholeNumber } from "./check.js";
+import { checkKeys, text, trimmedName, wholeNumber } from "./check.js";
 import { type Duration, milliseconds, parseRate } from "./duration.js";
 import { Draft } from "./job-type.js";
 import { withMember, withPayload } from "./json.js";
@@ -185,7 +185,7 @@ export function limitRequest(queue: string, options: LimitOptions, method: strin
     body: JSON.stringify(body),
   });
   if (group !== undefined) {
-    return request(`the group ${group} in `, "groups", { groups: group, ...limits, weight: optionalCount("weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
+    return request(`the group ${group} in `, "groups", { groups: text("group", group), ...limits, weight: optionalCount("weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
   }
   return kind === undefined ? request("", "limits", limits) : request(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
 }

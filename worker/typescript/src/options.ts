@@ -74,7 +74,7 @@ export interface MessageOptions extends Omit<JobOptions, "queue"> {
 
 /** Defines a job's unique key, and what happens if another job has it. Without `key` and `by`, the key is the whole payload. */
 export interface Unique<Payload = unknown> {
-  /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. */
+  /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. Without `by`, `key: undefined` and `key: null` are a `TypeError`. */
   key?: string;
   /** The paths in the payload whose values form the unique key, such as `"customer.id"`. A payload with none of them is a `TypeError`. */
   by?: readonly Path<Payload>[];
@@ -211,8 +211,9 @@ function unique(name: string, value: Unique | boolean): Record<string, unknown> 
   }
   const { key, per, until, for: time, onConflict } = value;
   const by = value.by === undefined ? [] : texts("unique.by", value.by);
-  if (key !== undefined && key !== null) {
-    sizedText("unique.key", key, 1, UNIQUE_KEY_BYTES_MAX);
+  // A key that is missing by mistake would make the payload the unique key, which unrelated jobs may share.
+  if ((key ?? undefined) !== undefined || ("key" in value && by.length === 0)) {
+    sizedText("unique.key", key as string, 1, UNIQUE_KEY_BYTES_MAX);
     if (by.length > 0) throw new TypeError("give unique.key or unique.by, not both");
   }
   if (until === "time" && time === undefined) throw new TypeError('unique.until is "time", which needs unique.for');

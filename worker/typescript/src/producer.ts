@@ -68,6 +68,9 @@ export interface PublishedMany {
  */
 export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
 
+/** The texts that a template literal makes of a value that is missing or has no text. */
+const MISSING_VALUE = /(?<![A-Za-z\d])(?:undefined|null|NaN|Invalid Date|\[object \w+\])(?![A-Za-z\d])/;
+
 interface Prepared extends EncodedJob {
   type: HandleType;
   /** Only a row of the outbox has a `Spread`, because the server decides which namespace it reaches. */
@@ -308,6 +311,17 @@ export class Producer {
     }
   }
 
+  /** The application has already turned the value into text, and may mean that text, so it cannot be refused. */
+  #warnOfMissingValues({ kind, idempotencyKey, unique, group }: OutgoingJob): void {
+    const check = (name: string, given: string | undefined): void => {
+      const missing = typeof given === "string" ? MISSING_VALUE.exec(given)?.[0] : undefined;
+      if (missing) this.#warnOnce(`${kind}: ${name} contains "${missing}"; if a value is missing there, unrelated jobs share this text`);
+    };
+    check("idempotencyKey", idempotencyKey);
+    check("unique.key", typeof unique === "object" ? unique.key : undefined);
+    check("group", group);
+  }
+
   #warnOnce(message: string): void {
     if (!this.#warnings.has(message)) this.log("warn", message);
     this.#warnings.add(message);
@@ -332,6 +346,7 @@ export class Producer {
   #encode(draft: Draft, outgoing: OutgoingJob, query: Query | undefined): Eager<Prepared> {
     if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
     const fields = { kind: draft.kind, ...encodeOptions(outgoing) };
+    this.#warnOfMissingValues(outgoing);
     if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
     if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
     // The server remembers random ids for long enough to recognise a row that it reads a second time.

@@ -32,3 +32,31 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     assert.equal((await sync.findByKey("a"))?.id, id);
   });
 }
+
+it("a missing value is refused as an idempotency key, unique key or group", async (t) => {
+  t.after(fake().restore);
+  const jobs = new Windlass();
+  const [plain, byShop] = [jobs.define("plain"), jobs.define("byShop", { unique: { by: ["shop"] } })];
+  const flow = jobs.workflow();
+  const batch = flow.batch("rows");
+  const started = await flow.start();
+  for (const value of [NaN, null, new Date(NaN), undefined]) {
+    for (const type of [plain, byShop]) await assert.rejects(type.enqueue({ shop: 7 }, { unique: { key: value } }), /unique\.key must be a string/);
+    await assert.rejects(plain.findByKey(value), TypeError);
+    if (value !== null) await assert.rejects(byShop.enqueue({ shop: value }), TypeError);
+    // An undefined option is an absent one.
+    if (value === undefined) continue;
+    for (const option of ["idempotencyKey", "group"]) await assert.rejects(plain.enqueue(1, { [option]: value }), new RegExp(`${option} must be a string`));
+    await assert.rejects(started.add(batch, [plain.job()], { idempotencyKey: value }), /idempotencyKey must be a string/);
+    await assert.rejects(jobs.putLimit("default", { group: value, atOnce: 1 }), /group must be a string/);
+  }
+});
+
+it("a missing value inside such a text causes one warning", async (t) => {
+  t.after(fake().restore);
+  const logged = [];
+  const send = new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} } }).define("send");
+  for (const n of [1, 2]) await send.enqueue(n, { idempotencyKey: `order-${undefined}-${n}`, unique: { key: `${new Date(NaN)}` }, group: `shop_${NaN}` });
+  await send.enqueue(3, { idempotencyKey: "annulled", group: "aNaNas" });
+  assert.deepEqual(logged.map((line) => /: (\S+) contains "(.*)"/.exec(line).slice(1)), [["idempotencyKey", "undefined"], ["unique.key", "Invalid Date"], ["group", "NaN"]]);
+});
