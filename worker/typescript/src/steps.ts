@@ -171,6 +171,11 @@ export interface StepMethods {
    * change the values that the jobs get.
    */
   runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options?: { on?: "success" | undefined }): Promise<Results<Jobs, never>>;
+  /**
+   * With `results: false`, it only waits for the jobs. Their results are neither collected nor checked, so one that is too large,
+   * is not JSON or does not fit its schema does not fail this job.
+   */
+  runAll(name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end" | undefined; results: false }): Promise<void>;
   /** With `on: "end"`, a job that has not succeeded gives `null`, and does not keep this job waiting. */
   runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options: { on: "success" | "end" }): Promise<Results<Jobs, null>>;
   /**

@@ -209,6 +209,23 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       assert.deepEqual(await handle.result(WAIT), [5, null, [], range(1_001)]);
     });
 
+    it("only wait for the children with results: false, also if their batch began without it", async (t) => {
+      const { runAll } = await start(t);
+      const child = jobs.define("child", { result: z.number() });
+      const VALUES = { misfit: () => "text", map: () => new Map(), large: () => "x".repeat(1_000_000) };
+      const children = child.handle((name) => VALUES[name]());
+      const parent = (results) => main.handle((name, job) => job.runAll("all", range(name === "large" ? 5 : 1).map(() => child.job(name)), { results }).then((value) => value ?? "done"));
+      for (const name of Object.keys(VALUES)) {
+        const old = await main.enqueue(name, { maxAttempts: 1 });
+        await runAll([children, parent(undefined)], /no results|expected number/);
+        await assert.rejects(old.result(WAIT), name === "misfit" ? /expected number/ : /pass \{ results: false \}/);
+        await old.retry();
+        const fresh = await main.enqueue(name);
+        await runAll([children, parent(false)]);
+        assert.deepEqual([await old.result(WAIT), await fresh.result(WAIT)], ["done", "done"]);
+      }
+    });
+
     it("keep a parent waiting for a dead child, and throw if its batch is cancelled", async (t) => {
       const { runAll } = await start(t);
       let batch;

@@ -46,6 +46,7 @@ cleanUp.handle(async (_, job) => {
   typeOf(await job.waitFor("e", { timeout: "1d", schema: z.string() })).is<string | undefined>();
   typeOf(await job.runAll("f", [count.job("a"), show.job(1)])).is<[number, string]>();
   typeOf(await job.runAll("g", ["a"].map((text) => count.job(text)), { on: "end" })).is<(number | null)[]>();
+  typeOf(await job.runAll("h", [count.job("a")], { on: "end", results: false })).is<void>();
   typeOf(await job.tryStep("i", async () => new Date(), { attempts: 3, backoff: "1s" })).is<string>();
   typeOf((await job.waitForFirst("j", ["yes", "no"])).name).is<"yes" | "no">();
   typeOf((await job.waitForFirst("k", ["yes"], { timeout: 1, schema: z.number() }))?.value).is<number | undefined>();

@@ -1,7 +1,7 @@
 // Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own batch.
 
 import { createHash } from "node:crypto";
-import { checkKeys } from "../../check.js";
+import { checkKeys, flag } from "../../check.js";
 import { hasCode, WindlassError } from "../../errors.js";
 import { type Draft, draftOf, type JobRequest } from "../../job-type.js";
 import { byteLength } from "../../json.js";
@@ -19,36 +19,44 @@ const NODE = "jobs";
 const OTHER_CHILDREN =
   "has other jobs than in an earlier run, or has them in another order; compute their data in a step, " +
   "or if a deployment has changed the values that they get, keep the old values for the jobs that have already started them";
+/** The server's words for a batch that has ended as it should, but whose results do not fit into a signal. */
+const UNUSABLE_RESULTS = /^the result of \S+ cannot be passed on|^the results of the earlier jobs exceed/;
 
 /** The server has a batch for this wait, with other jobs. */
 class OtherChildren extends Error {}
 
-export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end" } = {}): Promise<unknown[]> {
+export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end"; results?: boolean } = {}): Promise<unknown[] | undefined> {
   return run.beginWait("runAll", name, async (operation) => {
     const step = run.checked(() => waitNameOf(stepName(name), operation));
     run.claim(operation, "waits", step);
     const drafts = run.checked(() => {
-      checkKeys("runAll()", options, ["on"]);
+      checkKeys("runAll()", options, ["on", "results"]);
+      flag("the option results of runAll()", options.results ?? true);
       if (![undefined, "success", "end"].includes(options.on)) throw new TypeError('the option on of runAll() must be "success" or "end"');
       if (!Array.isArray(jobs)) throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
       return jobs.map(draftOf);
     });
-    const { on = "success" } = options;
+    const [on, results] = [options.on ?? "success", options.results ?? true];
     const digest = digestOf(drafts);
     const failAsChanged = (cause?: unknown): Promise<never> => run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
-    const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts);
+    const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
     const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
-    const { result, digest: earlier, error = "the signal with this name was not sent by the batch" } = Object(signal);
-    if (!Array.isArray(result)) {
-      const advice = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
+    const { result, digest: earlier, error = "the signal with this name was not sent by a batch that keeps its results" } = Object(signal);
+    const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
+    // A deployment has added the option for a batch that keeps its results.
+    if (hasSucceeded && !results) return undefined;
+    const count = Array.isArray(result) ? result.length : results ? undefined : result?.total;
+    if (count === undefined) {
+      const reset = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
+      const advice = hasSucceeded ? `if the handler needs no results, pass { results: false }; ${reset}` : reset;
       throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
     }
-    if (result.length !== drafts.length) {
-      run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${result.length}; compute their data in a step`);
+    if (count !== drafts.length) {
+      run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`);
     }
     // The batches of older versions have no digest.
     if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
-    return checkedResults(result, drafts, on === "end");
+    return results ? checkedResults(result, drafts, on === "end") : undefined;
   });
 }
 
@@ -71,9 +79,9 @@ function waitNameOf(name: string, { turn }: Operation): string {
 }
 
 /** Every request can be repeated, so a run continues where a crash has ended the one before. */
-async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[]): Promise<void> {
+async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[], results: boolean): Promise<void> {
   for (const draft of drafts) await checkedJob(draft);
-  const nodes = [{ name: NODE, batch: { results: true } }];
+  const nodes = [{ name: NODE, batch: { results } }];
   let isOldServer = false;
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
     if (hasCode(error, "conflict")) throw new OtherChildren(error.message, { cause: error });
