@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { PartlyEnqueued, StoreFull, Windlass } from "windlass-queue";
+import { Dead, PartlyEnqueued, StoreFull, Unreachable, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { WAIT } from "./support/rules.js";
 import { gate, problem, proxy, server, startWorker, until } from "./support/server.js";
@@ -44,6 +44,25 @@ describe("a handler without room", { concurrency: 3 }, () => {
       assert.match(await until(() => site.logged.find((line) => line.includes(handles[n].id))), delay);
     }
     await site.state(handles[2], "scheduled");
+  });
+
+  it("uses no attempt if the refusal is the cause of its error, unless that error decides otherwise", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main", { maxAttempts: 2, backoff: "fixed:1h" });
+    const wrapped = (cause) => new Error("cannot send", { cause });
+    const cycle = wrapped();
+    cycle.cause = cycle;
+    const cases = [
+      ["scheduled", () => raise(wrapped(wrapped(full())))],
+      ["scheduled", (job) => job.tryStep("mail", () => raise(wrapped(full())))],
+      ["dead", () => raise(new Dead("gave up", { cause: full() }))],
+      ["retrying", () => raise(wrapped(new Unreachable("in doubt", full())))],
+      ["retrying", () => raise(cycle)],
+    ];
+    const handles = await jobs.enqueueMany(cases.map((_, n) => main.job(n)));
+    startWorker(t, jobs, [main.handle((n, job) => cases[n][1](job))]);
+    for (const [n, [state]] of cases.entries()) await site.state(handles[n], state);
   });
 
   it("uses its attempts if each run would enqueue the same jobs again", async (t) => {

@@ -1,7 +1,8 @@
 // Lets a job wait if its handler has met a quota or a length limit, so that accepted work does not die of either.
 
-import { PartlyEnqueued, QueueFull, StoreFull } from "../errors.js";
-import { Snooze } from "../outcomes.js";
+import { PartlyEnqueued, QueueFull, StoreFull, WindlassError } from "../errors.js";
+import { Dead, Retry, Snooze } from "../outcomes.js";
+import { causesOf } from "./causes.js";
 import type { RunningJob } from "./running-job.js";
 
 const DELAY_MS_MIN = 5_000;
@@ -21,6 +22,12 @@ export class NoRoom extends Snooze {
  * a job with one attempt, and a run that would enqueue the same jobs again.
  */
 export function waitsForRoom(job: RunningJob, error: unknown): boolean {
-  const refusal = error instanceof PartlyEnqueued ? error.cause : error;
-  return (refusal instanceof StoreFull || refusal instanceof QueueFull) && job.maxAttempts > 1 && !job.hasEnqueued && !job.stopReason;
+  return job.maxAttempts > 1 && !job.hasEnqueued && !job.stopReason && isCausedByRefusal(error);
+}
+
+function isCausedByRefusal(thrown: unknown): boolean {
+  // An outcome that the handler has chosen stands, and another error of the client means that the request may have been stored.
+  const decides = (error: unknown): boolean => [WindlassError, Dead, Retry, Snooze].some((known) => error instanceof known) && !(error instanceof PartlyEnqueued);
+  const deciding = causesOf(thrown).find(decides);
+  return deciding instanceof StoreFull || deciding instanceof QueueFull;
 }
