@@ -144,3 +144,16 @@ describe("a client behind a proxy", () => {
     assert.deepEqual(responses, []);
   });
 });
+
+it("a worker whose heartbeats are refused does not run a job with one attempt again", async (t) => {
+  const site = await server(t);
+  const front = await proxy(t, site, ({ path }, forward) => (path === "/heartbeat" ? { status: 403, body: "Forbidden" } : forward()));
+  const main = site.client().define("main", { maxAttempts: 1 });
+  const [handle, mayEnd] = [await main.enqueue("slow"), gate()];
+  const runs = [];
+  startWorker(t, site.client({ url: front.url }), [main.handle((name) => (runs.push(name), mayEnd))], { lease: "2s" });
+  await until(async () => runs.length > 1 || (await site.job(handle)).state === "dead");
+  mayEnd.open();
+  await (await main.enqueue("next")).result(WAIT);
+  assert.deepEqual(runs, ["slow", "next"]);
+});

@@ -23,6 +23,9 @@ const REQUEST_TIMEOUT_MS = 30_000;
 const LEAVE_TIMEOUT_MS = 2_000;
 /** A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked. */
 const START_WITHIN_MS = 3_000;
+/** The part of a lease, and the longest time, for which a job may be in no heartbeat before a fetch. The server allows 1/4 and 13 s. */
+const UNLISTED_PART_MAX = 1 / 5;
+const UNLISTED_MS_MAX = 10_000;
 
 interface Held {
   id: string;
@@ -82,6 +85,7 @@ export class Session implements Calls {
     await this.#reporter.room();
     const { id: worker, token } = this.#identities.get(request.worker) ?? { id: request.worker, token: this.#token };
     this.#identities.set(request.worker, { id: worker, token });
+    if (!(await this.#confirmArrivals(worker))) return undefined;
     const body = JSON.stringify({ ...request, worker, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
     if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number") this.#leaseMs = request.lease_ms;
@@ -98,12 +102,7 @@ export class Session implements Calls {
       // Before the first fetch, the cause is more likely a wrong URL.
       const isDeleted = this.#workers.size > 0 && this.#noteIfDeleted(error);
       if (!isDeleted && !shouldRetry(error) && !(hasBeenServed && isFromProxy(error))) throw error;
-      // A single failure may be only an idle connection that was closed, or one node of several.
-      if (++this.#fetchFailures > this.#connection.endpoint.urls.length && !this.#isServerAway) {
-        this.#isServerAway = true;
-        this.#log("warn", `cannot fetch jobs (${messageOf(error)}); retrying`);
-      }
-      await sleep(pauseMs(this.#fetchFailures));
+      await this.#pauseAfter(messageOf(error));
       return undefined;
     }
     if (this.#isServerAway) this.#log("info", "the server responds again");
@@ -119,6 +118,32 @@ export class Session implements Calls {
       this.#leases.set(lease, { id, lease, worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, hasOneAttempt: max_attempts === 1, isReported: false });
     }
     return { text, cells };
+  }
+
+  /**
+   * Lists the jobs whose first heartbeat is overdue, and returns whether the worker may fetch. If a worker fetches but has never
+   * listed a job, the server concludes that the job has not arrived, and delivers it again without counting an attempt.
+   */
+  async #confirmArrivals(worker: string): Promise<boolean> {
+    const limit = performance.now() - Math.min(this.#leaseMs * UNLISTED_PART_MAX, UNLISTED_MS_MAX);
+    const unlisted = [...this.#leases.values()].filter((held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit);
+    for (let at = 0; at < unlisted.length; at += HEARTBEAT_LEASES_MAX) {
+      const error = await this.#renew(unlisted.slice(at, at + HEARTBEAT_LEASES_MAX));
+      // The fetch reports a refused token or a deleted namespace.
+      if (!error || ["unauthenticated", "denied", "unknown_namespace"].some((code) => hasCode(error, code))) continue;
+      await this.#pauseAfter(`a heartbeat has failed: ${messageOf(error)}`);
+      return false;
+    }
+    return true;
+  }
+
+  async #pauseAfter(failure: string): Promise<void> {
+    // A single failure may be only an idle connection that was closed, or one node of several.
+    if (++this.#fetchFailures > this.#connection.endpoint.urls.length && !this.#isServerAway) {
+      this.#isServerAway = true;
+      this.#log("warn", `cannot fetch jobs (${failure}); retrying`);
+    }
+    await sleep(pauseMs(this.#fetchFailures));
   }
 
   #noteIfDeleted(error: unknown): boolean {
@@ -293,7 +318,8 @@ export class Session implements Calls {
     this.#hasWarnedOfSilence = unconfirmed.length > 0;
   }
 
-  async #renew(leases: Held[]): Promise<void> {
+  /** Returns the error if the heartbeat has failed. */
+  async #renew(leases: Held[]): Promise<unknown> {
     const body = JSON.stringify({ leases: leases.map(({ id, lease }) => ({ id, lease })) });
     const sentAt = performance.now();
     try {
@@ -304,10 +330,12 @@ export class Session implements Calls {
         held.confirmedAt = Math.max(held.confirmedAt, sentAt);
       }
       response.body.leases.forEach(({ state }, index) => this.#update(leases[index], state));
+      return undefined;
     } catch (error) {
       this.#noteIfDeleted(error);
       // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may succeed.
       if (hasCode(error, "unauthenticated")) leases.forEach((held) => this.#update(held, "lost"));
+      return error;
     }
   }
 
