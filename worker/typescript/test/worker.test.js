@@ -85,15 +85,17 @@ describe("worker", { concurrency: 4 }, () => {
     const site = await server(t);
     const jobs = site.client();
     const hang = jobs.define("hang", { timeout: "1s", maxAttempts: 1 });
-    const handles = await jobs.enqueueMany(range(12).map((n) => hang.job(n)));
+    const handles = await jobs.enqueueMany(range(13).map((n) => hang.job(n)));
     const gates = [];
     const count = (pattern) => site.logged.filter((line) => pattern.test(line)).length;
     startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 1, stopTimeout: 0, stuckTimeout: 100 });
     for (const n of range(10)) await until(() => count(/\(hang\) is still running .* its slot is free/) > n);
     await until(() => count(/keeps its slot/) === 1);
-    assert.deepEqual([count(/\(hang\) has timed out/), gates.length, (await site.job(handles[11])).state], [11, 11, "ready"]);
+    assert.deepEqual([count(/\(hang\) has timed out/), gates.length], [11, 11]);
     gates[0].open("too late");
     await until(() => gates.length === 12);
+    // No further handler ends, so only the time limit can free the slot.
+    await until(() => gates.length === 13);
     const { state, attempts } = await site.job(handles[0]);
     assert.deepEqual([state, attempts.at(-1).error], ["dead", "the job ran longer than its timeout of 1000 ms; the handler was still running 100 ms later, and the worker abandoned it"]);
   });

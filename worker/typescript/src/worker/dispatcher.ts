@@ -16,7 +16,7 @@ import { conclude } from "./report.js";
 import { type JobLink, linkTo, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
-import { Cancelled, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Cancelled, Interrupted, isUncaught, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { UNWIND_MS } from "./unwinding.js";
 
@@ -93,16 +93,24 @@ export class Dispatcher implements CallOwner {
     slots.wake();
   }
 
+  /** Resolves when the handler has ended, or no longer counts as running. */
   async #callHere(slots: Slots, handler: Handler, fetched: RunningJob[]): Promise<void> {
     const jobs = this.#start(handler, fetched, false);
     let isAbandoned = false;
-    const cancel = this.#whenStuck(jobs, this.#settings.stuckTimeoutMs, () => {
-      const subprocesses = jobs.find(({ hasReturned }) => hasReturned)?.context?.subprocesses;
-      if (subprocesses) subprocesses.stopHolding();
-      else isAbandoned = this.#abandon(slots, jobs);
+    let cancel!: () => void;
+    let timer: NodeJS.Timeout | undefined;
+    await new Promise<void>((resolve, reject) => {
+      cancel = this.#whenStuck(jobs, this.#settings.stuckTimeoutMs, () => {
+        const subprocesses = jobs.find(({ hasReturned }) => hasReturned)?.context?.subprocesses;
+        if (subprocesses) return subprocesses.stopHolding();
+        const countedMs = this.#abandon(slots, jobs);
+        isAbandoned = countedMs !== undefined;
+        if (countedMs !== undefined && countedMs < Infinity) timer = setTimeout(resolve, Math.min(countedMs, TIMER_MS_MAX)).unref();
+      });
+      attempt(handler, jobs, (job, outcome) => this.end(job, outcome), this).then(resolve, reject);
     });
-    await attempt(handler, jobs, (job, outcome) => this.end(job, outcome), this);
     cancel();
+    clearTimeout(timer);
     if (isAbandoned) slots.abandoned--;
   }
 
@@ -177,18 +185,28 @@ export class Dispatcher implements CallOwner {
     return () => clearTimeout(timer);
   }
 
-  /** Ends the jobs of a call that ignores their signals. Returns false if a stopping worker has already ended them. */
-  #abandon(slots: Slots, jobs: RunningJob[]): boolean {
+  /**
+   * Ends the jobs of a call that ignores their signals. Returns for how many milliseconds the call still counts as running, or
+   * undefined if a stopping worker has already ended the jobs.
+   */
+  #abandon(slots: Slots, jobs: RunningJob[]): number | undefined {
     const open = jobs.filter(({ hasEnded }) => !hasEnded);
-    if (open.length === 0) return false;
+    if (open.length === 0) return undefined;
     const { stuckTimeoutMs } = this.#settings;
     open[0].context?.subprocesses?.endNow(open);
     for (const job of open) this.#leave(job, `the handler was still running ${stuckTimeoutMs} ms later, and the worker abandoned it`);
     const problem = `the handler of ${subjectOf(open)} is still running ${stuckTimeoutMs} ms after job.signal was aborted`;
-    if (++slots.abandoned <= slots.abandonedMax) this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
-    else this.#log("error", `${problem}; it keeps its slot, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
+    slots.abandoned++;
     slots.wake();
-    return true;
+    // The callback that has thrown was probably the one to settle the handler's promise, so nothing is running.
+    const hasThrown = open.some(({ firstStopReason }) => isUncaught(firstStopReason));
+    if (hasThrown || slots.abandoned <= slots.abandonedMax) {
+      this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
+      return hasThrown ? 0 : Infinity;
+    }
+    const keptMs = stuckTimeoutMs * KEPT_SLOT_STUCK_TIMEOUTS;
+    this.#log("error", `${problem}; it keeps its slot for up to ${keptMs} ms, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
+    return keptMs;
   }
 
   /** Ends a job whose handler is still running. */

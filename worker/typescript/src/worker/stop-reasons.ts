@@ -63,3 +63,8 @@ export class Released extends Snooze {
     super(0);
   }
 }
+
+/** Returns whether a job was stopped by an uncaught error of its handler. */
+export function isUncaught(reason: Error | undefined): boolean {
+  return reason !== undefined && ![TimedOut, Cancelled, LeaseLost, Snooze].some((known) => reason instanceof known);
+}
