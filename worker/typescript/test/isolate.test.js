@@ -114,6 +114,17 @@ describe("isolate", { concurrency: 2 }, () => {
     await Promise.all([gone(first), gone(pid)]);
   });
 
+  it("goes on, and uses no attempt, if the first process fails to start", async (t) => {
+    const flag = join(temporaryFolder(t), "ready");
+    const { jobs, job, start } = await incidents(t, { concurrency: 1 }, `needs=${flag}`);
+    const [isolated, other] = await jobs.enqueueMany([job("isolated", "pid"), job("act", "pid")]);
+    const worker = start();
+    await until(() => worker.errors.some((line) => /cannot run an isolated job.*exited with status 1/.test(line)));
+    assert.equal(await other.result({ timeout: "30s" }), worker.pid);
+    writeFileSync(flag, "");
+    await isolated.result();
+  });
+
   it("rejects and uses no attempt if the program does not call work", async (t) => {
     const site = await server(t);
     const jobs = site.client();

@@ -5,7 +5,7 @@ import { once } from "node:events";
 import { createServer } from "node:net";
 import { describe, it } from "node:test";
 import { count, incidents } from "./support/incidents.js";
-import { defer, until } from "./support/server.js";
+import { defer, range, RUNTIME, until } from "./support/server.js";
 
 /** Starts a server that returns what it receives, and returns its port. */
 async function echoPort(t) {
@@ -42,6 +42,14 @@ describe("an uncaught error", { concurrency: 3 }, () => {
       await until(() => count(worker, "application saw not of a job") === 1 && count(worker, "application saw no await") === 2);
     });
   }
+
+  it("that leaves its handler pending for ever does not use up the slots", async (t) => {
+    const { site, jobs, job, start } = await incidents(t, { concurrency: 1, stuckTimeout: 20 });
+    const handles = await jobs.enqueueMany([...range(12).map(() => job("act", "exceptionAndHang")), job("act", "pid")]);
+    const worker = start();
+    await site.state(handles.at(-1), "succeeded");
+    assert.doesNotMatch(worker.errors.join("\n"), /keeps its slot/);
+  });
 
   it("on a shared connection does not fail the job that has opened it", async (t) => {
     const { site, jobs, job, start, errorOf } = await incidents(t);

@@ -56,6 +56,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
     outcomes = jobs.map(() => ({ ok: false, error }));
   }
   for (const job of jobs) job.markReturned();
+  if (outcomes.some(isFailure)) await Promise.all(outcomes.map((outcome, index) => isFailure(outcome) && jobs[index].awaitStopSignal(outcome.error)));
   for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new Interrupted());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await rejectionsReported();
@@ -74,7 +75,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   jobs.forEach((job, index) => end(job, outcomes[index]));
 }
 
-/** Returns whether the handler has only passed on the abort of `job.stopping`. In a call of many jobs it may use that of any job. */
+/** Returns whether the handler has only passed on an effect of the stop. In a call of many jobs it may use `stopping` of any job. */
 function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
   if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
   return jobs.some((job) => job.isCausedByStopping(outcome.error));

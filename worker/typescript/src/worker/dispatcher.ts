@@ -4,11 +4,13 @@ import { sleep, TIMER_MS_MAX } from "../duration.js";
 import { messageOf } from "../errors.js";
 import type { Handler } from "../handler.js";
 import type { Log } from "../log.js";
+import { Snooze } from "../outcomes.js";
 import { attempt, type Outcome } from "./attempt.js";
 import { type CallOwner, subjectOf } from "./call-context.js";
 import { type Claim, take } from "./claim.js";
+import { SIGNAL_LAG_MS } from "./group-signals.js";
 import type { JobProcess } from "./isolate/job-process.js";
-import { Pool } from "./isolate/pool.js";
+import { Pool, WrongProgram } from "./isolate/pool.js";
 import type { JobCall } from "./isolate/protocol.js";
 import type { Network } from "./network.js";
 import { type Delivery, type LeaseState, RELEASE, type Report } from "./protocol.js";
@@ -22,6 +24,10 @@ import { UNWIND_MS } from "./unwinding.js";
 
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
+/** The delay of the job of that process. It would otherwise be fetched again at once, and keep the other jobs from their slots. */
+const START_FAILURE_DELAY_MS = 5_000;
+/** How many times `stuckTimeout` an abandoned handler beyond the limit keeps its slot. It may never end, and the worker must go on. */
+const KEPT_SLOT_STUCK_TIMEOUTS = 20;
 
 export class Dispatcher implements CallOwner {
   /** Whether jobs were released or abandoned while their handlers were running. */
@@ -119,11 +125,7 @@ export class Dispatcher implements CallOwner {
     try {
       host = await pool.take();
     } catch (error) {
-      if (fetched.every(({ hasEnded }) => hasEnded)) return;
-      if (pool.hasWorked || this.#isStopping) this.#log("error", messageOf(error));
-      else this.#onFailure(error);
-      for (const job of fetched) this.release(job);
-      return sleep(this.#isStopping ? 0 : START_FAILURE_PAUSE_MS);
+      return this.#afterFailedStart(pool, fetched, error);
     }
     const jobs = this.#start(handler, fetched, true);
     if (jobs.length > 0) {
@@ -136,6 +138,7 @@ export class Dispatcher implements CallOwner {
         for (const job of jobs) this.release(job);
         return;
       }
+      if (typeof reports === "string" && host.mayHaveObeyedSignal) await this.#interruptIfStopping(jobs);
       // A process that has ended could not record the outcome itself.
       const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease)) : [];
       const telemetry = unrecorded.length > 0 ? Telemetry.of(handler, unrecorded, startedAt) : undefined;
@@ -149,6 +152,30 @@ export class Dispatcher implements CallOwner {
     }
     await host.awaitLeftovers();
     pool.putBack(host);
+  }
+
+  /** Some process managers signal every process of a service, and a library in a job process may then end it. */
+  async #interruptIfStopping(jobs: RunningJob[]): Promise<void> {
+    const open = jobs.filter(({ stopReason }) => !stopReason);
+    for (const job of open) {
+      job.markReturned();
+      job.onStop = undefined;
+    }
+    if (!this.#isStopping) await sleep(SIGNAL_LAG_MS);
+    if (this.#isStopping) for (const job of open) job.abort(new Interrupted());
+  }
+
+  /** A program that fails may only lack its database or memory for now, so the worker goes on. With `untilEmpty` it might never end. */
+  async #afterFailedStart(pool: Pool, jobs: RunningJob[], error: unknown): Promise<void> {
+    if (jobs.every(({ hasEnded }) => hasEnded)) return;
+    if (!pool.hasWorked && !this.#isStopping && (error instanceof WrongProgram || this.#settings.untilEmpty)) this.#onFailure(error);
+    else this.#log("error", messageOf(error));
+    // With `untilEmpty`, a delayed job would be left behind.
+    for (const job of jobs) {
+      if (this.#isStopping || this.#settings.untilEmpty) this.release(job);
+      else this.end(job, { ok: false, error: new Snooze(START_FAILURE_DELAY_MS) });
+    }
+    await sleep(this.#isStopping ? 0 : START_FAILURE_PAUSE_MS);
   }
 
   /** Starts the timeouts of the jobs that this worker may still run, and returns these jobs. */

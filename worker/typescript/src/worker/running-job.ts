@@ -1,6 +1,7 @@
 // A job from its delivery until its outcome is known.
 
 import { noOptions } from "../check.js";
+import { sleep } from "../duration.js";
 import type { Cleanup, Job, JobContext, Supervisor } from "../handler.js";
 import { parseResponse } from "../json.js";
 import type { Logger } from "../log.js";
@@ -8,7 +9,9 @@ import { RunEnded } from "../outcomes.js";
 import type { Producer } from "../producer.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
+import { causesOf } from "./causes.js";
 import { describe } from "./describe.js";
+import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./group-signals.js";
 import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import type { Delivery, LeaseState } from "./protocol.js";
@@ -70,6 +73,7 @@ export class RunningJob implements JobContext, Supervisor {
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
+  readonly #failedSubprocessesBefore = failedSubprocesses();
   #hasStarted = false;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
@@ -428,17 +432,23 @@ export class RunningJob implements JobContext, Supervisor {
     this.#notify(this.#stoppingController);
   }
 
-  /** Returns whether this is the error of an operation that `stopping` has aborted. */
+  /** Await this before `isCausedByStopping`. The stop and the end of a subprocess may be noticed in either order. */
+  async awaitStopSignal(thrown: unknown): Promise<void> {
+    if (!this.#stopReason && this.#isWorkerStopping !== this.#hasSubprocessFailed(thrown)) await sleep(SIGNAL_LAG_MS);
+  }
+
+  /** Returns whether this is the error of an operation that `stopping` has aborted, or may be that of a subprocess that got the signal. */
   isCausedByStopping(thrown: unknown): boolean {
+    if (!this.#isWorkerStopping) return false;
     const signal = this.#stoppingController?.signal;
-    if (!signal?.aborted) return false;
-    const chain = new Set([thrown]);
-    for (const error of chain) {
-      const { cause, code, config } = Object(error) as { cause?: unknown; code?: unknown; config?: { signal?: AbortSignal } };
-      // The error of axios has the signal instead of a cause.
-      chain.add(code === "ERR_CANCELED" ? config?.signal?.reason : cause);
-    }
-    return chain.has(signal.reason);
+    if (signal && causesOf(thrown).includes(signal.reason)) return true;
+    if (!this.#hasSubprocessFailed(thrown)) return false;
+    this.log(`a subprocess has failed while the worker was stopping, and the handler has thrown ${describe(thrown).split("\n")[0]}`, "warn");
+    return true;
+  }
+
+  #hasSubprocessFailed(thrown: unknown): boolean {
+    return failedSubprocesses() > this.#failedSubprocessesBefore || causesOf(thrown).some(isErrorOfSubprocess);
   }
 
   /** Runs the listeners in the context of the call, so that an error in one of them belongs to this job. */

@@ -55,8 +55,9 @@ export interface WorkOptions {
   isolate?: boolean | undefined;
   /**
    * The path or URL of the file that the processes for isolated jobs run. It must call `work` with the same handlers, and `work`
-   * rejects if the first process ends before that call. Defaults to the main file of this process. It is a `TypeError` if no
-   * handler is isolated.
+   * rejects if the first process runs to its end without that call. A process that fails before the call is logged, and its job
+   * is tried again after 5 s without using an attempt; with `untilEmpty`, `work` rejects if no process has started yet. Defaults to
+   * the main file of this process. It is a `TypeError` if no handler is isolated.
    */
   isolateProgram?: string | URL | undefined;
   /**

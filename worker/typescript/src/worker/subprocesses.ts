@@ -7,6 +7,8 @@ import type { ChildProcess } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { sleep } from "../duration.js";
 import { type CallContext, currentCall } from "./call-context.js";
+import { guard } from "./exit-guard.js";
+import { countIfFailed } from "./group-signals.js";
 import { descendantsOf, isAlive, killTrees, leadsGroup, type ProcessInfo } from "./process-tree.js";
 import type { RunningJob } from "./running-job.js";
 
@@ -33,6 +35,9 @@ export class Subprocesses {
   add(child: ChildProcess): void {
     this.#children.set(child, []);
     known.add(this);
+    countIfFailed(child);
+    // It has no id yet. A detached subprocess is meant to outlive the process.
+    process.nextTick(() => idOf(child).some(leadsGroup) || guard(child));
     child.once("close", () => {
       if (!this.#children.get(child)?.some(isAlive)) this.#children.delete(child);
       if (this.#children.size === 0) known.delete(this);

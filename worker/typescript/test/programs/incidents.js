@@ -2,7 +2,7 @@
 
 import { exec, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { writeSync } from "node:fs";
+import { readFileSync, writeSync } from "node:fs";
 import { connect, createServer } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Dead, Windlass } from "windlass-queue";
@@ -53,6 +53,8 @@ function listen(port, listener) {
   listeners.push(listener);
 }
 
+const ENCODER = "trap 'exit 255' TERM INT; echo subprocess $$; for n in $(seq 6000); do sleep 0.1; done";
+
 const actions = {
   pid: () => process.pid,
   healthy: (job) => (say("healthy"), job.stopping.aborted || Promise.race([allowed, once(job.stopping, "abort")]).then(() => "done")),
@@ -73,6 +75,15 @@ const actions = {
   leaveSubprocess: () => spawnSleeper(),
   leaveTimer: () => (setTimeout(() => {}, 600_000), process.pid),
   leaveExit: () => (setTimeout(() => process.exit(1), 200), process.pid),
+  /** Like ffmpeg, the subprocess handles a signal and exits with a status of its own. */
+  encode: () => once(spawn("sh", ["-c", ENCODER], { stdio: "inherit" }), "exit").then(([status]) => raise(`status ${status}`)),
+  encodeInTryStep: (job) => job.tryStep("encode", actions.encode),
+  async exitAtSignal() {
+    process.on("SIGTERM", () => process.exit(143));
+    say(`subprocess ${process.pid}`);
+    await sleep(600_000);
+  },
+  finishAfterStop: (job) => (say(`subprocess ${process.pid}`), aborted(job.stopping).then(() => sleep(300, "done"))),
   stepWithSubprocess: ({ step }) => step("convert", () => new Promise((resolve) => say(`subprocess ${spawn("sleep", ["600"]).on("exit", () => resolve("partial")).pid}`))),
   async outlive(job) {
     const child = spawn("sleep", ["2"]);
@@ -161,7 +172,10 @@ const handlers = [
 process.on("SIGHUP", () => (extras.includes("throw") ? raise("not of a job") : void Promise.reject(new Error("not of a job"))));
 if (extras.includes("listener")) process.on("unhandledRejection", ({ message }) => say(`application saw ${message}`));
 if (extras.includes("server")) createServer().listen(0, "127.0.0.1");
+if (extras.includes("exitInJobProcess") && process.send) process.on("SIGTERM", () => process.exit(0));
 if (extras.includes("shutdown")) process.once("SIGTERM", () => setTimeout(() => process.exit(7), 8_000));
+
+if (process.send) for (const extra of extras) if (extra.startsWith("needs=")) readFileSync(extra.slice("needs=".length));
 
 if (extras.includes("slowStart") && process.send) {
   say(`subprocess ${process.pid}`);

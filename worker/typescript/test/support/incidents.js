@@ -2,13 +2,13 @@
 
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { launch, server, until } from "./server.js";
+import { launch, RUNTIME, server, until } from "./server.js";
 
 export async function incidents(t, options = {}, ...extras) {
   const site = await server(t);
   const jobs = site.client();
   const program = join(import.meta.dirname, "../programs/incidents.js");
-  const start = () => launch(t, process.execPath, [program, JSON.stringify(options), ...extras], { env: { WINDLASS_URL: site.url } });
+  const start = (more) => launch(t, RUNTIME, [program, JSON.stringify(options), ...extras], { env: { WINDLASS_URL: site.url }, ...more });
   return {
     site,
     jobs,

@@ -17,6 +17,9 @@ import { work } from "windlass-queue/worker";
 /** Only a failing test reaches this timeout. */
 export const TIMEOUT_MS = 60_000;
 
+/** The program that runs the workers of `incidents`. `check-versions` sets it to Bun. */
+export const RUNTIME = process.env.WORKER_RUNTIME ?? process.execPath;
+
 // A developer's own settings must not reach the tests.
 for (const name of Object.keys(process.env)) if (/^WINDLASS_(?!BINARY$)/.test(name)) delete process.env[name];
 

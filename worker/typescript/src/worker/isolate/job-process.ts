@@ -3,13 +3,13 @@
 import { type ChildProcess, fork } from "node:child_process";
 import { Countdown } from "../../countdown.js";
 import type { Handler } from "../../handler.js";
+import { guard } from "../exit-guard.js";
 import { isAlive, kill, killTrees, type ProcessInfo, sessionOf } from "../process-tree.js";
-import type { Report } from "../protocol.js";
+import { type Report, STOP_SIGNALS } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
-import { guardStart } from "./start-guard.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -28,6 +28,8 @@ export class JobProcess {
   #onReady!: () => void;
   #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
   #isAlive = true;
+  /** Why the process has ended itself, if it has. */
+  #reason = "";
   #sentCalls = 0;
   #begunCalls = 0;
   /** Resolves when the work that the last call has left has ended. */
@@ -42,9 +44,8 @@ export class JobProcess {
     const detached = process.platform !== "win32";
     const child = fork(program, process.argv.slice(2), { env, detached, serialization: "advanced", stdio: ["ignore", "inherit", "inherit", "ipc", "pipe"] });
     this.#child = child;
-    let reason = "";
     // The streams are missing if the process could not be created.
-    child.stdio?.[REASON_FD]?.on("data", (text) => (reason += text)).on("error", () => {});
+    child.stdio?.[REASON_FD]?.on("data", (text) => (this.#reason += text)).on("error", () => {});
     child.on("message", (envelope: Envelope<FromProcess> | null) => this.#receive(envelope?.windlass));
     child.on("exit", () => {
       this.#isAlive = false;
@@ -53,15 +54,24 @@ export class JobProcess {
     });
     this.ended = new Promise((resolve) => {
       child.on("error", (error) => resolve(`its process could not be created (${error.message})`));
-      child.on("close", (status, signal) => resolve(`${reason && `${reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`));
+      child.on("close", (status, signal) => resolve(`${this.#reason && `${this.#reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`));
     });
     void this.ended.then((how) => this.#onCallEnd?.(how));
-    // Windows itself ends the children of a process.
-    if (detached && child.pid !== undefined) void Promise.race([this.ready, this.ended]).then(guardStart(child.pid));
+    guard(child);
   }
 
   get isAlive(): boolean {
     return this.#isAlive;
+  }
+
+  /** Whether the process has ended as a listener for a stop signal would end it: with `process.exit`, or with that signal. */
+  get mayHaveObeyedSignal(): boolean {
+    return this.#child.exitCode !== null || STOP_SIGNALS.some((signal) => signal === this.#child.signalCode);
+  }
+
+  /** Whether the program has run to its end or exceeded the memory limit, as opposed to failing. */
+  get hasEndedOnPurpose(): boolean {
+    return this.#child.exitCode === 0 || this.#reason !== "";
   }
 
   /**

@@ -10,8 +10,11 @@ import { type Assignment, type JobCall, keyOf } from "./protocol.js";
 const START_TIMEOUT_MS = 120_000;
 const SLOW_START_MS = 10_000;
 
+/** A start that will fail in the same way every time, unless an earlier one has worked. */
+export class WrongProgram extends Error {}
+
 export class Pool {
-  /** Whether the program has ever reached `work`. If not, a failed start is a mistake in the configuration. */
+  /** Whether the program has ever reached `work`. */
   hasWorked = false;
   readonly #program: string;
   readonly #assignment: Assignment;
@@ -44,7 +47,7 @@ export class Pool {
     warning.cancel();
     if (how !== undefined) {
       const rule = `${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms and keep running`;
-      throw new Error(`cannot run an isolated job: ${rule}, but ${how}; if the program also listens on a port, for example, set isolateProgram to a file that only calls work()`);
+      throw new (started.hasEndedOnPurpose ? WrongProgram : Error)(`cannot run an isolated job: ${rule}, but ${how}; if the program also listens on a port, for example, set isolateProgram to a file that only calls work()`);
     }
     this.hasWorked = true;
     return started;

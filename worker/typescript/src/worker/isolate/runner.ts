@@ -5,15 +5,15 @@ import { subscribe } from "node:diagnostics_channel";
 import { writeSync } from "node:fs";
 import { sleep } from "../../duration.js";
 import type { Handler } from "../../handler.js";
-import { Snooze } from "../../outcomes.js";
 import { attempt } from "../attempt.js";
 import { describe } from "../describe.js";
+import { countIfFailed } from "../group-signals.js";
 import { descendantsOf, infoOf, leadsGroup } from "../process-tree.js";
-import type { Delivery, Report } from "../protocol.js";
+import { type Delivery, type Report, STOP_SIGNALS } from "../protocol.js";
 import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
 import { type JobLink, linkTo, RunningJob } from "../running-job.js";
-import { Cancelled, Interrupted, LeaseLost, Suspended, TimedOut } from "../stop-reasons.js";
+import { Cancelled, Interrupted, isUncaught, Suspended } from "../stop-reasons.js";
 import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
 import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type StopCause, type ToProcess } from "./protocol.js";
@@ -71,19 +71,27 @@ class Runner {
   async listen(): Promise<void> {
     const isWatched = startWatchdog(this.#assignment, this.#leftBytes);
     watchUncaught({ isAlone: true });
-    // A subprocess has no id yet when it is announced.
-    subscribe("child_process", (message) => process.nextTick(reportIfDetached, (message as { process: ChildProcess }).process));
+    subscribe("child_process", (message) => {
+      const { process: child } = message as { process: ChildProcess };
+      countIfFailed(child);
+      // A subprocess has no id yet when it is announced.
+      process.nextTick(reportIfDetached, child);
+    });
     // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
-    for (const signal of ["SIGTERM", "SIGINT", "SIGHUP"]) process.on(signal, () => {});
+    const announceStop = (): void => this.#jobs.forEach((job) => job.announceStop());
+    for (const signal of STOP_SIGNALS) process.on(signal, announceStop);
+    process.on("SIGHUP", () => {});
     process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
       if (!message) return;
       if (message.type === "reply") this.#replies.settle(message);
       else if (message.type === "run") void this.#run(this.#handlers.get(message.handler) as Handler, message.deliveries, message.isStopping);
-      else if (message.type === "stopping") this.#jobs.forEach((job) => job.announceStop());
+      else if (message.type === "stopping") announceStop();
       else this.#jobs.filter(({ lease }) => lease === message.lease).forEach((job) => stop(job, message.cause));
     });
     // The watchdog's own memory is not left by a job.
     await isWatched;
+    // The program's shutdown is meant for the worker. Here it would exit or close connections during a job.
+    for (const signal of STOP_SIGNALS) for (const listener of process.listeners(signal)) if (listener !== announceStop) process.off(signal, listener);
     this.#freshBytes = process.memoryUsage.rss();
     const { maxMemoryBytes = Infinity } = this.#assignment;
     if (this.#freshBytes <= maxMemoryBytes) return send({ type: "ready" });
@@ -101,8 +109,7 @@ class Runner {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
       job.onStop = (reason) => {
         if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });
-        const isKnown = [TimedOut, Cancelled, LeaseLost, Snooze].some((known) => reason instanceof known);
-        if (isKnown) return;
+        if (!isUncaught(reason)) return;
         send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });
         void recordEarly(handler, job);
       };

@@ -91,6 +91,7 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
     value = await run.within(operation, { inside: operation }, async () => work());
   } catch (error) {
     if (!onError || operation.wasAbandoned) throw error;
+    await job.awaitStopSignal(error);
     json = onError(error);
   }
   if (operation.wasAbandoned) throw RUN_HAS_ENDED;
