@@ -5,7 +5,7 @@ import postgresJs from "postgres";
 import { Windlass } from "windlass-queue";
 import { postgres } from "./support/postgres.js";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
-import { defer, launch, server, startWorker } from "./support/server.js";
+import { defer, launch, RUNTIME, server, startWorker } from "./support/server.js";
 
 test("steps and database transactions", async (t) => {
   const { pool, url } = await postgres(t);
@@ -27,7 +27,7 @@ test("steps and database transactions", async (t) => {
 
   for (const way of ["import", "require"]) {
     await t.test(`a step is refused if the handler loads the driver with ${way}`, async (t) => {
-      const program = launch(t, process.execPath, [join(import.meta.dirname, "programs/late-driver.js"), way, url]);
+      const program = launch(t, RUNTIME, [join(import.meta.dirname, "programs/late-driver.js"), way, url]);
       await program.ended;
       assert.match(program.errors.join("\n"), /step\("a"\) is inside a database transaction/);
     });

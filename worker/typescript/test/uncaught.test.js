@@ -94,7 +94,8 @@ describe("an uncaught error", { concurrency: 3 }, () => {
   });
 
   for (const kind of ["reject", "throw"]) {
-    it(`that belongs to no job ends the process (${kind})`, async (t) => {
+    // Bun goes on after any uncaught error while the main file awaits something.
+    it(`that belongs to no job ends the process (${kind})`, { skip: RUNTIME === "bun" }, async (t) => {
       const { jobs, job, start, errorOf } = await incidents(t, {}, kind);
       const [bad] = await jobs.enqueueMany([job("act", "rejection"), job("act", "healthy")]);
       const worker = start();

@@ -10,6 +10,13 @@ import { type CallContext, currentCall, socketBorrowers } from "./call-context.j
 const openers = new WeakMap<Socket, CallContext>();
 let isWatching = false;
 
+/** The origin of a callback. A `connection` is one of the network that carries no request of `node:http`. */
+type Source = "connection" | "interval" | "timer" | "other";
+
+const IS_BUN = "bun" in process.versions;
+/** In Bun, the last error that has left a wrapped callback. */
+let failure: { thrown: unknown; source: Source } | undefined;
+
 /** Node has no event for a write. The wrapper stays, because another library may wrap it in turn. */
 export function watchSockets(): void {
   if (isWatching) return;
@@ -20,6 +27,33 @@ export function watchSockets(): void {
     if (call) recordUse(this, call);
     return Reflect.apply(write, this, args);
   };
+  if (IS_BUN) wrapSources();
+}
+
+/** Bun does not reveal the resource of a callback, so the callbacks record their source when they throw. */
+function wrapSources(): void {
+  const { emit } = Socket.prototype;
+  Socket.prototype.emit = function (this: Socket, ...args: unknown[]): boolean {
+    return recording("_httpMessage" in this ? "other" : "connection", () => Reflect.apply(emit, this, args));
+  };
+  for (const [name, source] of [["setTimeout", "timer"], ["setImmediate", "timer"], ["setInterval", "interval"]] as const) {
+    const apply = (start: typeof setTimeout, self: unknown, [callback, ...rest]: unknown[]): unknown => {
+      const wrapped = function (this: unknown, ...args: unknown[]): unknown {
+        return recording(source, () => Reflect.apply(callback as () => unknown, this, args));
+      };
+      return Reflect.apply(start, self, [typeof callback === "function" && currentCall.getStore() ? wrapped : callback, ...rest]);
+    };
+    Reflect.set(globalThis, name, new Proxy(globalThis[name], { apply }));
+  }
+}
+
+function recording<Value>(source: Source, run: () => Value): Value {
+  try {
+    return run();
+  } catch (thrown) {
+    failure = { thrown, source };
+    throw thrown;
+  }
 }
 
 function recordUse(socket: Socket, call: CallContext): void {
@@ -33,19 +67,20 @@ function recordUse(socket: Socket, call: CallContext): void {
   socketBorrowers.add(call);
 }
 
-/** Returns whether the running callback, which has the context of `call`, may work for another call. */
-export function mayServeAnotherCall(call: CallContext): boolean {
-  const resource = executionAsyncResource();
+/** Returns whether the running callback, which has the context of `call` and has thrown this, may work for another call. */
+export function mayServeAnotherCall(call: CallContext, thrown: unknown): boolean {
+  const source = IS_BUN ? (failure && failure.thrown === thrown ? failure.source : "other") : sourceOf(executionAsyncResource());
+  failure = undefined;
   // A later call can add a callback to a subscription or an interval without any trace.
-  if (!call.isLatest && firesRepeatedly(resource)) return true;
+  if (!call.isLatest && (source === "connection" || source === "interval")) return true;
   // Streams and drivers pass on their data and errors with `nextTick`, but not with timers.
-  return call.lendsSocket && !["Timeout", "Immediate"].includes(resource.constructor?.name);
+  return call.lendsSocket && source !== "timer" && source !== "interval";
 }
 
-/** Returns whether a resource is an interval, or a network connection that does not carry a request of `node:http`. */
-function firesRepeatedly(resource: object): boolean {
-  if ("_repeat" in resource) return Boolean(resource._repeat);
-  if (!["TCP", "TLSWrap"].includes(resource.constructor?.name)) return false;
+function sourceOf(resource: object): Source {
+  const type = resource.constructor?.name;
+  if (type === "Timeout" || type === "Immediate") return Reflect.get(resource, "_repeat") ? "interval" : "timer";
+  if (type !== "TCP" && type !== "TLSWrap") return "other";
   const socket = Object.getOwnPropertySymbols(resource).map((key) => Reflect.get(resource, key)).find((value) => value instanceof Socket);
-  return !(socket && "_httpMessage" in socket);
+  return socket && "_httpMessage" in socket ? "other" : "connection";
 }

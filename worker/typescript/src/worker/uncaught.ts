@@ -109,7 +109,7 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
   const { log } = call.producer;
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";
   let culprits = call.activeJobs;
-  if (!isRejection && mayServeAnotherCall(call)) {
+  if (!isRejection && mayServeAnotherCall(call, thrown)) {
     const suspects = [...new Set([call, ...socketBorrowers])].flatMap(({ activeJobs }) => activeJobs);
     if (!isJobProcess) {
       const problem = `a connection or timer that several jobs may use has had ${what}, whose job is unknown unless you set the option isolate`;

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { join } from "node:path";
 import { it } from "node:test";
-import { count, incidents } from "../support/incidents.js";
+import { count, gone, incidents, subprocessOf } from "../support/incidents.js";
 import { project } from "../support/project.js";
 import { launch, server, until } from "../support/server.js";
 
@@ -27,4 +27,17 @@ it("in Bun, a handler that returns at once fails for the rejection that it has l
     await work(jobs, [jobs.define("main").handle(() => void Promise.reject(new Error("no await")))]);`;
   launch(t, "bun", ["app.js"], { cwd: project(t, { "app.js": code }), env: { WINDLASS_URL: site.url } });
   await assert.rejects(handle.result(), /no await/);
+});
+
+it("in Bun, an isolated job leaves no subprocess, and no timer after a failure", { skip: process.platform !== "linux" }, async (t) => {
+  const { site, jobs, job, errorOf } = await incidents(t);
+  const worker = launch(t, "bun", [join(import.meta.dirname, "../programs/incidents.js"), '{"concurrency":1}'], { env: { WINDLASS_URL: site.url } });
+  const enqueue = async (action) => (await jobs.enqueueMany([job("isolated", action)]))[0];
+  for (const [index, action] of ["leaveSubprocess", "leftovers"].entries()) {
+    await enqueue(action);
+    await gone(await subprocessOf(worker, index));
+  }
+  const pid = await (await enqueue("pid")).result();
+  await errorOf(await enqueue("timer"));
+  await gone(pid);
 });

@@ -22,6 +22,7 @@ import { startWatchdog } from "./watchdog.js";
 /** A process is replaced if its jobs have left more than this share of the memory limit in it. */
 const LEFT_MEMORY_SHARE_MAX = 0.1;
 const LEFTOVERS_CHECK_MS = 20;
+const IS_BUN = "bun" in process.versions;
 
 let ownAssignment: Assignment | undefined;
 let isServing = false;
@@ -102,7 +103,7 @@ class Runner {
 
   async #run(handler: Handler, deliveries: Delivery[], isStopping: boolean): Promise<void> {
     const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
-    const resources = process.getActiveResourcesInfo();
+    const resources = activeResources();
     send({ type: "begun" });
     const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
     for (const job of jobs) {
@@ -129,7 +130,8 @@ class Runner {
       send({ type: "decided", reports: new Map(jobs.filter(({ stopReason }) => !stopReason).map(({ lease }) => [lease, reports.get(lease)])) });
       await flushTelemetry(handler.source);
     }
-    const isClean = !wasStopped && (!hasFailed || (await leftoversEnd(resources.length)));
+    // In Bun the handler may have left timers and connections that cannot be seen.
+    const isClean = !wasStopped && (!hasFailed || ((await leftoversEnd(resources.length)) && !IS_BUN));
     const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
     Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));
     const isReusable = isClean && leftBytes <= maxMemoryBytes * LEFT_MEMORY_SHARE_MAX;
@@ -159,9 +161,14 @@ function reportIfDetached({ pid }: ChildProcess): void {
   if (info) send({ type: "subprocesses", found: [info] });
 }
 
+/** Bun lists no resources, but the subprocesses can be found. */
+function activeResources(): string[] {
+  return IS_BUN ? descendantsOf([process.pid]).map(() => "ProcessWrap") : process.getActiveResourcesInfo();
+}
+
 /** A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections would be reused. */
 function hasMoreWork(before: string[]): boolean {
-  const now = process.getActiveResourcesInfo();
+  const now = activeResources();
   const added = (type: string): number => Math.max(0, now.filter((other) => other === type).length - before.filter((other) => other === type).length);
   return now.some((type) => type !== "TCPSocketWrap" && added(type) > (type === "Timeout" ? added("TCPSocketWrap") : 0));
 }
@@ -170,7 +177,7 @@ function hasMoreWork(before: string[]): boolean {
 async function leftoversEnd(resourcesBefore: number): Promise<boolean> {
   for (let waitedMs = 0; waitedMs < LEFTOVERS_WAIT_MS; waitedMs += LEFTOVERS_CHECK_MS) {
     await sleep(LEFTOVERS_CHECK_MS);
-    if (process.getActiveResourcesInfo().length <= resourcesBefore) return true;
+    if (activeResources().length <= resourcesBefore) return true;
   }
   return false;
 }
