@@ -6,7 +6,7 @@ import { type HandleType, JobHandle } from "./handle.js";
 import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
 import { byteLength, type JsonOptions, toJson } from "./json.js";
 import { checkUniquePaths } from "./limits.js";
-import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
+import { droppedUniqueMembers, encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, type MergedOptions, mergeOptions } from "./options.js";
 import type { TransactionOption } from "./outbox.js";
 import { checkPayload, type Producer } from "./producer.js";
 import type { Schema } from "./schema.js";
@@ -281,6 +281,10 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
+    const dropped = droppedUniqueMembers(this.#defaults, options as JobOptions);
+    if (dropped.length > 0) {
+      this.#producer.warnOnce(`${this.kind}: the option unique of a job replaces that of its type; repeat ${dropped.join(", ")} in it, or set them to undefined`);
+    }
     return new Draft(this.kind, payload, mergeOptions(this.#defaults, { ...(options as JobOptions), queue }), this.type, this.#producer.options, this.#producer);
   }
 }

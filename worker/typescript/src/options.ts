@@ -41,9 +41,8 @@ export interface JobDefaults<Payload = unknown> {
    */
   headers?: Readonly<Record<string, string>> | undefined;
   /**
-   * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. An object for one job
-   * keeps the members of its type's object that it does not set; `key` and `by` replace each other, and so do `until`, `for` and
-   * `rerun` where they do not fit together. `true` and `false` replace the whole object.
+   * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. The option of one job
+   * replaces that of its type as a whole; an object that leaves out a member such as `until` causes a warning.
    */
   unique?: Unique<Payload> | boolean | undefined;
 }
@@ -74,7 +73,7 @@ export interface MessageOptions extends Omit<JobOptions, "queue"> {
 
 /** Defines a job's unique key, and what happens if another job has it. Without `key` and `by`, the key is the whole payload. */
 export interface Unique<Payload = unknown> {
-  /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. Without `by`, `key: undefined` and `key: null` are a `TypeError`. */
+  /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. */
   key?: string;
   /** The paths in the payload whose values form the unique key, such as `"customer.id"`. A payload with none of them is a `TypeError`. */
   by?: readonly Path<Payload>[];
@@ -122,7 +121,6 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   for (const [key, value] of Object.entries(options)) {
     if (value !== undefined) (merged as Record<string, unknown>)[key] = value;
   }
-  if (tagOf(defaults.unique) === "Object" && tagOf(options.unique) === "Object") merged.unique = mergeUnique(defaults.unique as Unique, options.unique as Unique);
   if (typeof merged.unique === "object") merged.unique = copyOf(merged.unique) as Unique;
   for (const key of ["runAt", "expiresAt"] as const) {
     const date = merged[key];
@@ -133,15 +131,12 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   return Object.assign(merged, { tags, headers: { ...plainHeaders(defaults.headers), ...plainHeaders(options.headers) } });
 }
 
-/** Leaves out the defaults that contradict an option of the job. */
-function mergeUnique(defaults: Unique, own: Unique): Unique {
-  const kept = { ...defaults };
-  const drop = (...names: (keyof Unique)[]): void => names.forEach((name) => delete kept[name]);
-  if ("key" in own || own.by !== undefined) drop("key", "by");
-  if (own.rerun || (own.until !== undefined && own.until !== (defaults.until ?? (defaults.rerun ? "start" : "end")))) drop("until", "for", "rerun");
-  if (own.for !== undefined) drop("rerun");
-  // An undefined key stays, so that it is refused.
-  return { ...kept, ...Object.fromEntries(Object.entries(own).filter(([name, value]) => value !== undefined || name === "key")) };
+/** Returns the members of a type's option `unique` that a job's object does not mention, although they do not define the key. */
+export function droppedUniqueMembers({ unique: ofType }: JobDefaults, { unique: own }: JobDefaults): string[] {
+  if (typeof ofType !== "object" || typeof own !== "object" || !ofType || !own) return [];
+  const lifetime = ["until", "for", "rerun"] as const;
+  const names = lifetime.some((name) => name in own) ? (["per", "onConflict"] as const) : (["per", "onConflict", ...lifetime] as const);
+  return names.filter((name) => ofType[name] !== undefined && !(name in own));
 }
 
 function plainHeaders(headers: JobDefaults["headers"] = {}): Readonly<Record<string, string>> {
@@ -211,9 +206,8 @@ function unique(name: string, value: Unique | boolean): Record<string, unknown> 
   }
   const { key, per, until, for: time, onConflict } = value;
   const by = value.by === undefined ? [] : texts("unique.by", value.by);
-  // A key that is missing by mistake would make the payload the unique key, which unrelated jobs may share.
-  if ((key ?? undefined) !== undefined || ("key" in value && by.length === 0)) {
-    sizedText("unique.key", key as string, 1, UNIQUE_KEY_BYTES_MAX);
+  if (key !== undefined && key !== null) {
+    sizedText("unique.key", key, 1, UNIQUE_KEY_BYTES_MAX);
     if (by.length > 0) throw new TypeError("give unique.key or unique.by, not both");
   }
   if (until === "time" && time === undefined) throw new TypeError('unique.until is "time", which needs unique.for');

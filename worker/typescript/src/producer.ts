@@ -305,9 +305,9 @@ export class Producer {
   }
 
   #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob, readPayload: unknown): void {
-    if (readPayload !== undefined && !isPayloadOf(draft, readPayload)) this.#warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
+    if (readPayload !== undefined && !isPayloadOf(draft, readPayload)) this.warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
     for (const key of Object.keys(job)) {
-      if (!OUTGOING_KEYS.has(key)) this.#warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
+      if (!OUTGOING_KEYS.has(key)) this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
     }
   }
 
@@ -315,14 +315,18 @@ export class Producer {
   #warnOfMissingValues({ kind, idempotencyKey, unique, group }: OutgoingJob): void {
     const check = (name: string, given: string | undefined): void => {
       const missing = typeof given === "string" ? MISSING_VALUE.exec(given)?.[0] : undefined;
-      if (missing) this.#warnOnce(`${kind}: ${name} contains "${missing}"; if a value is missing there, unrelated jobs share this text`);
+      if (missing) this.warnOnce(`${kind}: ${name} contains "${missing}"; if a value is missing there, unrelated jobs share this text`);
     };
     check("idempotencyKey", idempotencyKey);
-    check("unique.key", typeof unique === "object" ? unique.key : undefined);
+    check("unique.key", typeof unique === "object" ? unique?.key : undefined);
     check("group", group);
+    if (typeof unique === "object" && unique && "key" in unique && (unique.key ?? undefined) === undefined && !unique.by) {
+      this.warnOnce(`${kind}: unique.key is ${unique.key}, so the whole payload is the unique key`);
+    }
   }
 
-  #warnOnce(message: string): void {
+  /** Logs a warning unless this client has logged the same one before. */
+  warnOnce(message: string): void {
     if (!this.#warnings.has(message)) this.log("warn", message);
     this.#warnings.add(message);
   }
@@ -435,7 +439,7 @@ export class Producer {
     // A program that only writes rows may have no server configured, and the one at the default URL would be another's.
     if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL")) void warnIfUnread(this.members, this.log);
     if (jobs.some(({ outgoing: { unique } }) => typeof unique === "object" && unique.onConflict === "refuse")) {
-      this.#warnOnce('in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
+      this.warnOnce('in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
     }
   }
 

@@ -29,7 +29,7 @@ const CASES = [
   ...each("backoff", ["fixed:1s~100%", "fixed:1s~101", "exp:1s:2:1h~20", "exp:1s:0.5:1h", "exp:1h:2:1s", "exp:1s:2", "list:1s, 5s", "list:1s,"]),
   ...each("backoff", [64, 65].map((count) => `list:${Array(count).fill("1s")}`)),
   ...each("unique", [...PATHS.flatMap((path) => [{ by: [path] }, { by: ["a", path] }]), { by: [] }, { by: "a" }, { key: "a", by: ["a"] }]),
-  ...each("unique", [...each("key", ["", 7, x(1_024), x(1_025)]), ...each("for", [0, 1, TEN_YEARS + 1]), { until: "time" }, { until: "time", for: 1 }]),
+  ...each("unique", [...each("key", ["", 7, null, x(1_024), x(1_025)]), ...each("for", [0, 1, TEN_YEARS + 1]), { until: "time" }, { until: "time", for: 1 }]),
   ...each("unique", [...each("per", ["queue", "group"]), ...each("until", ["start", "ever"]), ...each("onConflict", ["replace", "ignore"])]),
   // Two bytes of the limit are the quotes.
   ...each("payload", [x(4 * 1024 * 1024 - 2), x(4 * 1024 * 1024 - 1)]),

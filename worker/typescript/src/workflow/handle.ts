@@ -184,7 +184,7 @@ export class WorkflowHandle<Final = unknown> {
    */
   async add<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, options: { idempotencyKey?: string | undefined } = {}): Promise<number> {
     checkKeys("add()", options, ["idempotencyKey"]);
-    return this.#add(batch, jobs, `add ${trimmedName("idempotencyKey", options.idempotencyKey === undefined ? crypto.randomUUID() : options.idempotencyKey)}`);
+    return this.#add(batch, jobs, `add ${trimmedName("idempotencyKey", options.idempotencyKey ?? crypto.randomUUID())}`);
   }
 
   /** Closes a batch, so that it ends when its jobs have ended. Closing it again has no effect. */
