@@ -180,7 +180,13 @@ impl Router {
         let state = State { table, handles, deleted: BTreeMap::new() };
         state.handles.keys().for_each(|name| state.send_declared_rules(name));
         let state = Mutex::new(state);
-        let transfers = Arc::new(Transfers::new(writer.clone(), Arc::clone(registry.notices())));
+        let (streams, notices) = (Arc::new(streams), Arc::clone(registry.notices()));
+        let transfers = Arc::new(Transfers::new(
+            writer.clone(),
+            notices,
+            Arc::clone(&streams),
+            (clock.clone(), rng.clone()),
+        ));
         let background = registry.background().clone();
         background.spawn("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
@@ -190,7 +196,7 @@ impl Router {
             clock,
             rng,
             transfers,
-            streams: Arc::new(streams),
+            streams,
             limits,
             state,
             change_lock,
@@ -381,21 +387,30 @@ impl Router {
         } else {
             state.table.route_any(exchange, routing_keys, message)?
         };
+        Ok(self.targets_in(&state, names))
+    }
+
+    /// Returns the queues and streams that have these names now.
+    pub(crate) fn targets_named(&self, names: Vec<QueueName>) -> Targets {
+        self.targets_in(&self.state(), names)
+    }
+
+    fn targets_in(&self, state: &State, names: impl IntoIterator<Item = QueueName>) -> Targets {
         let mut targets = Targets::default();
         for name in names {
             if let Some(stream) = state.table.stream(&name) {
                 targets.streams.push(stream.no);
                 targets.stream_names.push(name);
-            } else if let Some(queue) = self.existing_queue(&state, &name) {
+            } else if let Some(queue) = self.existing_queue(state, &name) {
                 let settings = state.table.queue(&name).map(|queue| queue.settings.clone());
                 targets.queues.push((queue, settings.unwrap_or_default()));
             }
         }
-        Ok(targets)
+        targets
     }
 
-    /// Returns the streams of a message that the server itself publishes. If its copies do not fit into a
-    /// commit, they are dropped, because no publisher could be refused instead.
+    /// Returns the streams of a job event. If its copies do not fit into a commit, they are dropped, because
+    /// no publisher could be refused instead.
     pub(crate) fn streams_that_fit(&self, message: &JobSpec, targets: &Targets) -> Vec<StreamNo> {
         let fits = targets
             .check_size(message)

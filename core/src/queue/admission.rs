@@ -34,6 +34,8 @@ pub enum Origin {
     Event,
     /// A job of a workflow that has been accepted.
     Node,
+    /// Like `Transfer`, from a publisher that has no earlier message waiting. It passes blocked messages.
+    Progress,
 }
 
 /// The rules for the jobs of one [`Origin`].
@@ -57,7 +59,7 @@ impl Origin {
         let (room, is_direct, drops_head) = match self {
             Origin::Request => (Room::Ample, true, false),
             Origin::Message => (Room::Ample, false, true),
-            Origin::Stream | Origin::Transfer | Origin::DeadLetter | Origin::Event => {
+            Origin::Stream | Origin::Transfer | Origin::Progress | Origin::DeadLetter | Origin::Event => {
                 (Room::Low, false, true)
             }
             // The coordinator starts no node without room. A round that has begun must not wait, because

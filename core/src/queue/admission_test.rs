@@ -200,6 +200,7 @@ fn accepted_work_overtakes_messages_but_a_publishers_messages_stay_in_order() {
         [(); 3].map(|()| rig.fetch().unwrap().0.0[0])
     };
     assert_eq!(order(Room::Low, [Origin::Message, Origin::Transfer, Origin::DeadLetter]), [3, 1, 2]);
+    assert_eq!(order(Room::Low, [Origin::Message, Origin::Progress, Origin::Transfer]), [2, 1, 3]);
     assert_eq!(order(Room::Exhausted, [Origin::Transfer, Origin::Message, Origin::Node]), [3, 1, 2]);
 }
 

@@ -181,6 +181,12 @@ impl<T> Outgoing<T> {
         }
     }
 
+    /// Whether a stream receives a message.
+    #[must_use]
+    pub fn has_appends(&self) -> bool {
+        !self.appends.is_empty()
+    }
+
     /// Removes the messages for streams, whose writes go into the same batch as those of
     /// [`begin`](Outgoing::begin).
     pub fn take_appends(&mut self) -> Appends {

@@ -14,21 +14,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub(super) use handover::Transfers;
 use tokio::sync::oneshot;
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::QueueName;
 use windlass_core::queue::{NewJobs, Origin};
 use windlass_core::requests::ApiError;
-use windlass_core::store::{Batch, Write};
-use windlass_core::transfer::{self, Begun, JobCopy, Pending, Unfinished};
+use windlass_core::store::{Room, Write};
+use windlass_core::transfer::{self, JobCopy, Pending, Unfinished};
 use windlass_core::workflow;
 
 use super::{Router, RoutingRecoverError};
 use crate::counted_bytes::CountedBytes;
-use crate::dropped::{DropReason, DroppedMessages};
-use crate::fault::{self, Point};
-use crate::mutex::lock;
+use crate::dropped::DroppedMessages;
 use crate::queue::{QueueHandle, stopping, unwritten};
-use crate::store::writer::Submission;
-use crate::store::writer::write::Unwritten;
 
 /// The limit for the total size of multi-queue messages in flight, in bytes. Above it, publishers that can
 /// retry get `Busy`.
@@ -67,6 +63,8 @@ pub(crate) type Published = Box<dyn FnOnce(Result<(), ApiError>) + Send>;
 pub(crate) struct PublishOrder {
     /// The number of batches of multi-queue messages that have not reached their queues yet.
     transfers: Arc<AtomicUsize>,
+    /// The number of those batches that wait for ample room.
+    blocked: Arc<AtomicUsize>,
 }
 
 impl PublishOrder {
@@ -93,6 +91,16 @@ impl Drop for Receipt {
             then(std::mem::replace(&mut self.result, Ok(())));
         }
     }
+}
+
+/// Messages for several queues or for streams, which have not been submitted to the store yet.
+struct Publication {
+    origin: Origin,
+    messages: Outgoing,
+    alongside: Vec<Write>,
+    receipt: Receipt,
+    /// Counts towards [`PublishOrder::blocked`].
+    _blocked: Option<CountedBytes>,
 }
 
 impl Router {
@@ -132,58 +140,25 @@ impl Router {
             return transfers.hand_over(&to, origin, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
         }
         // A message that is accepted now must not wait because its own size reaches the quota.
-        let origin =
-            if self.inner.writer.room().admits(origin.rules().room) { origin.stored() } else { origin };
+        let needed = origin.rules().room;
+        let accepted = if self.inner.writer.room().admits(needed) { origin.stored() } else { origin };
+        // Of a publisher's messages, only replies and forwards to queues may pass its blocked ones.
+        let is_behind =
+            order.blocked.load(Ordering::Relaxed) > 0 && (needed == Room::Ample || messages.has_appends());
+        let room = if is_behind { Room::Ample } else { accepted.rules().room };
         order.transfers.fetch_add(1, Ordering::Relaxed);
-        let mut receipt = Receipt {
+        let receipt = Receipt {
             transfers: Arc::clone(&order.transfers),
             then: Mutex::new(Some(then)),
             // This initial result is reported if the store writer has stopped and drops the batch.
             result: Err(stopping()),
             _unanswered: CountedBytes::new(&transfers.unanswered_bytes, messages.bytes()),
         };
-        let now = self.inner.clock.now().wall;
-        let new_id = || JobId::v7(now, self.inner.rng.u128());
-        // Offsets are taken under the lock that orders the batches, so that they become durable in order.
-        let mut batches = lock(&transfers.batches);
-        let mut appends = Vec::new();
-        let appended = match self.inner.streams.append(messages.take_appends(), (now, new_id), &mut appends) {
-            Ok(appended) => appended,
-            Err(error) => {
-                drop(batches);
-                receipt.result = Err(error);
-                return;
-            }
-        };
-        appended.iter().for_each(|it| messages.leave_to_subscriptions(&it.appended));
-        if let Some((count, first)) = appended.as_ref().and_then(|it| it.appended.repeated()) {
-            self.dropped().record(
-                DropReason::Duplicate,
-                count,
-                format_args!("a stream knows the message {first}"),
-            );
-        }
-        batches.last += 1;
-        let number = (self.inner.writer.store().epoch(), batches.last);
-        let Begun { mut writes, transfers: begun } = messages.begin(number, now, new_id);
-        let has_appends = appended.is_some();
-        self.inner.writer.quota().grow_streams(appends.iter().map(Write::bytes).sum::<usize>() as u64);
-        writes.extend(alongside.into_iter().chain(appends));
-        let to_queues = Arc::clone(transfers);
-        let done = Box::new(move |result: Result<(), _>| {
-            if let Some(appended) = appended {
-                appended.settle(result.is_ok());
-            }
-            receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
-            if receipt.result.is_ok() {
-                fault::pass(Point::TransferAfterCommit);
-                to_queues.hand_over_all(origin.stored(), begun, Some(&Arc::new(receipt)));
-            }
-        });
-        // The batch is submitted only while there is room for its origin, so the store need not check that.
-        let batch = Batch { writes, settles: true, queue: None };
-        batches.push(origin.rules().room, has_appends, Submission { batch, done });
-        transfers.submit(batches);
+        let blocked = (room == Room::Ample).then(|| CountedBytes::new(&order.blocked, 1));
+        transfers.begin(
+            room,
+            Publication { origin: origin.stored(), messages, alongside, receipt, _blocked: blocked },
+        );
     }
 
     /// Like [`publish`](Router::publish), but waits for the result.
@@ -243,6 +218,7 @@ impl Router {
 
 #[cfg(test)]
 mod tests {
+    use windlass_core::id::JobId;
     use windlass_core::job::{JobSpec, Payload};
     use windlass_core::queue::Command;
 

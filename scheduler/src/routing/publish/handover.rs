@@ -8,19 +8,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
-use windlass_core::id::QueueName;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::queue::{NewJobs, Origin, Reply};
 use windlass_core::requests::{Enqueued, ErrorCode};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Room, Write};
-use windlass_core::transfer::{Pending, Transfer};
+use windlass_core::transfer::{Begun, Pending, Transfer};
 
-use super::{Published, Receipt, Recipient};
+use super::{Publication, Published, Receipt, Recipient};
+use crate::clock::Clock;
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
+use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, QueueNotices, no_queue, unwritten};
+use crate::rng::Rng;
+use crate::routing::streams::Streams;
 use crate::store::writer::write::Unwritten;
 use crate::store::writer::{StoreWriter, Submission, SubmitError};
 
@@ -34,7 +38,10 @@ const COPYING_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(in crate::routing) struct Transfers {
     writer: StoreWriter,
     notices: Arc<QueueNotices>,
-    pub(super) batches: Mutex<Batches>,
+    streams: Arc<Streams>,
+    clock: Clock,
+    rng: Rng,
+    batches: Mutex<Batches>,
     /// The messages that each queue has not received yet.
     waiting: Mutex<BTreeMap<QueueNo, Waiting>>,
     /// The reference count of each stored record that several queues share: the number of stored transfers
@@ -48,34 +55,19 @@ pub(in crate::routing) struct Transfers {
 }
 
 /// The transfer batches that are waiting to be submitted to the store. This struct stays locked during a
-/// submission, so that a publisher's batches are written in the order of their sequence numbers.
+/// submission, so that batches are written in the order of their sequence numbers and stream offsets.
 #[derive(Default)]
-pub(super) struct Batches {
+struct Batches {
     /// The number of the latest batch.
-    pub(super) last: u64,
-    /// The batches of publishers and those that append to streams, which must stay in order.
-    ordered: Lane,
-    /// The other batches, each of which has a sender that waits for it. They pass as soon as there is room.
-    independent: Lane,
+    last: u64,
+    /// Each batch with the room that it needs. The first one for which there is room is submitted next.
+    waiting: VecDeque<(Room, Unsubmitted)>,
 }
 
-/// Batches that the store has not accepted yet, each with the room that it needs.
-type Lane = VecDeque<(Room, Submission)>;
-
-impl Batches {
-    pub(super) fn push(&mut self, room: Room, has_appends: bool, submission: Submission) {
-        let lane = if room == Room::Ample || has_appends { &mut self.ordered } else { &mut self.independent };
-        lane.push_back((room, submission));
-    }
-
-    /// Finds the next batch for which there is room.
-    fn next(&mut self, room: Room) -> Option<(&mut Lane, usize)> {
-        let fits = |(needed, _): &(Room, Submission)| room.admits(*needed);
-        match self.independent.iter().position(fits) {
-            Some(at) => Some((&mut self.independent, at)),
-            None => self.ordered.front().is_some_and(fits).then_some((&mut self.ordered, 0)),
-        }
-    }
+enum Unsubmitted {
+    /// Messages get their offsets only when they are submitted, so that later batches can pass them.
+    Messages(Publication),
+    Built(Submission),
 }
 
 /// Messages for one queue.
@@ -104,10 +96,18 @@ fn count_duplicates((notices, queue): &(Arc<QueueNotices>, QueueName), reply: &R
 }
 
 impl Transfers {
-    pub(in crate::routing) fn new(writer: StoreWriter, notices: Arc<QueueNotices>) -> Transfers {
+    pub(in crate::routing) fn new(
+        writer: StoreWriter,
+        notices: Arc<QueueNotices>,
+        streams: Arc<Streams>,
+        (clock, rng): (Clock, Rng),
+    ) -> Transfers {
         Transfers {
             writer,
             notices,
+            streams,
+            clock,
+            rng,
             batches: Mutex::default(),
             waiting: Mutex::default(),
             shared_records: Mutex::default(),
@@ -117,24 +117,77 @@ impl Transfers {
         }
     }
 
+    /// Stores messages once the store has `room`, and then posts them to their queues.
+    pub(super) fn begin(self: &Arc<Self>, room: Room, messages: Publication) {
+        let mut batches = lock(&self.batches);
+        batches.waiting.push_back((room, Unsubmitted::Messages(messages)));
+        self.submit(batches);
+    }
+
     /// Submits waiting batches for as long as the store accepts them. Returns `true` if none remain.
-    pub(super) fn submit(&self, mut batches: MutexGuard<'_, Batches>) -> bool {
-        while self.writer.has_room()
-            && let Some((lane, at)) = batches.next(self.writer.room())
-            && let Some((room, Submission { batch, done })) = lane.remove(at)
-        {
+    fn submit(self: &Arc<Self>, mut batches: MutexGuard<'_, Batches>) -> bool {
+        while self.writer.has_room() {
+            let room = self.writer.room();
+            let at = batches.waiting.iter().position(|(needed, _)| room.admits(*needed));
+            let submission = match at.and_then(|at| batches.waiting.remove(at)) {
+                None => break,
+                Some((_, Unsubmitted::Built(submission))) => Some(submission),
+                Some((_, Unsubmitted::Messages(messages))) => {
+                    batches.last += 1;
+                    self.build(batches.last, messages)
+                }
+            };
             // If the writer has stopped, it drops the batch's `Receipt`, and that reports an error to the
             // publisher.
-            if let Err(SubmitError::Busy(back)) = self.writer.submit(batch, done) {
-                lane.insert(at, (room, back));
+            if let Some(Submission { batch, done }) = submission
+                && let Err(SubmitError::Busy(back)) = self.writer.submit(batch, done)
+            {
+                // The batch has its offsets, so it must be the next one whatever the room is.
+                batches.waiting.push_front((Room::Closed, Unsubmitted::Built(back)));
                 break;
             }
         }
-        let is_empty = batches.ordered.is_empty() && batches.independent.is_empty();
-        if !is_empty {
+        if !batches.waiting.is_empty() {
             self.wake.notify_one();
         }
-        is_empty
+        batches.waiting.is_empty()
+    }
+
+    /// Builds the batch with this number. Returns `None` if a stream refuses the messages.
+    fn build(self: &Arc<Self>, number: u64, publication: Publication) -> Option<Submission> {
+        let Publication { origin, mut messages, alongside, mut receipt, .. } = publication;
+        let now = self.clock.now().wall;
+        let new_id = || JobId::v7(now, self.rng.u128());
+        let mut appends = Vec::new();
+        let appended = match self.streams.append(messages.take_appends(), (now, new_id), &mut appends) {
+            Ok(appended) => appended,
+            Err(error) => {
+                receipt.result = Err(error);
+                return None;
+            }
+        };
+        appended.iter().for_each(|it| messages.leave_to_subscriptions(&it.appended));
+        if let Some((count, first)) = appended.as_ref().and_then(|it| it.appended.repeated()) {
+            let detail = format_args!("a stream knows the message {first}");
+            self.notices.dropped.record(DropReason::Duplicate, count, detail);
+        }
+        let Begun { mut writes, transfers } =
+            messages.begin((self.writer.store().epoch(), number), now, new_id);
+        self.writer.quota().grow_streams(appends.iter().map(Write::bytes).sum::<usize>() as u64);
+        writes.extend(alongside.into_iter().chain(appends));
+        let to_queues = Arc::clone(self);
+        let done = Box::new(move |result: Result<(), _>| {
+            if let Some(appended) = appended {
+                appended.settle(result.is_ok());
+            }
+            receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
+            if receipt.result.is_ok() {
+                fault::pass(Point::TransferAfterCommit);
+                to_queues.hand_over_all(origin, transfers, Some(&Arc::new(receipt)));
+            }
+        });
+        // The batch is submitted only while there is room for its origin, so the store need not check that.
+        Some(Submission { batch: Batch { writes, settles: true, queue: None }, done })
     }
 
     /// Posts stored transfers to their queues. All transfers that refer to one shared record must be passed
@@ -200,7 +253,7 @@ impl Transfers {
         then: Published,
     ) -> Vec<Op> {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
-        let is_published = matches!(origin, Origin::Message | Origin::Transfer);
+        let is_published = matches!(origin, Origin::Message | Origin::Transfer | Origin::Progress);
         let notices = is_published.then(|| (Arc::clone(&self.notices), queue.clone()));
         vec![Op::Admit(
             origin,
@@ -258,7 +311,9 @@ impl Transfers {
         let done = Box::new(move |result: Result<(), _>| {
             then(result.map_err(|error| unwritten(Unwritten::Refused(error))));
         });
-        lock(&self.batches).push(Room::Exhausted, false, Submission { batch, done });
+        lock(&self.batches)
+            .waiting
+            .push_back((Room::Exhausted, Unsubmitted::Built(Submission { batch, done })));
         // This may run on the writer's thread, so leave the submission to the `retry` task.
         self.wake.notify_one();
     }
