@@ -127,10 +127,18 @@ impl<'a> Planner<'a> {
         check_length("routing key", &binding.routing_key)?;
         self.plan.count = 1;
         self.plan.audit = (binding.exchange == EVENTS_EXCHANGE).then_some(Operation::BindEvents);
-        if self.table.bindings.contains(&binding) {
+        if self.find_binding(&binding).is_some() {
             return Ok(());
         }
         self.replace_bindings(Vec::new(), vec![binding])
+    }
+
+    /// Finds a binding in the table. Older versions stored a header rule without the digest of its arguments,
+    /// so such a binding stands for all arguments that give its rule.
+    fn find_binding(&self, binding: &Binding) -> Option<&'a Arc<Binding>> {
+        let (all, has_rule) = (&self.table.bindings, !binding.headers.is_empty());
+        let without_digest = || all.get(&Binding { arguments: None, ..binding.clone() });
+        all.get(binding).or_else(|| has_rule.then(without_digest).flatten())
     }
 
     pub(super) fn unbind(&mut self, binding: &Binding) -> Result<(), RoutingError> {
@@ -143,7 +151,7 @@ impl<'a> Planner<'a> {
             }
         }
         self.check_binding_rights(Operation::UnbindQueue, &binding.exchange, &binding.to)?;
-        self.remove_bindings(self.table.bindings.get(binding).into_iter().collect(), None);
+        self.remove_bindings(self.find_binding(binding).into_iter().collect(), None);
         Ok(())
     }
 

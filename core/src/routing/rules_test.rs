@@ -142,6 +142,20 @@ fn messages_are_routed_through_bound_exchanges_and_the_alternate_exchange() {
 }
 
 #[test]
+fn header_binding_that_was_stored_without_a_digest_is_found_by_any_arguments() {
+    let mut server = Server { facts: WITH_JOBS, ..Server::default() };
+    let values = BTreeMap::from([("zone".to_owned(), HeaderValue::Text("a".to_owned()))]);
+    let old = Binding { headers: HeaderRule { is_any: false, values }, ..to_queue("amq.headers", "", "q") };
+    let new = Binding { arguments: Some(7), ..old.clone() };
+    for (change, count) in [(Change::Bind(old), 1), (Change::Bind(new.clone()), 1), (Change::Unbind(new), 0)]
+    {
+        server.admin(change).unwrap();
+        server.restart();
+        assert_eq!(server.table.bindings().count(), count);
+    }
+}
+
+#[test]
 fn bindings_match_on_headers_and_filters() {
     let mut server = Server { facts: WITH_JOBS, ..Server::default() };
     let values = BTreeMap::from([("format".to_owned(), HeaderValue::Text("pdf".to_owned()))]);
