@@ -147,7 +147,7 @@ impl<S: Shell> Driver<S> {
             // together.
             match self.sessions.next_woken() {
                 Some((worker, slots)) => self.fetch(now, worker, slots),
-                None if self.consumers.is_due => self.serve_consumers(now),
+                None if self.pass_turn() || self.consumers.is_due => self.serve_consumers(now),
                 None => break,
             }
         }

@@ -157,6 +157,10 @@ impl Leases {
         true
     }
 
+    pub(super) fn has_holder(&self, worker: &WorkerId) -> bool {
+        self.holders.contains_key(worker)
+    }
+
     /// Returns a worker's leases, sorted by job id.
     pub(super) fn held_by(&self, worker: &WorkerId) -> Vec<(LeaseNo, &Lease)> {
         self.holders.get(worker).map(|holder| self.of(holder)).unwrap_or_default()

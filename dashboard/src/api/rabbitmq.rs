@@ -19,7 +19,7 @@ use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
-/// The default and the maximum number of queues in a page, as in RabbitMQ.
+/// The default and the maximum number of items in a page, as in RabbitMQ.
 const PAGE_SIZES: (usize, usize) = (100, 500);
 /// The maximum size of a compiled regular expression in bytes. Matching takes time in proportion to it.
 const PATTERN_BYTES_MAX: usize = 32 * 1024;
@@ -155,13 +155,17 @@ async fn own_queues(dashboard: &Dashboard) -> Result<Value, Problem> {
 }
 
 pub(crate) async fn queues(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let ListQuery { name, use_regex, page, page_size } = query(&req)?;
+    paged(&req, &rabbitmq_hosts::items(&dashboard, &req, own_queues).await?)
+}
+
+/// Answers with the items that the query selects by name and page.
+pub(super) fn paged(req: &HttpRequest, all: &[Value]) -> HttpResult {
+    let ListQuery { name, use_regex, page, page_size } = query(req)?;
     let pattern = if use_regex { name } else { regex_lite::escape(&name) };
     let pattern = RegexBuilder::new(&pattern).case_insensitive(true).size_limit(PATTERN_BYTES_MAX).build();
     let pattern =
         pattern.map_err(|error| Problem::malformed(format!("name is not a usable pattern: {error}")))?;
-    let all = rabbitmq_hosts::items(&dashboard, &req, own_queues).await?;
-    let is_wanted = |queue: &&Value| queue["name"].as_str().is_some_and(|name| pattern.is_match(name));
+    let is_wanted = |item: &&Value| pattern.is_match(item["name"].as_str().unwrap_or_default());
     let found: Vec<_> = all.iter().filter(is_wanted).collect();
     let Some(page) = page else { return Ok(json(StatusCode::OK, &found)) };
     let size = page_size.unwrap_or(PAGE_SIZES.0);

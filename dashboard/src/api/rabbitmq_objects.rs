@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::requests::{BindingView, ConnectionView, ExchangeView, Overview, Request, WorkerView};
 
-use super::rabbitmq::{host_name, own_overview};
+use super::rabbitmq::{host_name, own_overview, paged};
 use super::{json, path, rabbitmq_hosts};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -28,7 +28,7 @@ pub(crate) async fn one_virtual_host(dashboard: Dashboard, req: HttpRequest) -> 
 }
 
 pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    list(rabbitmq_hosts::items(&dashboard, &req, own_virtual_host).await?)
+    paged(&req, &rabbitmq_hosts::items(&dashboard, &req, own_virtual_host).await?)
 }
 
 async fn own_node(dashboard: &Dashboard) -> Result<Value, Problem> {
@@ -56,7 +56,7 @@ pub(crate) async fn node(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 pub(crate) async fn exchanges(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let all = rabbitmq_hosts::items(&dashboard, &req, own_exchanges).await?;
     if req.match_info().get("exchange").is_none() {
-        return list(all);
+        return paged(&req, &all);
     }
     let name: String = path(&req, "exchange")?;
     let found = all.iter().find(|it| it["name"] == name).map(|it| json(StatusCode::OK, it));
@@ -90,7 +90,7 @@ async fn own_bindings(dashboard: &Dashboard) -> Result<Value, Problem> {
 }
 
 pub(crate) async fn connections(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    list(rabbitmq_hosts::items(&dashboard, &req, own_connections).await?)
+    paged(&req, &rabbitmq_hosts::items(&dashboard, &req, own_connections).await?)
 }
 
 async fn own_connections(dashboard: &Dashboard) -> Result<Value, Problem> {
@@ -114,7 +114,7 @@ async fn own_connections(dashboard: &Dashboard) -> Result<Value, Problem> {
 }
 
 pub(crate) async fn channels(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    list(rabbitmq_hosts::items(&dashboard, &req, own_channels).await?)
+    paged(&req, &rabbitmq_hosts::items(&dashboard, &req, own_channels).await?)
 }
 
 /// Lists one channel for each AMQP connection, because only a connection's own task knows its channels.
@@ -134,19 +134,25 @@ async fn own_channels(dashboard: &Dashboard) -> Result<Value, Problem> {
 }
 
 pub(crate) async fn consumers(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    list(rabbitmq_hosts::items(&dashboard, &req, own_consumers).await?)
+    paged(&req, &rabbitmq_hosts::items(&dashboard, &req, own_consumers).await?)
 }
 
 /// Lists each worker once for each of its queues.
 async fn own_consumers(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = &host_name(&dashboard.inner.namespace);
     let all: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
-    Ok(all.iter().flat_map(|worker| {
-        let describe = move |(queue, _): &(_, u32)| {
-            json!({"consumer_tag": worker.name, "active": true, "queue": {"name": queue, "vhost": host}})
-        };
-        worker.queues.iter().map(describe)
-    }).collect())
+    Ok(all
+        .iter()
+        .flat_map(|worker| {
+            let describe = move |(queue, weight): &(_, u32)| {
+                json!({
+                    "consumer_tag": worker.name, "queue": {"name": queue, "vhost": host},
+                    "active": *weight > 0, "activity_status": if *weight > 0 { "up" } else { "waiting" },
+                })
+            };
+            worker.queues.iter().map(describe)
+        })
+        .collect())
 }
 
 pub(crate) async fn whoami(dashboard: Dashboard) -> HttpResult {

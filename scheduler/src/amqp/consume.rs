@@ -84,7 +84,8 @@ impl AmqpSession {
             }
             let id = self.next_consumer_id(number)?;
             let (deleted, _) = self.state.router().add_consumer(queue.name(), exclusive)?;
-            let options = ConsumerOptions { acknowledgement, priority, single_active };
+            let options =
+                ConsumerOptions { acknowledgement, priority, single_active, yields: settings.is_quorum() };
             self.state.consumers().subscribe(id, &queue, options);
             // A Celery worker does not name its connection, but its control queue has the worker's name.
             if let Some(worker) = queue.name().as_str().strip_suffix(".celery.pidbox") {

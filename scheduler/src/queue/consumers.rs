@@ -94,8 +94,8 @@ impl Consumers {
     /// Adds a consumer and starts its deliveries.
     pub(crate) fn subscribe(&self, id: ConsumerId, queue: &QueueHandle, options: ConsumerOptions) {
         self.table().add(id, queue.clone(), options);
-        let consumer = Arc::new(Credit { consumers: self.clone(), id });
-        let ConsumerOptions { priority, single_active, .. } = options;
+        let ConsumerOptions { priority, single_active, yields, .. } = options;
+        let consumer = Arc::new(Credit { consumers: self.clone(), id, yields });
         queue.tell(vec![Op::Consumer(
             id.worker(),
             ConsumerOp::Subscribe { consumer, priority, single_active },
@@ -107,6 +107,7 @@ impl Consumers {
 struct Credit {
     consumers: Consumers,
     id: ConsumerId,
+    yields: bool,
 }
 
 impl fmt::Debug for Credit {
@@ -130,6 +131,18 @@ impl Consumer for Credit {
 
     fn deliver(&self, jobs: Vec<(Arc<Job>, Token, u32)>) {
         self.consumers.table().deliver(self.id, jobs);
+    }
+
+    fn yields(&self) -> bool {
+        self.yields
+    }
+
+    fn stand_by(&self) {
+        self.consumers.table().consumers.entry(self.id).and_modify(|consumer| consumer.is_active = false);
+    }
+
+    fn dismiss(&self) {
+        self.consumers.table().dismiss(self.id);
     }
 }
 
@@ -175,7 +188,8 @@ mod tests {
             // The queue actor cannot drain its mailbox until this test awaits.
             let fill = || while queue.post(vec![Op::Tell(Command::Tick)]).is_ok() {};
             let acknowledgement = Acknowledgement::ByClient { prefetch: 1 };
-            let options = ConsumerOptions { acknowledgement, priority: 0, single_active: false };
+            let options =
+                ConsumerOptions { acknowledgement, priority: 0, single_active: false, yields: false };
             for connection in 1..=2 {
                 let delivered = consumers.table().connect(connection, ClientInfo::default(), Mono(0));
                 fill();

@@ -240,6 +240,13 @@ fn management_api_takes_a_token_as_the_password_and_shows_only_its_queues() -> R
     assert_eq!(of_all("/api/overview")?["queue_totals"]["messages"], 3);
     assert_eq!(of_all("/api/queues?page=1&name=pay")?["items"][0]["vhost"], "shop");
     assert_eq!([of_all("/api/queues/%2F")?, of_all("/n/default/api/queues")?], [json!([]), json!([])]);
+    for list in ["exchanges", "vhosts"] {
+        let page = of_all(&format!("/api/{list}?page=2&page_size=1"))?;
+        assert_eq!(page["items"], json!([of_all(&format!("/api/{list}"))?[1]]), "{list}");
+    }
+    for list in ["connections", "channels", "consumers"] {
+        assert!(of_all(&format!("/api/{list}?page=1"))?["items"].is_array(), "{list}");
+    }
     assert_eq!(get("/api/whoami")?.1["tags"], json!(["monitoring"]));
     assert_eq!(get("/api/queues?page=1&name=pay")?.1["items"], json!([]));
     for (path, status) in [

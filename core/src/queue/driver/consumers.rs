@@ -46,6 +46,18 @@ pub trait Consumer: Debug + Send + Sync + RefUnwindSafe {
     /// Delivers jobs, with their lease tokens and attempt numbers, after their credit was deducted. The
     /// driver's caller calls this when it handles [`Output::Send`](super::Output::Send).
     fn deliver(&self, jobs: Vec<(Arc<Job>, Token, u32)>);
+
+    /// Whether the consumer, while it is the single active one, gives way to one with a higher priority. It
+    /// then gets no more jobs, and its turn ends when it has settled those that it holds.
+    fn yields(&self) -> bool {
+        false
+    }
+
+    /// Notifies the consumer that it has [yielded](Consumer::yields).
+    fn stand_by(&self) {}
+
+    /// Notifies an AMQP consumer that an operator has taken a job from it. It should unsubscribe.
+    fn dismiss(&self) {}
 }
 
 /// An operation of a consumer.
@@ -140,14 +152,28 @@ impl Consumers {
         self.ready.remove(&rank);
         self.standby.remove(&rank);
         if self.active == Some(worker) {
-            let next = self.standby.pop_first();
-            self.active = next.map(|(_, worker)| worker);
-            self.ready.extend(next);
+            self.activate_next();
         }
+    }
+
+    fn activate_next(&mut self) {
+        let next = self.standby.pop_first();
+        self.active = next.map(|(_, worker)| worker);
+        self.ready.extend(next);
+    }
+
+    /// Returns the single active consumer if it must [give way](Consumer::yields).
+    fn yielding(&self) -> Option<(WorkerId, &Subscription)> {
+        let ((best, _), _) = self.standby.first_key_value()?;
+        let (worker, active) = self.all.get_key_value(&self.active?)?;
+        (best.0 > active.rank.0.0 && active.consumer.yields()).then_some((*worker, active))
     }
 
     /// Returns the next consumer that has credit, together with that credit.
     fn next(&mut self, next_bytes: usize) -> Option<(WorkerId, Length)> {
+        if self.yielding().is_some() {
+            return None;
+        }
         while let Some(first) = self.ready.first_entry() {
             let worker = *first.get();
             let credit = self.all.get(&worker).map(|subscription| subscription.consumer.credit(next_bytes));
@@ -187,6 +213,13 @@ impl Consumers {
                     consumer.charge(jobs.iter().map(|(job, ..)| weight_of(job)).sum());
                 }
                 jobs.is_empty()
+            }
+            QueueOutput::CancelRun { worker, .. } if worker.is_amqp() => {
+                let Some(Subscription { consumer, rank }) = self.all.get(worker) else { return false };
+                // The job that was taken from the consumer must not return to it.
+                self.ready.remove(rank);
+                consumer.dismiss();
+                true
             }
             _ => false,
         }
@@ -234,6 +267,7 @@ impl<S: Shell> Driver<S> {
             ConsumerOp::Wake => self.consumers.wake(worker),
             ConsumerOp::Unsubscribe { keep } => {
                 self.consumers.unsubscribe(worker);
+                self.release_unsent(now, worker);
                 self.apply_without_reply(now, Command::Away { worker });
                 // `Command::Away` has just started a short grace period for the leases. Resuming the leases
                 // in `keep` cancels it.
@@ -241,6 +275,17 @@ impl<S: Shell> Driver<S> {
                 self.apply_without_reply(now, Command::Resume { worker, leases: keep, reply });
             }
         }
+    }
+
+    /// Replaces a single active consumer that must give way, once it holds no jobs. Returns whether it did.
+    pub(super) fn pass_turn(&mut self) -> bool {
+        let yielding = self.consumers.yielding().filter(|(worker, _)| !self.queue.leases.has_holder(worker));
+        let Some((worker, &Subscription { ref consumer, rank })) = yielding else { return false };
+        consumer.stand_by();
+        self.consumers.ready.remove(&rank);
+        self.consumers.standby.insert(rank, worker);
+        self.consumers.activate_next();
+        true
     }
 
     /// Delivers ready jobs until none is left or no consumer has credit. In each round, every consumer gets

@@ -34,7 +34,9 @@ impl<S: Shell> Driver<S> {
             _ => &[],
         });
         let leased = jobs.filter(|(job, token, _)| self.queue.is_leased(&job.id, *token));
-        let outcomes: Vec<_> = leased.map(|(job, token, _)| (job.id, *token, Verdict::Released)).collect();
+        // A release would count for the delivery limit of an AMQP queue.
+        let verdict = if gone.is_amqp() { Verdict::Snooze { ms: 0 } } else { Verdict::Released };
+        let outcomes: Vec<_> = leased.map(|(job, token, _)| (job.id, *token, verdict.clone())).collect();
         if !outcomes.is_empty() {
             let reply = self.next_request();
             self.apply_without_reply(now, Command::Report { reply, outcomes });

@@ -1,7 +1,7 @@
 //! Shows AMQP connections in the worker list. Each connection is one worker, and is listed while it has
 //! consumers or unacknowledged messages.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use windlass_core::access::Principal;
 use windlass_core::id::{QueueName, WorkerId};
@@ -126,12 +126,14 @@ impl ConsumerTable {
     }
 
     fn listed(&self, number: u32, connection: &ConnectionEntry, now: Mono) -> Option<ListedConnection> {
-        let (mut queues, mut subscribed, mut free) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let (mut queues, mut subscribed, mut free) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (id, consumer) in self.consumers.range(of_channels(number, 0..=u64::MAX)) {
             let new = || (consumer.queue.clone(), Vec::new());
             queues.entry(consumer.queue.no()).or_insert_with(new).1.push(id.worker());
             if consumer.is_subscribed {
-                subscribed.insert((consumer.queue.name().clone(), 1));
+                // The weight is 0 while the connection only waits to become the single active consumer.
+                let weight: &mut u32 = subscribed.entry(consumer.queue.name().clone()).or_default();
+                *weight |= u32::from(consumer.is_active);
                 // The consumers of a channel may share one prefetch limit, so use the largest of their
                 // credits instead of the sum.
                 let of_channel: &mut u64 = free.entry(id.channel).or_default();

@@ -36,6 +36,8 @@ pub(crate) struct ConsumerOptions {
     pub(crate) acknowledgement: Acknowledgement,
     pub(crate) priority: i32,
     pub(crate) single_active: bool,
+    /// See [`Consumer::yields`](windlass_core::queue::driver::Consumer::yields).
+    pub(crate) yields: bool,
 }
 
 /// A leased job that has not been copied to its connection's output buffer yet.
@@ -53,7 +55,7 @@ pub(super) struct ConsumerEntry {
     pub(super) is_subscribed: bool,
     /// Whether the queue delivers to this consumer. It is `false` while another consumer is the single active
     /// consumer.
-    is_active: bool,
+    pub(super) is_active: bool,
     /// The consumer's unsettled messages, including the unsent ones.
     held: Length,
     unsent: Length,
@@ -77,6 +79,8 @@ pub(super) struct ConnectionEntry {
     unsent_bytes: u64,
     deliveries: VecDeque<Delivery>,
     delivered: Arc<Notify>,
+    /// The channels that the connection must close, because an operator has taken a message from them.
+    dismissed: BTreeSet<u64>,
     /// The consumers that get no deliveries because they have reached a prefetch limit.
     waiting_for_acks: BTreeSet<ConsumerId>,
     /// The consumers that get no deliveries because a memory limit has been reached.
@@ -134,7 +138,7 @@ impl ConsumerTable {
     }
 
     /// Adds a connection. The returned `Notify` is signalled when the connection has
-    /// [deliveries](ConsumerTable::next_delivery).
+    /// [deliveries](ConsumerTable::next_delivery) or [dismissed consumers](ConsumerTable::take_dismissed).
     pub(crate) fn connect(&mut self, connection: u32, info: ClientInfo, now: Mono) -> Arc<Notify> {
         let delivered = Arc::new(Notify::new());
         let entry = ConnectionEntry {
@@ -146,6 +150,7 @@ impl ConsumerTable {
             unsent_bytes: 0,
             deliveries: VecDeque::new(),
             delivered: Arc::clone(&delivered),
+            dismissed: BTreeSet::new(),
             waiting_for_acks: BTreeSet::new(),
             waiting_for_bytes: BTreeSet::new(),
             smallest_refused: u64::MAX,
@@ -219,7 +224,11 @@ impl ConsumerTable {
     /// Accounts for a message of size `bytes` that `basic.get` leased under `id`.
     pub(crate) fn add_get(&mut self, id: ConsumerId, queue: QueueHandle, bytes: u64) {
         let acknowledgement = Acknowledgement::Unlimited;
-        self.add(id, queue, ConsumerOptions { acknowledgement, priority: 0, single_active: false });
+        self.add(
+            id,
+            queue,
+            ConsumerOptions { acknowledgement, priority: 0, single_active: false, yields: false },
+        );
         self.charge(id, Length { jobs: 1, bytes });
         self.mark_sent(id, Length { jobs: 1, bytes });
         self.unsubscribe(id);
@@ -376,6 +385,29 @@ impl ConsumerTable {
         };
         self.mark_sent(delivery.consumer, Length { jobs: 1, bytes: delivery.job.weight() as u64 });
         Some(delivery)
+    }
+
+    /// Like [`next_delivery`](ConsumerTable::next_delivery), for all deliveries of one channel.
+    pub(crate) fn take_deliveries(&mut self, connection: u32, channel: u64) -> VecDeque<Delivery> {
+        let Some(entry) = self.connections.get_mut(&connection) else { return VecDeque::new() };
+        let (taken, others) = entry.deliveries.drain(..).partition(|it| it.consumer.channel == channel);
+        entry.deliveries = others;
+        for Delivery { consumer, job, .. } in &taken {
+            self.mark_sent(*consumer, Length { jobs: 1, bytes: job.weight() as u64 });
+        }
+        taken
+    }
+
+    pub(super) fn dismiss(&mut self, id: ConsumerId) {
+        if let Some(connection) = self.connections.get_mut(&id.connection) {
+            connection.dismissed.insert(id.channel);
+            connection.delivered.notify_one();
+        }
+    }
+
+    /// Removes and returns the channels that a connection must close.
+    pub(crate) fn take_dismissed(&mut self, connection: u32) -> BTreeSet<u64> {
+        self.connections.get_mut(&connection).map(|it| std::mem::take(&mut it.dismissed)).unwrap_or_default()
     }
 
     fn mark_sent(&mut self, id: ConsumerId, jobs: Length) {
