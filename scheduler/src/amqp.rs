@@ -13,7 +13,7 @@
 //!   arguments and errors for it, and `import` does so for imported definitions.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
 //!   `execute`, `publish`, `transaction`, `consume`, `deliver`, `settle`, `direct_reply`, `events`,
-//!   `reservations` and `channel` are parts of the session.
+//!   `hung`, `reservations` and `channel` are parts of the session.
 //! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
 //!   delivered messages until their connection closes.
@@ -34,6 +34,7 @@ mod field_table;
 mod frame;
 pub mod fuzz;
 mod handshake;
+mod hung;
 pub(crate) mod import;
 mod import_diff;
 mod message;

@@ -8,6 +8,7 @@
 mod consumers;
 mod messages;
 mod migration;
+mod obstacles;
 mod suites;
 mod topology;
 mod virtual_hosts;

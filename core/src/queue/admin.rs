@@ -22,8 +22,8 @@ pub(super) struct RemovedJob {
     pub(super) job: Arc<Job>,
 }
 
-/// A retry leaves a message with its AMQP consumer this long, so that a bulk retry repeats no healthy work.
-const HELD_MS_MIN: u64 = 60_000;
+/// A message stays with its AMQP consumer this long, so that a bulk operation spares healthy work.
+pub(super) const HELD_MS_MIN: u64 = 60_000;
 
 /// Whether a manual retry keeps or resets the job's attempt count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,11 +90,20 @@ impl Queue {
         if now.wall.since_ms(lease.started_at) < HELD_MS_MIN {
             return refuse("its consumer has had it for less than a minute; wait");
         }
-        let (view, worker, token) = (self.show(&lease.job, JobState::Ready), lease.worker, lease.token);
-        fx.now(QueueOutput::LeaseEnded { worker, id, token });
-        self.end_attempt(now, &id, Verdict::Released, fx);
+        let view = self.show(&lease.job, JobState::Ready);
+        self.dismiss_consumer(now, id, fx);
         fx.reply(reply, Reply::Job(Box::new(view)));
         Ok(())
+    }
+
+    /// Ends the lease of an AMQP consumer, for which a `CancelRun` means that its channel is closed.
+    pub(super) fn dismiss_consumer(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) {
+        let Some((worker, token)) = self.lease_of(&id).map(|lease| (lease.worker, lease.token)) else {
+            return;
+        };
+        fx.now(QueueOutput::CancelRun { worker, id, token });
+        fx.now(QueueOutput::LeaseEnded { worker, id, token });
+        self.end_attempt(now, &id, Verdict::Released, fx);
     }
 
     pub(super) fn delete(

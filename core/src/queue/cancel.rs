@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::admin::{Attempts, RemovedJob};
+use super::admin::{Attempts, HELD_MS_MIN, RemovedJob};
 use super::command::{Ending, Known};
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::leases::LeaseNo;
@@ -47,7 +47,7 @@ impl Queue {
             fx.report_terminated(job);
         }
         let view = match (self.lease_no(&id), on_cancel) {
-            (Some(no), _) => self.cancel_running(no, on_cancel, fx),
+            (Some(no), _) => self.cancel_running(now, no, on_cancel, fx),
             _ if ends_descendants => self.show(job, state),
             _ if has_ended => return refuse("it has already ended; you can delete it"),
             (_, Some(OnCancel::Woken)) if state == JobState::Dead => {
@@ -77,6 +77,7 @@ impl Queue {
 
     fn cancel_running(
         &mut self,
+        now: Now,
         no: LeaseNo,
         on_cancel: Option<OnCancel>,
         fx: &mut EffectsBuilder,
@@ -84,10 +85,18 @@ impl Queue {
         let lease = self.leases.get_mut(no);
         let (worker, id, token) = (lease.worker, lease.job.id, lease.token);
         match on_cancel {
+            None if worker.is_amqp() && now.wall.since_ms(lease.started_at) >= HELD_MS_MIN => {
+                lease.cancel = true;
+                let view = self.show(&self.leases.get(no).job, JobState::Cancelled);
+                self.dismiss_consumer(now, id, fx);
+                return view;
+            }
             None => {
                 lease.cancel = true;
                 self.save_lease(no, fx);
-                fx.now(QueueOutput::CancelRun { worker, id, token });
+                if !worker.is_amqp() {
+                    fx.now(QueueOutput::CancelRun { worker, id, token });
+                }
             }
             Some(OnCancel::Wake) => self.change_running(&id, fx, |job| {
                 job.options.get_or_insert_default().set_on_cancel(OnCancel::Requested);

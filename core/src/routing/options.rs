@@ -28,6 +28,9 @@ pub struct DeclaredOptions {
     pub chosen_limits: [bool; 2],
     /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
     pub consumer_expiry_ms: Option<u64>,
+    /// The time in milliseconds within which an AMQP consumer of a queue must settle each delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer_timeout_ms: Option<u64>,
     /// The arguments of the queue itself, from which its options are derived again when its policy changes.
     pub arguments: OptionArguments,
 }
@@ -47,6 +50,9 @@ pub struct OptionArguments {
     pub retry_min_ms: Option<i64>,
     /// `x-delayed-retry-max`.
     pub retry_max_ms: Option<i64>,
+    /// `x-consumer-timeout`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer_timeout_ms: Option<u64>,
 }
 
 /// The arguments `x-delayed-retry-*`.

@@ -97,6 +97,12 @@ impl Appends {
         Err(ApiError::new(ErrorCode::TooLarge, text))
     }
 
+    /// Returns the number of streams whose copies of a message fit into one commit, which is at least one.
+    #[must_use]
+    pub fn streams_per_commit(message: &JobSpec) -> usize {
+        (STREAM_MESSAGE_BYTES_MAX / batch_bytes(message)).max(1)
+    }
+
     /// Adds a valid message for `streams`. `request` is the [`request_id`] of the request that the message
     /// belongs to. Without it, a repeated message is appended again.
     pub fn add(&mut self, message: JobSpec, streams: &[StreamNo], request: Option<JobId>) {

@@ -190,15 +190,11 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
     async fn run(&mut self, session: &mut AmqpSession, mut events: SessionEvents) -> Option<AmqpError> {
         let interval = Duration::from_secs(session.negotiated.heartbeat_s.into());
         let (mut last_read, mut last_write) = (Instant::now(), Instant::now());
-        let broken = session.broken.clone();
         let (mut read_bytes, mut turn_bytes) = (READ_BYTES, 0);
         loop {
             match self.handle_frames(session).await {
                 Ok(Flow::Continue) => {}
                 end => return end.err(),
-            }
-            if let Some(error) = session.reservations.expire().err().or_else(|| lost_page(session)) {
-                return Some(error);
             }
             session.deliver();
             session.flush();
@@ -208,8 +204,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             let must_retry = session.must_retry(&self.buffer);
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
             if !may_read || session.purge.is_some() {
-                // Reset the heartbeat timeout. Heartbeats cannot be read during back-pressure, and some
-                // clients send none while they wait for a reply.
+                // Back-pressure hides heartbeats, and some clients send none while they wait for a reply.
                 last_read = Instant::now();
             }
             let heartbeat_at = self.next_heartbeat(interval, last_write, may_read);
@@ -217,18 +212,18 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             tokio::select! {
                 written = self.writer.write(writable), if !writable.is_empty() => {
                     self.is_reset = is_reset(&written);
-                    session.wrote(written.ok()?);
+                    let Ok(written) = written else { break };
+                    session.wrote(written);
                     last_write = Instant::now();
                     let has_more = !session.stream_reads.writable(&session.out, session.written).is_empty();
                     if !has_more && self.writer.flush().await.is_err() {
-                        return None;
+                        break;
                     }
                 }
                 read = self.reader.read_buf(&mut self.buffer), if may_read => match read {
                     Ok(0) | Err(_) => {
                         self.is_reset = is_reset(&read);
-                        self.handle_remaining_frames(session).await;
-                        return None;
+                        break;
                     }
                     Ok(read) => {
                         last_read = Instant::now();
@@ -247,17 +242,20 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
                 () = tokio::time::sleep_until(turn_end.unwrap_or(last_write)), if turn_end.is_some() => session.end_turn(),
+                () = session.state.parts().clock.sleep_until(None, session.hung.check_at), if session.hung.check_at.is_some() => {}
                 error = &mut session.revoked => return forced(&error.message),
-                () = broken.cancelled() => return forced("a queue did not respond"),
+                () = session.broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(heartbeat_at.unwrap_or(last_write)), if is_idle && heartbeat_at.is_some() => {
                     put_frame(&mut session.out, HEARTBEAT, 0, |_| {});
                 }
                 () = tokio::time::sleep_until(last_read + interval * MISSED_HEARTBEATS_MAX), if !interval.is_zero() => {
                     self.note_silence(session);
-                    return None;
+                    break;
                 }
             }
         }
+        self.handle_remaining_frames(session, &mut events).await;
+        None
     }
 
     /// Returns when to send a heartbeat. A blocked client gets them even if it has asked for none, because
@@ -300,9 +298,10 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         self.buffer.reserve(if may_read { read_bytes } else { 0 });
     }
 
-    /// Handles the buffered frames until the session applies back-pressure.
+    /// Handles the buffered frames until the session applies back-pressure, and then checks its time limits.
     async fn handle_frames(&mut self, session: &mut AmqpSession) -> Result<Flow, AmqpError> {
         session.release_held_message(false).await;
+        session.advance_commit().await;
         while session.may_handle(&self.buffer)
             && let Some(frame) = next_frame(&mut self.buffer, FRAME_BYTES_MAX)?
         {
@@ -313,15 +312,18 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         if session.would_crowd_out_progress(&self.buffer) {
             session.notify_if_blocked(true);
         }
-        Ok(Flow::Continue)
+        session.close_hung_channels().await;
+        session.reservations.expire()?;
+        lost_page(session).map_or(Ok(Flow::Continue), Err)
     }
 
     /// Handles the frames that are still buffered after a disconnect, because programs often exit right after
     /// their last publish. The buffer is small, so back-pressure is ignored.
-    async fn handle_remaining_frames(&mut self, session: &mut AmqpSession) {
+    async fn handle_remaining_frames(&mut self, session: &mut AmqpSession, events: &mut SessionEvents) {
         session.release_held_message(true).await;
-        while let (is_early, Ok(Some(frame))) =
-            (session.settles_too_early(&self.buffer), next_frame(&mut self.buffer, FRAME_BYTES_MAX))
+        while session.finish_commit(&mut events.stored).await
+            && let (is_early, Ok(Some(frame))) =
+                (session.settles_too_early(&self.buffer), next_frame(&mut self.buffer, FRAME_BYTES_MAX))
         {
             if is_early {
                 // The delivery returns to its queue.

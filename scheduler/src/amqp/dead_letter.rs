@@ -11,7 +11,7 @@ use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobOptions, JobSpec
 use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::{JobPosition, QueueNo};
-use windlass_core::stream::StreamNo;
+use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
@@ -138,14 +138,19 @@ async fn publish_page(
     let page: Vec<Stored> = queue.read(unblocking).await?;
     let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
     for stored in page {
-        if add_letter(router, &stored.job, (queue.name(), target), &mut letters) {
-            gone.push(stored);
-        } else {
+        let Some(letter) = letter_of(router, &stored.job, (queue.name(), target)) else {
             scan.unrouted += 1;
+            continue;
+        };
+        // The id lets streams recognise a dead letter that is published again after a crash.
+        let request = dead_letter::copy_id(&stored.job, queue.name(), queue.name());
+        for Letter { job, copies, streams, copied_to, .. } in letter.into_parts() {
+            letters.add_partly_refused(job, (copies, &copied_to), (&streams, Some(request)));
+            if letters.is_full() {
+                router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;
+            }
         }
-        if letters.is_full() {
-            router.publish_and_wait(Origin::DeadLetter, std::mem::take(&mut letters), Vec::new()).await?;
-        }
+        gone.push(stored);
     }
     if !letters.is_empty() {
         router.publish_and_wait(Origin::DeadLetter, letters, Vec::new()).await?;
@@ -156,14 +161,8 @@ async fn publish_page(
     Ok(true)
 }
 
-/// Builds the dead letter for a dead job and appends it to `letters`. Returns whether the dead job should
-/// then be deleted from its queue.
-fn add_letter(
-    router: &Router,
-    job: &Job,
-    (queue, target): (&QueueName, &DeadLetterTarget),
-    letters: &mut Outgoing,
-) -> bool {
+/// Builds the dead letter for a dead job. Returns `None` if the job must stay in its queue.
+fn letter_of(router: &Router, job: &Job, (queue, target): (&QueueName, &DeadLetterTarget)) -> Option<Letter> {
     let mut message = Message::of_job(job, queue);
     let last_attempt = job.past.as_ref().and_then(|past| past.history.last());
     if let Some(attempt) = last_attempt.filter(|attempt| !attempt.error.is_empty() && !is_message(job)) {
@@ -172,19 +171,16 @@ fn add_letter(
         message.properties = replace_headers(&message.properties, &headers);
     }
     let death = Death { message: &message, queue, reason: reason(job), job: Some(job) };
-    let Some(letter) = route(router, &death, job.options.as_deref(), target) else { return false };
+    let letter = route(router, &death, job.options.as_deref(), target)?;
     // If the dead letter has no destination, keep a job from another protocol for an operator to inspect.
     // Drop an AMQP message unless its queue asks for that too, because a missing binding would fill the disk.
     if letter.is_unrouted()
         && (!is_message(job) || router.with_table(|table| table.options(queue).keeps_dead_letters))
     {
-        return false;
+        return None;
     }
     letter.count_dropped(router, queue);
-    // The id lets streams recognise a dead letter that is published again after a crash.
-    let request = dead_letter::copy_id(job, queue, queue);
-    letters.add_with_streams(letter.job, letter.copies, (&letter.streams, Some(request)));
-    true
+    Some(letter)
 }
 
 /// A message that a queue has dead-lettered or refused.
@@ -202,6 +198,9 @@ pub(super) struct Letter {
     pub(super) job: JobSpec,
     pub(super) copies: Vec<CopyFor>,
     pub(super) streams: Vec<StreamNo>,
+    /// The queues that get their copies from an earlier [part](Letter::into_parts). Their subscriptions to
+    /// the streams must skip the message.
+    pub(super) copied_to: Vec<QueueName>,
     /// The number of copies that were dropped because they would form a dead-letter cycle.
     cycles: u64,
 }
@@ -210,6 +209,21 @@ impl Letter {
     /// Returns whether no queue or stream gets the dead letter.
     pub(super) fn is_unrouted(&self) -> bool {
         self.copies.is_empty() && self.streams.is_empty()
+    }
+
+    /// Splits the streams so that each part fits into a commit. No publisher could be refused instead.
+    pub(super) fn into_parts(mut self) -> impl Iterator<Item = Letter> {
+        let count = Appends::streams_per_commit(&self.job);
+        let rest = self.streams.split_off(count.min(self.streams.len()));
+        let part = |streams: &[StreamNo]| Letter {
+            job: self.job.clone(),
+            copies: Vec::new(),
+            streams: streams.to_vec(),
+            copied_to: self.copies.iter().map(|(queue, ..)| queue.clone()).collect(),
+            cycles: 0,
+        };
+        let later: Vec<_> = rest.chunks(count).map(part).collect();
+        [self].into_iter().chain(later)
     }
 
     /// Records dropped copies in the metrics and the log.
@@ -252,7 +266,6 @@ pub(super) fn route(
     let (mut copies, mut cycles) = (Vec::new(), 0);
     // A dead-letter exchange that is not declared yet is not an error. The message just has no destination.
     let targets = targets.unwrap_or_default();
-    let streams = router.streams_that_fit(&letter.job, &targets);
     for (queue, settings) in targets.queues {
         if dead_letter::is_cycle(&letter.job, queue.name()) {
             cycles += 1;
@@ -264,7 +277,7 @@ pub(super) fn route(
         });
         copies.push(Recipient::of(queue, copy));
     }
-    Some(Letter { job: letter.job, copies, streams, cycles })
+    Some(Letter { job: letter.job, copies, streams: targets.streams, copied_to: Vec::new(), cycles })
 }
 
 /// Builds the message that is published to the dead-letter exchange. If its properties would not fit into a

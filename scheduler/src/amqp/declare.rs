@@ -88,8 +88,11 @@ impl From<RoutingError> for AmqpError {
     }
 }
 
+/// The argument of `queue.declare` that limits how long a consumer may hold a message.
+pub(super) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 /// The arguments of `queue.declare` that have an effect.
-pub(crate) const QUEUE_ARGUMENTS: [&str; 16] = [
+pub(crate) const QUEUE_ARGUMENTS: [&str; 17] = [
+    CONSUMER_TIMEOUT,
     "x-dead-letter-exchange",
     "x-dead-letter-routing-key",
     "x-dead-letter-strategy",
@@ -233,6 +236,7 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Amqp
     };
     let mut options = DeclaredOptions::default();
     options.keeps_dead_letters = arguments.text("x-dead-letter-strategy") == Some("at-least-once");
+    options.consumer_timeout_ms = consumer_timeout_ms(arguments);
     if let Some(returns) = returns {
         let min_ms = delay("x-delayed-retry-min", None)?;
         let max_ms = delay("x-delayed-retry-max", Some(limits::DELAY_MS_MAX))?.max(min_ms);
@@ -241,12 +245,20 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Amqp
     Ok(options)
 }
 
+/// Reads [`CONSUMER_TIMEOUT`]. Other values than positive numbers are not refused, because programs that
+/// send them must still be able to declare their queues.
+pub(super) fn consumer_timeout_ms(arguments: &FieldTable) -> Option<u64> {
+    let Some(FieldValue::Integer(ms @ 1..)) = arguments.get(CONSUMER_TIMEOUT) else { return None };
+    Some(ms.unsigned_abs().min(limits::DELAY_MS_MAX))
+}
+
 /// Extracts the arguments that [`options_of`] reads. They may be incomplete without the queue's policy.
 pub(super) fn option_arguments(arguments: &FieldTable) -> OptionArguments {
     let number = |name| if let Some(FieldValue::Integer(ms)) = arguments.get(name) { Some(ms) } else { None };
     let (mut own, retry_type) = (OptionArguments::default(), arguments.text("x-delayed-retry-type"));
     own.keeps_dead_letters = arguments.text("x-dead-letter-strategy").map(|it| it == "at-least-once");
     own.retry_type = retry_type.and_then(|name| serde_json::from_value(name.into()).ok());
+    own.consumer_timeout_ms = consumer_timeout_ms(arguments);
     own.is_retry_disabled = retry_type == Some("disabled");
     (own.retry_min_ms, own.retry_max_ms) = (number("x-delayed-retry-min"), number("x-delayed-retry-max"));
     own
@@ -304,11 +316,12 @@ pub(super) fn binding(
     arguments: &FieldTable,
 ) -> Result<Binding, AmqpError> {
     let binding = Binding::new(exchange, routing_key, to);
-    Ok(if table.exchange(exchange).is_ok_and(|record| record.kind == ExchangeKind::Headers) {
-        Binding { headers: header_rule(arguments)?, ..binding }
-    } else {
-        Binding { arguments: arguments_digest(arguments), ..binding }
-    })
+    let has_rule = table.exchange(exchange).is_ok_and(|record| record.kind == ExchangeKind::Headers);
+    let headers = if has_rule { header_rule(arguments)? } else { HeaderRule::default() };
+    // Older versions stored a rule that matches everything like a binding without arguments. With a digest,
+    // the arguments that have created such a binding could not remove it.
+    let arguments = arguments_digest(arguments).filter(|_| !has_rule || headers != HeaderRule::default());
+    Ok(Binding { headers, arguments, ..binding })
 }
 
 /// Parses the match rule of a binding to a `headers` exchange.

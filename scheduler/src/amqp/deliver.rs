@@ -33,12 +33,18 @@ pub(super) struct DeliveryRules {
     /// Whether redelivered messages get the header `x-delivery-count`.
     has_count: bool,
     pub(super) delayed_retry: Option<DelayedRetry>,
+    pub(super) timeout_ms: Option<u64>,
 }
 
 impl DeliveryRules {
     pub(super) fn of(settings: &QueueSettings, options: DeclaredOptions) -> DeliveryRules {
         let (limit, delayed_retry) = (settings.effective_delivery_limit(), options.delayed_retry);
-        DeliveryRules { limit, has_count: settings.is_quorum(), delayed_retry }
+        DeliveryRules {
+            limit,
+            has_count: settings.is_quorum(),
+            delayed_retry,
+            timeout_ms: options.consumer_timeout_ms,
+        }
     }
 
     /// Returns whether requeueing the message again would exceed the delivery limit.
@@ -171,11 +177,16 @@ impl AmqpSession {
 
     /// Tracks a message that was just added to the output buffer. It is tracked until the client acknowledges
     /// it or, with `no_ack`, until it has been written to the socket.
-    pub(super) fn hold(&mut self, (number, delivery): (u16, u64), message: Unacked, no_ack: bool) {
+    pub(super) fn hold(&mut self, (number, delivery): (u16, u64), mut message: Unacked, no_ack: bool) {
         if no_ack {
             self.unwritten.push_back((self.written + self.out.len() as u64, message));
         } else if let Some(channel) = self.channels.get_mut(&number) {
+            message.deadline = message.timeout_ms.map(|ms| self.state.now().mono.plus_ms(ms));
+            if let Some(deadline) = message.deadline {
+                self.hung.check_by(deadline);
+            }
             channel.unacked.insert(delivery, message);
+            self.unacked_count += 1;
         }
     }
 

@@ -12,7 +12,7 @@ use super::streams::StreamEvent;
 
 /// An event that a session receives from inside the server.
 pub(super) enum SessionEvent {
-    /// Queues have delivered messages for consumers.
+    /// Queues have delivered messages for consumers, or have dismissed consumers.
     Delivered,
     /// A queue has stored or refused published messages.
     Stored(Stored),
@@ -55,15 +55,11 @@ impl AmqpSession {
     /// Handles an event.
     pub(super) async fn handle_event(&mut self, event: SessionEvent) {
         match event {
-            SessionEvent::Delivered => self.deliver(),
-            SessionEvent::Stored(stored) => {
-                self.stored(stored);
-                if let Some(channel) = self.committing()
-                    && let Err(error) = self.end_commit()
-                {
-                    self.refuse_channel(channel, &error).await;
-                }
+            SessionEvent::Delivered => {
+                self.hung.dismissed.extend(self.state.consumers().table().take_dismissed(self.connection));
+                self.deliver();
             }
+            SessionEvent::Stored(stored) => self.stored(stored),
             SessionEvent::ConsumersLost => {
                 self.cancel_lost();
                 self.cancel_lost_streams().await;

@@ -8,7 +8,10 @@ use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, Rou
 
 use super::channel::Arriving;
 use super::consume::Consume;
-use super::declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, exchange_record, queue_name, ready};
+use super::declare::{
+    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, consumer_timeout_ms, exchange_record,
+    queue_name, ready,
+};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder};
@@ -65,7 +68,7 @@ impl AmqpSession {
                 (!no_wait).then_some(Method::ConfirmSelectOk {})
             }
             Method::TxSelect {} => Some(self.select_transactions(number)?),
-            Method::TxCommit {} => return self.commit(number),
+            Method::TxCommit {} => return self.commit(number).await,
             Method::TxRollback {} => Some(self.roll_back(number)?),
             Method::ChannelFlow { active: true } => Some(Method::ChannelFlowOk { active: true }),
             // These methods are the client's replies to the server, so the server sends no response.
@@ -314,7 +317,8 @@ impl AmqpSession {
     }
 
     pub(super) fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
-        for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name)) {
+        let is_unusable = |name: &str| name == CONSUMER_TIMEOUT && consumer_timeout_ms(arguments).is_none();
+        for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name) || is_unusable(name)) {
             self.state.log_ignored_once(name);
         }
     }

@@ -224,6 +224,17 @@ impl MessageJob {
         Ok(())
     }
 
+    /// Makes the delay and the time to live of the message begin `ms` milliseconds later.
+    pub(super) fn begin_later(&mut self, ms: u64) {
+        if let RunAt::At(due) = &mut self.job.run_at {
+            *due = due.plus_ms(ms);
+        }
+        let expires_at = self.job.options.as_mut().and_then(|options| options.expires_at.as_mut());
+        if let Some(at) = expires_at.filter(|at| **at != EXPIRES_ON_ARRIVAL) {
+            *at = at.plus_ms(ms);
+        }
+    }
+
     /// Returns the queues and streams that `route` finds for any of the routing keys, without duplicates.
     pub(super) fn targets(
         &self,

@@ -25,7 +25,8 @@ const EXCHANGE: &str = "exchange";
 const MAX_AGE: &str = "max-age";
 const DELIVERY_LIMIT: &str = "delivery-limit";
 /// The keys for which the lowest value of the queue's arguments and its policies applies.
-const LIMITS: [&str; 5] = ["message-ttl", "expires", "max-length", "max-length-bytes", DELIVERY_LIMIT];
+const LIMITS: [&str; 6] =
+    ["message-ttl", "expires", "max-length", "max-length-bytes", DELIVERY_LIMIT, "consumer-timeout"];
 /// The keys for which the queue's argument goes before its policy.
 const DEFAULTS: [&str; 5] = [
     "dead-letter-exchange",

@@ -39,6 +39,7 @@ fn arguments_of_options(own: OptionArguments) -> Arguments {
         "x-delayed-retry-type": if own.is_retry_disabled { json!("disabled") } else { json!(own.retry_type) },
         "x-delayed-retry-min": own.retry_min_ms,
         "x-delayed-retry-max": own.retry_max_ms,
+        "x-consumer-timeout": own.consumer_timeout_ms,
     }))
 }
 

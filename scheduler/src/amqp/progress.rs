@@ -3,7 +3,6 @@
 
 use std::sync::atomic::Ordering;
 
-use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::store::Room;
 
@@ -13,7 +12,7 @@ use super::method::Method;
 use super::session::AmqpSession;
 use super::{PUBLISH_BYTES_MAX, is_celery_control};
 use crate::counted_bytes::CountedBytes;
-use crate::routing::Targets;
+use crate::routing::{MessageFacts, Targets};
 
 /// A blocked message with a time to live. That time must not begin before the message can enter its queues,
 /// so it is routed again once there is room. No frames are handled until then.
@@ -24,12 +23,21 @@ pub(super) struct HeldMessage {
     _bytes: CountedBytes,
 }
 
+/// Returns whether a message is a reply, or one of Celery's events and control messages.
+fn is_reply(exchange: &str, targets: &Targets) -> bool {
+    carries_replies(exchange)
+        && targets.streams.is_empty()
+        && targets.queues.iter().all(|(_, settings)| settings.is_temporary())
+}
+
+fn carries_replies(exchange: &str) -> bool {
+    exchange.is_empty() || is_celery_control(exchange)
+}
+
 impl AmqpSession {
     /// Returns whether a message is progress, and notifies the client if the message is blocked.
     pub(super) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
-        let is_reply = (message.exchange.is_empty() || is_celery_control(&message.exchange))
-            && targets.streams.is_empty()
-            && targets.queues.iter().all(|(_, settings)| settings.is_temporary());
+        let is_reply = is_reply(&message.exchange, targets);
         let is_progress = self.publishes.admits_progress() && (is_reply || self.may_forward());
         if !is_reply {
             self.forward_credit.take();
@@ -60,12 +68,12 @@ impl AmqpSession {
     }
 
     pub(super) fn has_unacked(&self) -> bool {
-        self.channels.values().any(|channel| !channel.unacked.is_empty())
+        self.unacked_count > 0
     }
 
     /// Returns whether the client may have to publish a message before it can acknowledge a delivery. It
     /// could also be an ordinary producer, so it must leave half of the allowance to other work.
-    fn may_forward(&self) -> bool {
+    pub(super) fn may_forward(&self) -> bool {
         let writer = self.state.router().registry().writer();
         // A low disk has no such half, so only the consumer's own connection may use its allowance.
         let has_delivery =
@@ -84,9 +92,9 @@ impl AmqpSession {
         else {
             return false;
         };
-        let is_reply = |queue: QueueName| queue.is_amqp_reply() || self.state.router().is_temporary(&queue);
-        let is_reply = exchange.is_empty() && QueueName::new(&routing_key).is_ok_and(is_reply);
-        !(is_reply || is_celery_control(&exchange) || self.may_forward())
+        let targets = || self.state.router().route(&exchange, &[&routing_key], MessageFacts::NONE);
+        let is_reply = carries_replies(&exchange) && targets().is_ok_and(|it| is_reply(&exchange, &it));
+        !(is_reply || self.may_forward())
     }
 
     /// Returns whether the next frame settles a delivery while a message that may replace it waits for space.

@@ -11,8 +11,10 @@ use tokio::sync::mpsc;
 use windlass_core::access::Principal;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
+use windlass_core::limits::STREAMS_MAX;
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::ApiError;
+use windlass_core::store::Room;
 use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
@@ -24,6 +26,7 @@ use super::frame::put_content;
 use super::message::{Message, MessageJob, Properties};
 use super::method::Method;
 use super::session::AmqpSession;
+use super::transaction::Uncommitted;
 use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
@@ -35,7 +38,7 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Delay before a publish that was blocked by back-pressure is retried.
 pub(super) const BUSY_RETRY: Duration = Duration::from_millis(20);
 /// Approximate memory for one queue's copy of a message, in bytes. The copies share the body and headers.
-const COPY_BYTES: usize = 512;
+pub(super) const COPY_BYTES: usize = 512;
 /// Maximum number of dead letters that one published message may cause when several full queues refuse it.
 /// Each dead letter is a separate message, and their total size is limited to [`PUBLISH_BYTES_MAX`].
 const LETTERS_MAX: usize = 1_024;
@@ -92,6 +95,8 @@ pub(super) struct Publishes {
     open: BTreeMap<u64, OpenPublish>,
     count: u64,
     had_new_work: bool,
+    /// The last publish that was not sent as [`Origin::Progress`], and so may wait behind blocked messages.
+    last_in_line: u64,
     in_flight: Arc<AtomicUsize>,
     sender: mpsc::Sender<Stored>,
 }
@@ -102,7 +107,7 @@ impl Publishes {
         // The result channel is large enough that it can never fill up, because it holds at most one result
         // per pending publish. Pending publishes can exceed `PUBLISHES_IN_FLIGHT_MAX` only by the dead
         // letters of the last message, or by one transaction of at most `PUBLISHES_IN_FLIGHT_MAX` messages.
-        let (sender, receiver) = mpsc::channel(PUBLISHES_IN_FLIGHT_MAX * 2 + LETTERS_MAX);
+        let (sender, receiver) = mpsc::channel(PUBLISHES_IN_FLIGHT_MAX * 2 + LETTERS_MAX + STREAMS_MAX);
         let publishes = Publishes {
             router,
             order: PublishOrder::default(),
@@ -112,6 +117,7 @@ impl Publishes {
             open: BTreeMap::new(),
             count: 0,
             had_new_work: false,
+            last_in_line: 0,
             in_flight,
             sender,
         };
@@ -139,6 +145,18 @@ impl Publishes {
     /// Returns whether a message that may replace a delivery is not stored yet, and will get no confirm.
     pub(super) fn has_unconfirmed_forward(&self) -> bool {
         self.open.values().any(|open| open.publisher == Publisher::Unconfirmed { follows_delivery: true })
+    }
+
+    /// Returns whether a message of this connection waits because the store has no room.
+    pub(super) fn is_blocked(&self) -> bool {
+        !self.open.is_empty() && self.router.room() != Room::Ample
+    }
+
+    /// Returns whether progress may pass the blocked messages in its queues, because none of them is from
+    /// this connection. A confirmed transfer may still wait there, so its order yields only to a shortage.
+    fn may_overtake(&self) -> bool {
+        let is_first = || self.open.first_key_value().is_none_or(|(first, _)| *first > self.last_in_line);
+        self.last_in_line == 0 || is_first() && self.router.room() == Room::Low
     }
 
     pub(super) fn admits_progress(&self) -> bool {
@@ -170,7 +188,6 @@ impl Publishes {
         gathered.messages.add_partly_refused(job, (copies, refused_by), (&streams, None));
         gathered.publishes.push(self.count);
         gathered.has_new_work |= !is_progress;
-        self.had_new_work |= !is_progress;
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
         }
@@ -188,6 +205,14 @@ impl Publishes {
         for Gathered { messages, publishes, has_new_work } in
             std::mem::take(&mut self.gathered).into_values().chain(shared)
         {
+            let origin = match has_new_work {
+                true => Origin::Message,
+                false if self.may_overtake() => Origin::Progress,
+                false => Origin::Transfer,
+            };
+            if origin != Origin::Progress {
+                self.last_in_line = self.last_in_line.max(publishes.last().copied().unwrap_or(0));
+            }
             let (sender, in_flight) =
                 (self.sender.clone(), CountedBytes::new(&self.in_flight, messages.bytes()));
             let notices = Arc::clone(self.router.registry().notices());
@@ -201,7 +226,6 @@ impl Publishes {
             });
             // If a queue is busy or the disk is full, the router waits instead of refusing the messages,
             // because most clients would not notice a refusal.
-            let origin = if has_new_work { Origin::Message } else { Origin::Transfer };
             self.router.publish((origin, &self.order), messages, Vec::new(), then);
         }
     }
@@ -254,7 +278,7 @@ impl Confirms {
 
 /// A message and the queues that it goes to.
 pub(super) struct Routed {
-    pub(super) message: Message,
+    message: Message,
     mandatory: bool,
     job: JobSpec,
     copies: Vec<CopyFor>,
@@ -269,45 +293,24 @@ pub(super) struct Routed {
 }
 
 impl Routed {
-    fn new(message: Message, mandatory: bool, job: JobSpec) -> Routed {
+    /// Creates the copies of a message that enters its queues at `now`.
+    pub(super) fn new(
+        (message, mandatory): (Message, bool),
+        (job, targets): (MessageJob, Targets),
+        now: Timestamp,
+        is_progress: bool,
+    ) -> Routed {
+        let copy = |(queue, settings)| Recipient::of(queue, job.copy_for(&settings, now));
         Routed {
             message,
             mandatory,
-            job,
-            copies: Vec::new(),
-            streams: Vec::new(),
+            copies: targets.queues.into_iter().map(copy).collect(),
+            job: job.job,
+            streams: targets.streams,
             refused_by: Vec::new(),
             letters: Vec::new(),
-            is_progress: false,
+            is_progress,
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn nowhere(message: Message) -> Routed {
-        let job = message.job(Properties::default(), Timestamp(0)).unwrap().job;
-        Routed::new(message, false, job)
-    }
-
-    /// Returns how many results [`AmqpSession::send`] reports to a transaction: one for each stored message
-    /// or dead letter, and at least one.
-    pub(super) fn answers(&self) -> usize {
-        (usize::from(!self.copies.is_empty() || !self.streams.is_empty()) + self.letters.len()).max(1)
-    }
-
-    /// Returns the size of the message's body and properties as the client sent them, in bytes.
-    pub(super) fn published_bytes(&self) -> usize {
-        self.message.properties.len() + self.message.body.len()
-    }
-
-    /// Returns each queue that gets the message, and what the message adds to its length.
-    pub(super) fn lengths(&self) -> impl Iterator<Item = (&QueueName, Length)> {
-        self.copies.iter().map(|(queue, ..)| (queue, Length::of(&self.job)))
-    }
-
-    /// Returns the approximate memory use in bytes.
-    pub(super) fn bytes(&self) -> usize {
-        let letters = self.letters.iter().map(letter_bytes).sum::<usize>();
-        self.message.properties.len() + self.job.weight() + self.copies.len() * COPY_BYTES + letters
     }
 }
 
@@ -326,7 +329,7 @@ impl AmqpSession {
     ) -> Result<(), AmqpError> {
         let original = (may_wait && *self.state.inner.is_full.borrow()).then(|| message.clone());
         let now = self.state.now().wall;
-        let (job, targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
+        let (job, mut targets) = self.check_and_route(number, &mut message, now).inspect_err(|error| {
             let reason =
                 if error.code == ReplyCode::NOT_FOUND { DropReason::Unroutable } else { DropReason::Invalid };
             self.count_dropped(reason, &message, &error.text);
@@ -338,33 +341,23 @@ impl AmqpSession {
             self.hold_message(number, original, mandatory);
             return Ok(());
         }
+        self.publishes.had_new_work |= !is_progress && !targets.is_empty();
         self.watch_celery_events(&message, now);
         if !targets.is_empty() {
             self.state.router().traffic().count(now, &message.exchange, None);
         }
-        let Targets { queues, streams, .. } = targets;
-        let mut copies = Vec::with_capacity(queues.len());
-        let mut full = Vec::new();
-        for (queue, settings) in queues {
-            let (unsent, new) = (|| self.unsent(number, queue.name()), Length::of(&job.job));
-            let length = || self.state.consumers().length_with(&queue, unsent() + new);
-            if settings.refuses(length) || queue.check_length(unsent, new).is_err() {
-                full.push((queue, settings));
-            } else {
-                copies.push(Recipient::of(queue, job.copy_for(&settings, now)));
-            }
+        if self.channel(number)?.transaction.is_some() {
+            let uncommitted = Uncommitted::new((message, mandatory), (job, &targets), now, is_progress);
+            return self.add_to_transaction(number, uncommitted);
         }
-        let mut routed = Routed { copies, streams, is_progress, ..Routed::new(message, mandatory, job.job) };
+        let refuses = |to: &mut (QueueHandle, QueueSettings)| {
+            self.is_refused_by(to, || self.publishes.gathered_for(to.0.name()), Length::of(&job.job))
+        };
+        let full: Vec<_> = targets.queues.extract_if(.., refuses).collect();
+        let mut routed = Routed::new((message, mandatory), (job, targets), now, is_progress);
         self.refuse_for_length(&mut routed, &full);
-        let all_transactions = Arc::clone(&self.state.inner.transaction_bytes);
         let channel = self.channel(number)?;
         let opened = channel.opened;
-        if let Some(transaction) = &mut channel.transaction {
-            let lost = transaction.messages() as u64 + 1;
-            return transaction.add(routed, &all_transactions).inspect_err(|error| {
-                self.state.router().dropped().record(DropReason::TooLarge, lost, &error.text);
-            });
-        }
         let publish = channel.confirms.as_mut().map(Confirms::next);
         let publisher = publish
             .map_or(Publisher::Unconfirmed { follows_delivery: self.has_unacked() }, |publish| {
@@ -379,11 +372,15 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// Returns the messages for a queue that wait in this connection's batches or in a channel's transaction.
-    fn unsent(&self, number: u16, queue: &QueueName) -> Length {
-        let transaction = self.channels.get(&number).and_then(|channel| channel.transaction.as_ref());
-        self.publishes.gathered_for(queue)
-            + transaction.map(|open| open.length_for(queue)).unwrap_or_default()
+    /// Returns whether a length limit refuses a `new` message. `unsent` counts the messages that precede it.
+    pub(super) fn is_refused_by(
+        &self,
+        (queue, settings): &(QueueHandle, QueueSettings),
+        unsent: impl Fn() -> Length,
+        new: Length,
+    ) -> bool {
+        settings.refuses(|| self.state.consumers().length_with(queue, unsent() + new))
+            || queue.check_length(unsent, new).is_err()
     }
 
     /// Validates a message and finds its queues.
@@ -461,31 +458,30 @@ impl AmqpSession {
             letter.count_dropped(self.state.router(), queue);
             if !letter.is_unrouted() {
                 bytes += letter_bytes(&letter);
-                routed.letters.push(letter);
+                routed.letters.extend(letter.into_parts());
             }
         }
     }
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, refused_by, mut letters, is_progress } =
-            routed;
-        // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
-        let last = if copies.is_empty() && streams.is_empty() {
-            letters.pop().map(|last| (last.job, last.copies, last.streams))
-        } else {
-            Some((job, copies, streams))
-        };
-        let of_letters = if publisher == Publisher::Transaction {
-            publisher
-        } else {
-            Publisher::Unconfirmed { follows_delivery: false }
-        };
-        for letter in letters {
-            self.publishes.add(of_letters, (letter.job, letter.copies, letter.streams), &refused_by, false);
+        let Routed { message, mandatory, job, copies, streams, refused_by, letters, is_progress } = routed;
+        let is_accepted = !copies.is_empty() || !streams.is_empty();
+        let count = letters.len();
+        for (nth, letter) in (1..).zip(letters) {
+            // If no queue accepted the message, the `basic.nack` is sent once the last dead letter is stored.
+            let is_last = !is_accepted && nth == count;
+            let of_letter =
+                if is_last { publisher } else { Publisher::Unconfirmed { follows_delivery: false } };
+            let skipped_by = [&refused_by[..], &letter.copied_to].concat();
+            let addressed = (letter.job, letter.copies, letter.streams);
+            self.publishes.add(of_letter, addressed, &skipped_by, is_last && is_progress);
         }
-        if let Some(last) = last {
-            return self.publishes.add(publisher, last, &refused_by, is_progress);
+        if is_accepted {
+            return self.publishes.add(publisher, (job, copies, streams), &refused_by, is_progress);
+        }
+        if count > 0 {
+            return;
         }
         if !refused_by.is_empty() {
             return self.notify_publishers(vec![(publisher, false)]);

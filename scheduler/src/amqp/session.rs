@@ -21,6 +21,7 @@ use super::frame::{
     BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
 };
 use super::handshake::{Negotiated, login_error};
+use super::hung::HungChannels;
 use super::method::Method;
 use super::progress::HeldMessage;
 use super::publish::Publishes;
@@ -62,6 +63,9 @@ pub(super) struct AmqpSession {
     /// The serial number of the most recently started consumer.
     pub(super) last_serial: u32,
     pub(super) ended: EndedDeliveries,
+    /// The number of messages in [`Channel::unacked`] of all channels.
+    pub(super) unacked_count: usize,
+    pub(super) hung: HungChannels,
     /// The `no_ack` messages in the output buffer. Each is paired with the value that `written` will have
     /// once the message is fully sent.
     pub(super) unwritten: VecDeque<(u64, Unacked)>,
@@ -140,6 +144,8 @@ impl AmqpSession {
             stream_reads: StreamReads::default(),
             last_serial: 0,
             ended: EndedDeliveries::default(),
+            unacked_count: 0,
+            hung: HungChannels::default(),
             unwritten: VecDeque::new(),
             written: 0,
             buffer_peak: 0,
@@ -358,6 +364,7 @@ impl AmqpSession {
 
     /// Closes all channels and deletes the connection's exclusive queues.
     pub(super) async fn end(&mut self) {
+        self.release_held_message(true).await;
         self.flush();
         // Close all channels together. Otherwise the messages that one channel requeues could be delivered to
         // another channel that is about to close.
@@ -367,10 +374,10 @@ impl AmqpSession {
         router.delete_orphans(router.queues_of(self.connection)).await;
     }
 
-    /// Returns whether the connection needs a timer, because a publish is blocked or a memory reservation may
-    /// expire.
+    /// Returns whether the connection needs a timer, because a publish or a commit is blocked or a memory
+    /// reservation may expire.
     pub(super) fn must_retry(&self, next: &[u8]) -> bool {
-        !self.has_room_for(next) || self.reservations.needs_timer()
+        !self.has_room_for(next) || self.commit_waits_for_room() || self.reservations.needs_timer()
     }
 
     /// Sends pending acknowledgements and publishes to the queues.

@@ -8,6 +8,7 @@ use windlass_core::job::Job;
 use windlass_core::queue::{Command, Length};
 use windlass_core::routing::DelayedRetry;
 use windlass_core::store::keys::QueueNo;
+use windlass_core::time::Mono;
 use windlass_core::wire::{Token, Verdict};
 
 use super::channel::Channel;
@@ -17,7 +18,7 @@ use super::error::{AmqpError, ReplyCode};
 use super::message::is_message;
 use super::session::{AmqpSession, not_open};
 use crate::dropped::DropReason;
-use crate::queue::consumers::{ConsumerId, QueueOps};
+use crate::queue::consumers::{ConsumerId, Delivery, QueueOps};
 use crate::queue::{Op, QueueHandle, next_request};
 
 /// How a client settles a delivery.
@@ -50,6 +51,9 @@ pub(super) struct Unacked {
     is_last: bool,
     /// The delayed retries of the queue, and how often the message has been given back.
     retry: Option<(DelayedRetry, u64)>,
+    /// The queue's `x-consumer-timeout`, and when it ends for this delivery.
+    pub(super) timeout_ms: Option<u64>,
+    pub(super) deadline: Option<Mono>,
 }
 
 impl Unacked {
@@ -62,7 +66,8 @@ impl Unacked {
         let is_kept = !is_message(job) || job.is_dead_lettered();
         let is_last = rules.is_last_delivery(job);
         let retry = rules.delayed_retry.map(|retry| (retry, job.returns()));
-        Unacked { consumer, queue, id: job.id, token, bytes: job.weight() as u64, is_kept, is_last, retry }
+        let (id, bytes, timeout_ms) = (job.id, job.weight() as u64, rules.timeout_ms);
+        Unacked { consumer, queue, id, token, bytes, is_kept, is_last, retry, timeout_ms, deadline: None }
     }
 
     fn verdict(&self, how: Settlement) -> Verdict {
@@ -174,6 +179,7 @@ impl AmqpSession {
         let mut ended = 0;
         for (tag, how) in settled {
             if let Some(mut message) = channel.unacked.remove(&tag) {
+                self.unacked_count -= 1;
                 if how != Settlement::Acknowledged && !message.is_kept {
                     // The queue may have got its dead-letter exchange after the message had arrived.
                     let settings = self.state.router().settings_of(message.queue.name());
@@ -227,13 +233,37 @@ impl AmqpSession {
         {
             self.ended.push(message, Settlement::Interrupted);
         }
+        self.unacked_count = 0;
         self.report_ended();
+    }
+
+    /// Returns the messages of a channel that the server is about to close. They are not the cause, so only
+    /// the delivery with the tag `failed` counts for the delivery limit.
+    pub(super) fn return_uncounted(&mut self, number: u16, failed: Option<u64>) {
+        // A publish after the report would make a queue deliver the messages to this channel again.
+        self.flush();
+        let Some(channel) = self.channels.get_mut(&number) else { return };
+        let unsent = self.state.consumers().table().take_deliveries(self.connection, channel.opened);
+        for Delivery { consumer: id, job, token } in unsent {
+            if let Some(consumer) = self.consumers.get(&id) {
+                let message = Unacked::new(id, consumer.queue.clone(), (&job, token), consumer.rules);
+                self.ended.push(message, Settlement::Interrupted);
+            }
+        }
+        self.unacked_count -= channel.unacked.len();
+        for (tag, message) in std::mem::take(&mut channel.unacked) {
+            self.ended.push(
+                message,
+                if failed == Some(tag) { Settlement::Requeued } else { Settlement::Interrupted },
+            );
+        }
     }
 
     /// Requeues the messages of closed channels without counting an attempt, and stops deliveries to these
     /// channels.
     pub(super) fn return_messages(&mut self, channels: &mut [Channel]) {
         let is_stopping = self.state.consumers().table().keeps_leases();
+        self.unacked_count -= channels.iter().map(|channel| channel.unacked.len()).sum::<usize>();
         for channel in channels.iter_mut().filter(|_| !is_stopping) {
             let unacked = std::mem::take(&mut channel.unacked).into_values();
             let mut suspected = BTreeSet::new();

@@ -14,7 +14,7 @@ use windlass_core::requests::{ApiError, ErrorCode, StreamLimits, StreamStart};
 use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
-use super::declare::refused;
+use super::declare::{CONSUMER_TIMEOUT, refused};
 use super::deliver::DELIVERY_BUFFER_BYTES;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldValue};
@@ -102,8 +102,10 @@ pub(super) fn stream_limits(
     if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) {
         return Err(precondition(format!("invalid property '{flag}' for a stream")));
     }
-    let is_for_queues =
-        |name: &&str| super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name);
+    // A policy for all queues may also give a stream a consumer timeout, which is ignored there.
+    let is_for_queues = |name: &&str| {
+        super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name) && *name != CONSUMER_TIMEOUT
+    };
     if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_queues) {
         return Err(invalid(name, "a stream has only x-max-age and x-max-length-bytes"));
     }

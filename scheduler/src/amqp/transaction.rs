@@ -1,6 +1,9 @@
 //! Implements AMQP transactions (`tx`). Publishes and acknowledgements take effect on `tx.commit` and are
 //! discarded on `tx.rollback`.
 //!
+//! A message is routed when it is published, but its copies are made at the commit. Length limits and the
+//! room in the store are checked then too, once for all messages, so that they never split a transaction.
+//!
 //! The commit is confirmed once all messages are durable. Acknowledgements are applied after that, so a crash
 //! in between causes redeliveries but loses no message. The connection handles no other frames during a
 //! commit.
@@ -8,53 +11,74 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 use windlass_core::id::QueueName;
 use windlass_core::queue::Length;
+use windlass_core::store::Room;
+use windlass_core::time::Timestamp;
 
+use super::declare::refused;
 use super::error::{AmqpError, ReplyCode};
+use super::message::{Message, MessageJob};
 use super::method::Method;
-use super::publish::{Publisher, Routed};
+use super::publish::{COPY_BYTES, Publisher, Routed, Stored};
 use super::session::AmqpSession;
 use super::settle::Settlement;
 use super::{PUBLISHES_IN_FLIGHT_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
+use crate::dropped::DropReason;
+use crate::routing::Targets;
+
+/// How long the deliveries of a client that has gone stay with it, so that its commit can settle them.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A message of an open transaction.
+pub(super) struct Uncommitted {
+    message: Message,
+    is_returned: bool,
+    job: MessageJob,
+    /// The queues and streams that the message was routed to.
+    names: Vec<QueueName>,
+    published_at: Timestamp,
+    is_progress: bool,
+}
+
+impl Uncommitted {
+    pub(super) fn new(
+        (message, mandatory): (Message, bool),
+        (job, targets): (MessageJob, &Targets),
+        published_at: Timestamp,
+        is_progress: bool,
+    ) -> Uncommitted {
+        let (is_returned, names) = (mandatory && targets.is_empty(), targets.names().cloned().collect());
+        Uncommitted { message, is_returned, job, names, published_at, is_progress }
+    }
+}
 
 /// The publishes and settlements of an open transaction.
 #[derive(Default)]
 pub(super) struct Transaction {
-    publishes: Vec<(Routed, CountedBytes)>,
-    /// The sum of [`Routed::published_bytes`].
+    publishes: Vec<(Uncommitted, CountedBytes)>,
+    /// The size of the bodies and properties as the client sent them, in bytes.
     bytes: usize,
-    /// The sum of [`Routed::bytes`].
+    /// The approximate memory of the messages and their copies, in bytes.
     memory_bytes: usize,
-    /// The sum of [`Routed::answers`].
-    answers: usize,
-    /// The number and size of the messages for each queue, which count against its length limits.
-    lengths: BTreeMap<QueueName, Length>,
     /// The pending settlements, by delivery tag.
     pub(super) settled: BTreeMap<u64, Settlement>,
 }
 
 impl Transaction {
-    /// Returns the number of messages published in this transaction.
-    pub(super) fn messages(&self) -> usize {
-        self.publishes.len()
-    }
-
-    /// Returns the number and size of the messages that this transaction has for a queue.
-    pub(super) fn length_for(&self, queue: &QueueName) -> Length {
-        self.lengths.get(queue).copied().unwrap_or_default()
-    }
-
     /// Buffers a message until the commit. `all` counts the memory of all transactions.
-    pub(super) fn add(&mut self, routed: Routed, all: &Arc<AtomicUsize>) -> Result<(), AmqpError> {
-        let memory_bytes = routed.bytes();
+    fn add(&mut self, uncommitted: Uncommitted, all: &Arc<AtomicUsize>) -> Result<(), AmqpError> {
+        let Uncommitted { message, job, names, .. } = &uncommitted;
+        let memory_bytes = message.properties.len() + job.job.weight() + names.len() * COPY_BYTES;
         let waiting = CountedBytes::new(all, memory_bytes);
         self.memory_bytes += memory_bytes;
-        self.bytes += routed.published_bytes();
-        self.answers += routed.answers();
-        if self.bytes > TRANSACTION_BYTES_MAX || self.answers > PUBLISHES_IN_FLIGHT_MAX {
+        self.bytes += message.properties.len() + message.body.len();
+        if self.bytes > TRANSACTION_BYTES_MAX || self.publishes.len() >= PUBLISHES_IN_FLIGHT_MAX {
             let text = format!(
                 "a transaction is limited to {PUBLISHES_IN_FLIGHT_MAX} messages and \
                  {TRANSACTION_BYTES_MAX} bytes"
@@ -72,10 +96,7 @@ impl Transaction {
             let text = "too many messages are waiting in open transactions; try again later";
             return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, text));
         }
-        for (queue, added) in routed.lengths() {
-            self.lengths.insert(queue.clone(), self.length_for(queue) + added);
-        }
-        self.publishes.push((routed, waiting));
+        self.publishes.push((uncommitted, waiting));
         Ok(())
     }
 }
@@ -83,6 +104,8 @@ impl Transaction {
 /// A commit whose messages are not all durable yet.
 pub(super) struct Commit {
     channel: u16,
+    /// The messages, while they wait for room in the store.
+    unsent: Vec<(Uncommitted, CountedBytes)>,
     /// The number of messages that are not durable yet.
     left: usize,
     is_refused: bool,
@@ -116,22 +139,111 @@ impl AmqpSession {
         Ok(Method::TxSelectOk {})
     }
 
+    /// Buffers a message in the transaction of its channel.
+    pub(super) fn add_to_transaction(&mut self, number: u16, message: Uncommitted) -> Result<(), AmqpError> {
+        let all = Arc::clone(&self.state.inner.transaction_bytes);
+        let transaction = self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)?;
+        let lost = transaction.publishes.len() as u64 + 1;
+        transaction.add(message, &all).inspect_err(|error| {
+            self.state.router().dropped().record(DropReason::TooLarge, lost, &error.text);
+        })
+    }
+
     /// Discards the transaction's publishes and settlements. The deliveries stay unacknowledged.
     pub(super) fn roll_back(&mut self, number: u16) -> Result<Method, AmqpError> {
         *self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)? = Transaction::default();
         Ok(Method::TxRollbackOk {})
     }
 
-    /// Sends the transaction's messages to their queues. `tx.commit-ok` follows once they are durable.
-    pub(super) fn commit(&mut self, number: u16) -> Result<(), AmqpError> {
+    /// Begins a commit. `tx.commit-ok` follows once its messages are durable.
+    pub(super) async fn commit(&mut self, number: u16) -> Result<(), AmqpError> {
         let transaction = self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)?;
-        let Transaction { publishes, settled, answers, .. } = std::mem::take(transaction);
-        self.commit = Some(Commit { channel: number, left: answers, is_refused: false, settled });
-        for (routed, _) in publishes {
-            self.send(number, routed, Publisher::Transaction);
+        let Transaction { publishes: unsent, settled, .. } = std::mem::take(transaction);
+        self.commit =
+            Some(Commit { channel: number, left: unsent.len(), unsent, is_refused: false, settled });
+        self.advance_commit().await;
+        Ok(())
+    }
+
+    /// Takes the commit in progress as far as it can go. If it fails, its channel is closed.
+    pub(super) async fn advance_commit(&mut self) {
+        let Some(channel) = self.commit.as_ref().map(|commit| commit.channel) else { return };
+        if let Err(error) = self.send_commit(channel).and_then(|()| self.end_commit()) {
+            self.commit = None;
+            self.return_uncounted(channel, None);
+            self.refuse_channel(channel, &error).await;
         }
+    }
+
+    /// Completes the commit of a client that has gone, because its messages will be stored in any case. A
+    /// commit that still waits for room has no effect. Returns whether later frames may be handled.
+    pub(super) async fn finish_commit(&mut self, results: &mut mpsc::Receiver<Stored>) -> bool {
+        let deadline = Instant::now() + FINISH_TIMEOUT;
+        loop {
+            self.advance_commit().await;
+            let Some(channel) = self.commit.as_ref().map(|commit| commit.channel) else { return true };
+            if !self.commit_waits_for_room()
+                && let Ok(Some(stored)) = timeout_at(deadline, results.recv()).await
+            {
+                self.stored(stored);
+            } else {
+                self.return_uncounted(channel, None);
+                return false;
+            }
+        }
+    }
+
+    pub(super) fn commit_waits_for_room(&self) -> bool {
+        self.commit.as_ref().is_some_and(|commit| !commit.unsent.is_empty())
+    }
+
+    /// Sends all messages of the commit to their queues if the store has room, or none.
+    fn send_commit(&mut self, number: u16) -> Result<(), AmqpError> {
+        let Some(commit) = self.commit.as_ref().filter(|it| !it.unsent.is_empty()) else { return Ok(()) };
+        let is_progress = || self.may_forward() || commit.unsent.iter().all(|(it, _)| it.is_progress);
+        if !(self.state.router().room() == Room::Ample || self.publishes.admits_progress() && is_progress()) {
+            self.notify_if_blocked(true);
+            return Ok(());
+        }
+        let unsent = self.commit.as_mut().map(|it| std::mem::take(&mut it.unsent)).unwrap_or_default();
+        let (now, count, mut lengths) = (self.state.now().wall, unsent.len() as u64, BTreeMap::new());
+        let all = unsent.into_iter().map(|(message, _)| self.admit(message, now, &mut lengths));
+        let all = all.collect::<Result<Vec<_>, _>>().map_err(|(reason, error)| {
+            self.state.router().dropped().record(reason, count, &error.text);
+            error
+        })?;
+        all.into_iter().for_each(|routed| self.send(number, routed, Publisher::Transaction));
         self.flush();
-        self.end_commit()
+        Ok(())
+    }
+
+    /// Checks a message against its queues as they are now. `lengths` counts the commit's earlier messages.
+    fn admit(
+        &self,
+        uncommitted: Uncommitted,
+        now: Timestamp,
+        lengths: &mut BTreeMap<QueueName, Length>,
+    ) -> Result<Routed, (DropReason, AmqpError)> {
+        let Uncommitted { message, is_returned, mut job, names, published_at, .. } = uncommitted;
+        let (targets, new) = (self.state.router().targets_named(names), Length::of(&job.job));
+        targets.check_size(&job.job).map_err(|error| (DropReason::TooLarge, refused(error)))?;
+        for to in &targets.queues {
+            let earlier = lengths.entry(to.0.name().clone()).or_default();
+            if self.is_refused_by(to, || *earlier, new) {
+                // Client programs match on the first three words, which are RabbitMQ's.
+                let name = to.0.name();
+                let text =
+                    format!("partial tx completion avoided: queue {name} is full, so nothing was committed");
+                return Err((
+                    DropReason::QueueFull,
+                    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text),
+                ));
+            }
+            *earlier = *earlier + new;
+        }
+        job.begin_later(now.since_ms(published_at));
+        // The commit is accepted as a whole, so a quota that it reaches must not block its later messages.
+        Ok(Routed::new((message, is_returned), (job, targets), now, true))
     }
 
     /// Records that one message of the commit was stored or refused.
@@ -143,7 +255,7 @@ impl AmqpSession {
     }
 
     /// Replies to `tx.commit` once all of its messages are stored or refused.
-    pub(super) fn end_commit(&mut self) -> Result<(), AmqpError> {
+    fn end_commit(&mut self) -> Result<(), AmqpError> {
         let Some(Commit { channel, is_refused, settled, .. }) =
             self.commit.take_if(|commit| commit.left == 0)
         else {
@@ -157,11 +269,6 @@ impl AmqpSession {
         Method::TxCommitOk {}.put(&mut self.out, channel);
         Ok(())
     }
-
-    /// Returns the channel whose commit is in progress.
-    pub(super) fn committing(&self) -> Option<u16> {
-        self.commit.as_ref().map(|commit| commit.channel)
-    }
 }
 
 #[cfg(test)]
@@ -169,13 +276,17 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::amqp::message::Message;
+    use crate::amqp::message::Properties;
 
     #[test]
     fn size_is_limited_for_each_transaction_and_for_all_transactions_together() {
         const MESSAGE_BYTES: usize = 1024 * 1024;
         let (all, body) = (Arc::default(), Bytes::from(vec![0; MESSAGE_BYTES]));
-        let routed = || Routed::nowhere(Message { body: body.clone(), ..Message::default() });
+        let routed = || {
+            let message = Message { body: body.clone(), ..Message::default() };
+            let job = message.job(Properties::default(), Timestamp(0)).unwrap();
+            Uncommitted::new((message, false), (job, &Targets::default()), Timestamp(0), false)
+        };
         let refused = |transaction: &mut Transaction| {
             while transaction.publishes.len() < 12 {
                 if let Err(error) = transaction.add(routed(), &all) {

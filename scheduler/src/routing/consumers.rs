@@ -14,6 +14,8 @@ use windlass_core::routing::{Change, ConnectionNo, Ending};
 use super::changes::Changed;
 use super::{Router, RoutingError};
 use crate::background::Next;
+use crate::queue::QueueHandle;
+use crate::queue::consumers::connection_of;
 
 /// How often the table is searched for expired queues.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -110,6 +112,19 @@ impl Router {
         if let Err(error) = self.change(&Caller::process(), None, Change::NoteConsumer(name.clone())).await {
             tracing::warn!(queue = %name, %error, "the first consumer of an auto-delete queue could not be recorded");
         }
+    }
+
+    /// Explains why the jobs of a queue wait, if its single active consumer holds messages.
+    pub(crate) async fn why_single_consumer_waits(&self, queue: &QueueHandle) -> Option<String> {
+        let name = queue.name();
+        self.settings_of(name).filter(|it| it.single_active_consumer && self.consumers(name) > 0)?;
+        let held = queue.read(|queue, _| queue.longest_running(None, 1).pop()).await.ok()??;
+        connection_of(&held.attempts.last()?.worker)?;
+        Some(format!(
+            "queue {name} delivers only to its single active consumer; if that hangs, replace it with \
+             `windlass job retry {}`",
+            held.id
+        ))
     }
 
     /// How many consumers a queue has.

@@ -389,8 +389,7 @@ def commit_does_not_create_a_deleted_queue_again(channel):
     sender.basic_publish("", "tx.again", b"new")
     sender.tx_commit()
     assert take(channel, "tx.kept")[1] == b"shared"
-    while take(channel, "tx.again")[1] != b"new":
-        pass
+    assert [take(channel, "tx.again")[1] for _ in range(3)] == [b"shared", b"old", b"new"]
     assert not exists("tx.gone")
 
 
@@ -434,7 +433,7 @@ def transaction_cannot_exceed_a_length_limit(channel):
             raise AssertionError("a full queue took the messages")
         except ChannelClosedByBroker as error:
             assert "partial tx completion" in error.reply_text
-    assert count("tx.capped") == 10
+    assert count("tx.capped") == 0
 
 
 @case

@@ -274,6 +274,11 @@ KNOWN = [
         dead_letters_follow_burst,
     ),
     Known(
+        "a transaction that a full queue refuses",
+        [declare(max_length=1, overflow="reject-publish"), (0, "Tx.Select", {}), publish("a", "b", "c"), (0, "Tx.Commit", {})],
+        lambda found: "nothing was committed" in str(found.texts[1]),
+    ),
+    Known(
         "unbinding with an invalid `x-match`",
         [declare(), (0, "Queue.Unbind", {"queue": "$q", "exchange": "amq.headers", "routing_key": "", "arguments": {"x-match": "some"}})],
         lambda found: found.program[-1][1].endswith("Unbind") and "x-match" in str(found.texts[1]),
