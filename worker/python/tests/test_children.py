@@ -6,7 +6,7 @@ import re
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, StepFailed, Windlass, WindlassError, _members, current_job
+from windlass_queue import Dead, StepFailed, Windlass, WindlassError, WorkflowFailed, _members, current_job
 from windlass_queue._children_digest import digest_of, digests_agree
 from windlass_queue._flows import ServerFlows
 from windlass_queue._options import OutgoingJob
@@ -313,3 +313,72 @@ def test_new_calls_name_the_version_that_an_older_server_lacks(proxy):
     with running_worker(rows.jobs):
         modern.using(max_attempts=1).enqueue().result(DEADLINE)
     assert rows.ran == [("unsupported", True)] * 8
+
+
+def define_parent_of_unusable_results(app, options, is_async=False):
+    """The first child's result is too large to be stored. `options` may change between runs."""
+    ran = []
+
+    @app.job
+    def render(size: int) -> str:
+        ran.append(size)
+        return "x" * size
+
+    def parent():
+        return current_job().run_all("pages", [render.job(2 << 20), render.job(1)], **options) is None
+
+    async def async_parent():
+        return await current_job().arun_all("pages", [render.job(2 << 20), render.job(1)], **options) is None
+
+    return app.job(kind="parent")(async_parent if is_async else parent), ran
+
+
+@pytest.mark.parametrize(("is_async", "on"), [(False, "success"), (True, "end")])
+def test_unusable_result_does_not_fail_a_parent_that_needs_no_results(runner, is_async, on):
+    app = Windlass()
+    parent, ran = define_parent_of_unusable_results(app, {"results": False, "on": on}, is_async)
+    handle = parent.enqueue()
+    runner.run_all(app)
+    assert (handle.result(), len(ran)) == (True, 2)
+
+
+def test_parent_that_failed_on_a_result_continues_without_results(runner):
+    app, options = Windlass(), {}
+    parent, ran = define_parent_of_unusable_results(app, options)
+    handle = parent.enqueue()
+    with pytest.raises(WorkflowFailed, match="pass results=False"):
+        runner.run_all(app)
+    options["results"] = False
+    handle.retry()
+    runner.run_all(app)
+    assert (handle.result(), len(ran)) == (True, 2)
+
+
+@pytest.mark.parametrize(
+    ("values", "results", "message"),
+    [([1, 3], False, "other jobs"), ([1], False, "do not fit"), ([1, 2], True, "started with results=False")],
+)
+def test_changes_are_detected_in_a_batch_without_results(runner, rows, values, results, message):
+    runs = [(values, results), ([1, 2], False)]
+
+    @rows.jobs.job
+    def changing():
+        values, results = runs.pop()
+        current_job().run_all("rows", map(rows.row.job, values), results=results)
+
+    changing.enqueue()
+    with pytest.raises((ValueError, WorkflowFailed), match=message):
+        runner.run_all(rows.jobs)
+
+
+def test_cancelled_child_fails_a_parent_that_needs_no_results(runner, rows):
+    @rows.jobs.job
+    def waiting():
+        current_job().run_all("rows", [rows.row.using(delay="1h").job(1)], results=False)
+
+    waiting.enqueue()
+    runner.run_all(rows.jobs)
+    [child] = rows.jobs.list_jobs(queue="rows")
+    rows.row.handle(child.id).cancel()
+    with pytest.raises(WorkflowFailed, match="cancelled"):
+        runner.run_all(rows.jobs)

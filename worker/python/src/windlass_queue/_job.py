@@ -453,31 +453,58 @@ class Job:
         return steps.tracked(f"areceive({name!r})", Receive(steps, name, *_type_and_timeout(of, timeout)).arun)
 
     @overload
-    def run_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["success"] = "success") -> list[T]: ...
+    def run_all(
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["success"] = "success",
+        results: Literal[True] = True,
+    ) -> list[T]: ...
     @overload
-    def run_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"]) -> list[T | None]: ...
-    def run_all(self, name: str, jobs: Jobs, *, on: str = "success") -> list[Any]:
+    def run_all(
+        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+    ) -> list[T | None]: ...
+    @overload
+    def run_all(
+        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+    ) -> None: ...
+    def run_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> list[Any] | None:
         """Enqueues jobs once, suspends this job until they have succeeded, and returns their results in order.
 
         A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give
         `None`.
 
+        With `results=False` it only waits, and returns `None`. A result that is too large or does not fit its type then
+        does not fail this job.
+
         Every run must pass the same jobs in the same order, or the attempt fails. Their number, the order of their
         kinds, and the values of up to 62 fields of their payloads are compared. A deployment may add or remove a field,
         rename a kind or change a queue, but must not change a value. The order within a list or dict does not count.
         """
-        return Children(self._blocking("run_all"), name, jobs, on).run()
+        return Children(self._blocking("run_all"), name, jobs, on, results).run()
 
     @overload
     def arun_all(
-        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["success"] = "success"
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["success"] = "success",
+        results: Literal[True] = True,
     ) -> Async[list[T]]: ...
     @overload
-    def arun_all(self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"]) -> Async[list[T | None]]: ...
-    def arun_all(self, name: str, jobs: Jobs, *, on: str = "success") -> Async[list[Any]]:
+    def arun_all(
+        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+    ) -> Async[list[T | None]]: ...
+    @overload
+    def arun_all(
+        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+    ) -> Async[None]: ...
+    def arun_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> Async[list[Any] | None]:
         """Like `run_all`."""
         steps = self._durable()
-        return steps.tracked(f"arun_all({name!r})", lambda: Children(steps, name, jobs, on).arun())
+        return steps.tracked(f"arun_all({name!r})", lambda: Children(steps, name, jobs, on, results).arun())
 
     def add_to_batch(self, jobs: Jobs) -> None:
         """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""

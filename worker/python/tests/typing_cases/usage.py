@@ -87,6 +87,8 @@ async def steps() -> None:
         assert_type(doc, Doc)
     assert_type(job.run_all("g", [add.job(1)]), list[int])
     assert_type(await job.arun_all("h", [add.job(1)], on="end"), list[int | None])
+    assert_type(job.run_all("i", [add.job(1)], results=False), None)
+    assert_type(await job.arun_all("j", [add.job(1)], on="end", results=False), None)
     assert_type(job.try_step("l", lambda: add(1), attempts=3), int)
     assert_type(await job.atry_step("m", lambda: job.areceive("n", Doc)), Doc)
     assert_type(job.wait_for_first("o", ["p"], Doc).value, Doc)
