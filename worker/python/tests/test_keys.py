@@ -93,3 +93,20 @@ def test_job_that_enqueues_its_own_unique_key_needs_rerun_or_gets_a_warning(wind
 
     poll.enqueue("news", 1)
     assert (windlass_server.run_all(app), "its own unique key" in caplog.text) == ((3, False) if rerun else (1, True))
+
+
+@pytest.mark.parametrize(
+    ("declared", "given", "dropped"),
+    [
+        ({"until": "start", "per": "queue", "on_conflict": "refuse"}, {}, "per, on_conflict, until"),
+        ({"rerun": True}, {}, "rerun"),
+        ({"until": "time", "for_": 60, "per": "queue"}, {"until": "end"}, "per"),
+        ({"until": "start", "on_conflict": "refuse"}, {"until": "end", "on_conflict": "skip"}, None),
+        ({"until": "end", "per": "kind", "on_conflict": "skip"}, {}, None),
+    ],
+)
+def test_unique_of_one_job_replaces_the_declared_one_with_a_warning(caplog, declared, given, dropped):
+    sync = Windlass().job(kind=f"sync-{uuid.uuid4()}", unique=Unique(**declared))(lambda: None)
+    for key in "ab":
+        assert sync.using(unique=Unique(key=key, **given)).job().unique == Unique(key=key, **given)
+    assert [f"drops {dropped};" in message for message in caplog.messages] == ([True] if dropped else [])

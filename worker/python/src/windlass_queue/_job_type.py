@@ -17,9 +17,19 @@ from ._handle import Handle
 from ._hints import CeleryHints
 from ._http import in_thread
 from ._inserts_in_flight import wait_for_inserts
-from ._options import DEFAULT_QUEUE, Options, OutgoingJob, Unique, normalized_paths, refuse_tx, refuse_unknown
+from ._options import (
+    DEFAULT_QUEUE,
+    Options,
+    OutgoingJob,
+    Unique,
+    dropped_unique_fields,
+    normalized_paths,
+    refuse_tx,
+    refuse_unknown,
+)
 from ._quantities import names
 from ._rules import check_unique_paths, queue_name
+from ._step_warnings import warn_once
 from ._transaction import Row
 from ._unawaited import must_be_awaited
 
@@ -98,6 +108,14 @@ class Enqueueable(CeleryHints, Generic[P, R]):
                 merged.pop(replaced, None)
         changed = copy.copy(self)
         changed._set_options(merged)
+        if dropped := dropped_unique_fields(self._options.get("unique"), options.get("unique")):
+            advice = "repeat them in the new Unique, or state the values that you want"
+            warn_once(
+                self.kind,
+                "%s: using(unique=...) replaces the whole option and drops %s; %s",
+                ", ".join(dropped),
+                advice,
+            )
         return changed
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:

@@ -68,6 +68,18 @@ class Unique:
         return without_none({"by": names(self.by) or None, "for_ms": for_ms, "rerun": self.rerun or None, **fields})
 
 
+def dropped_unique_fields(earlier: Unique | None, new: Unique | None) -> list[str]:
+    """Returns the fields that `new` resets to their defaults without naming them, apart from those of the key."""
+    if earlier is None or new is None:
+        return []
+    defaults: dict[str, object] = {"per": "kind", "on_conflict": "skip"}
+    # These three describe one lifetime, so any of them is a deliberate replacement of all.
+    if new.until is None and new.for_ is None and not new.rerun:
+        defaults |= {"until": "end", "for_": None, "rerun": False}
+    changed = (name for name, default in defaults.items() if getattr(earlier, name) not in (None, default))
+    return [name for name in changed if not getattr(new, name)]
+
+
 def normalized_paths(options: Mapping[str, Any]) -> list[str] | None:
     """Returns the paths whose values are to be normalised. An empty list stands for the whole payload."""
     unique = options.get("unique")

@@ -1,4 +1,4 @@
-"""Warns about uses of steps that work differently than their author probably expects."""
+"""Warns about uses of steps and options that work differently than their author probably expects."""
 
 from __future__ import annotations
 
