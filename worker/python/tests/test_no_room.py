@@ -1,6 +1,7 @@
 """Handlers that meet a quota or length limit, and exception groups."""
 
 import asyncio
+import itertools
 import sys
 import time
 import types
@@ -9,6 +10,7 @@ import pytest
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Dead, QueueFull, Retry, Snooze, StepFailed, StoreFull, Throttle, Windlass, current_job
+from windlass_queue._errors import in_doubt
 from windlass_queue._handler_errors import room_delay_ms
 from windlass_queue._job import Job
 from windlass_queue._outcome import outcomes_of
@@ -150,3 +152,34 @@ def test_fan_out_waits_for_room_only_with_stable_keys(jobs, server, is_stable):
     with running_worker(jobs, queues="default"):
         until(lambda: len(server.jobs("full")) == 2 and handle.status().state != "running")
     assert (handle.status().state == "dead") != is_stable
+
+
+def chained(*errors):
+    """Makes each error the cause of the one before it, and returns the first."""
+    for error, cause in itertools.pairwise(errors):
+        error.__cause__ = cause
+    return errors[0]
+
+
+@pytest.mark.parametrize(
+    ("errors", "action"),
+    [
+        ([RuntimeError(), QueueFull("full")], "snooze"),
+        ([RuntimeError(), OSError(), StoreFull("quota")], "snooze"),
+        ([Dead("why"), QueueFull("full")], "fail"),
+        ([RuntimeError(), Retry(), QueueFull("full")], "fail"),
+        ([RuntimeError(), in_doubt(StoreFull("quota")), StoreFull("quota")], "fail"),
+        ([OSError()] * 2, "fail"),
+    ],
+)
+def test_refusal_as_the_cause_of_an_error_snoozes_unless_another_error_decides(errors, action):
+    job = make_job()
+    assert outcomes_of([job], chained(*errors))[job].action == action
+
+
+@needs_groups
+def test_refusal_as_the_cause_of_an_error_in_a_group_snoozes():
+    from builtins import ExceptionGroup
+
+    job, errors = make_job(), [chained(RuntimeError(), QueueFull("full")), StoreFull("quota")]
+    assert outcomes_of([job], ExceptionGroup("tasks", errors))[job].action == "snooze"

@@ -46,6 +46,9 @@ class StoreFull(Unreachable):
     attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since
     its last step, because it would enqueue them again. Jobs with an `idempotency_key` do not count once the run has
     repeated a key of their kind, so a fan-out with stable keys uses only one attempt.
+
+    The same applies if it is the cause of your own error, as in `raise ExportError() from full`, but not if that error
+    chooses an outcome, as `Dead` and `Retry` do.
     """
 
     #: Whether the cause is an unavailable database, which ends without anyone making room.

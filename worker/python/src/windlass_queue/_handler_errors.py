@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ._errors import Dead, QueueFull, Retry, Snooze, StoreFull, Throttle
+from ._errors import Dead, QueueFull, Retry, Snooze, StoreFull, Throttle, WindlassError
 
 if TYPE_CHECKING:
     from ._job import Job
@@ -23,15 +24,30 @@ def unwrapped(error: BaseException) -> BaseException:
     if not isinstance(grouped, tuple) or isinstance(error, _PRECEDENCE):
         return error
     members = [unwrapped(member) for member in grouped]
-    if not members or not all(isinstance(member, _PRECEDENCE) for member in members):
+    if not members or not all(isinstance(member, _PRECEDENCE) or _lacks_room(member) for member in members):
         return error
     return min(members, key=_rank)
 
 
 def _rank(error: BaseException) -> tuple[int, int]:
     """Of two snoozes, the longer one comes first."""
-    place = next(n for n, kind in enumerate(_PRECEDENCE) if isinstance(error, kind))
+    place = next((n for n, kind in enumerate(_PRECEDENCE) if isinstance(error, kind)), len(_PRECEDENCE))
     return place, -error.delay_ms if isinstance(error, Snooze) else 0
+
+
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    """Yields the error and the chain of its `__cause__`, which may be a cycle."""
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        yield error
+        error = error.__cause__
+
+
+def _lacks_room(error: BaseException) -> bool:
+    # An outcome that the handler has chosen stands, and after another `WindlassError` the request may have been stored.
+    deciding = next((it for it in _causes(error) if isinstance(it, (WindlassError, Dead, Retry, Snooze))), None)
+    return isinstance(deciding, (StoreFull, QueueFull))
 
 
 def waits_for_room(job: Job, error: BaseException) -> bool:
@@ -41,7 +57,7 @@ def waits_for_room(job: Job, error: BaseException) -> bool:
     a run that would enqueue the same jobs again.
     """
     is_repeatable = job.max_attempts > 1 and not job._has_enqueued
-    return isinstance(error, (StoreFull, QueueFull)) and is_repeatable and not job._stop.is_set()
+    return _lacks_room(error) and is_repeatable and not job._stop.is_set()
 
 
 def is_snooze(job: Job, error: BaseException) -> bool:
