@@ -244,3 +244,35 @@ def test_mistake_ends_the_command_with_one_message(server, start_worker, tmp_pat
     worker = start_worker(server, *arguments, cwd=tmp_path)
     assert (worker.wait(), worker.log().count(message)) == (status, 1)
     assert message == "Traceback" or "Traceback" not in worker.log()
+
+
+@pytest.mark.parametrize(
+    ("job", "flags"),
+    [(sample.check_subprocess, []), (sample.check_subprocess_in_thread, []), (sample.check_subprocess, ["--isolate"])],
+)
+def test_stop_signal_to_every_process_uses_no_attempt(server, start_worker, trace, job, flags):
+    worker = start_worker(server, SAMPLE, *flags)
+    handle = job.enqueue(trace)
+    # systemd signals every process of a service, whatever its process group.
+    for pid in (worker.process.pid, *started(trace, 2)):
+        os.kill(pid, signal.SIGTERM)
+    assert (worker.wait(), handle.status().state, handle.status().attempt) == (0, "ready", 0)
+
+
+def test_subprocess_that_ends_without_a_stop_fails_the_attempt(server, start_worker, trace):
+    start_worker(server, SAMPLE)
+    handle = sample.check_subprocess.using(backoff="fixed:1h").enqueue(trace)
+    os.kill(started(trace, 2)[1], signal.SIGTERM)
+    until(lambda: handle.status().state == "retrying")
+    assert handle.status().attempt == 1
+
+
+def test_ctrl_c_spares_a_subprocess_and_sigkill_ends_it(server, start_worker, trace):
+    worker = start_worker(server, SAMPLE, "--stop-timeout", "never")
+    sample.check_subprocess.enqueue(trace)
+    subprocess = started(trace, 2)[1]
+    os.killpg(worker.process.pid, signal.SIGINT)
+    until(lambda: "stopping" in worker.log())
+    assert is_running(subprocess)
+    worker.kill()
+    until(lambda: not is_running(subprocess))

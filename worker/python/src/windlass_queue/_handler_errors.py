@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -48,6 +49,11 @@ def _lacks_room(error: BaseException) -> bool:
     # An outcome that the handler has chosen stands, and after another `WindlassError` the request may have been stored.
     deciding = next((it for it in _causes(error) if isinstance(it, (WindlassError, Dead, Retry, Snooze))), None)
     return isinstance(deciding, (StoreFull, QueueFull))
+
+
+def is_from_subprocess(error: BaseException) -> bool:
+    """Any exit status counts, because a program that handles a signal chooses its own, such as 255 for ffmpeg."""
+    return any(isinstance(it, subprocess.CalledProcessError) for it in _causes(error))
 
 
 def waits_for_room(job: Job, error: BaseException) -> bool:

@@ -10,7 +10,7 @@ from typing import Any, Literal, NamedTuple
 
 from ._errors import Dead, Retry, Snooze, Throttle
 from ._handle import RESULT_NOT_KEPT
-from ._handler_errors import room_delay_ms, unwrapped, waits_for_room
+from ._handler_errors import is_from_subprocess, room_delay_ms, unwrapped, waits_for_room
 from ._job import Job, safe_text
 from ._options import encode_json, without_none
 from ._sentry import OF_ATTEMPT
@@ -35,6 +35,8 @@ class Outcome(NamedTuple):
     body: dict[str, Any]
     #: The exception that the handler raised or returned.
     error: BaseException | None = None
+    #: Whether a subprocess has caused the failure. Unlike `error`, it is passed on by the process of an isolated job.
+    is_from_subprocess: bool = False
 
     def with_log_of(self, job: Job) -> Outcome:
         """Appends the job's log lines to the error of a failure."""
@@ -116,7 +118,9 @@ def failure(jobs: list[Job], error: BaseException) -> Outcome:
         return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
     log.error("%s failed in %s", subject, attempt, exc_info=error, extra=OF_ATTEMPT)
     # Job lists show only the first line of the error.
-    return Outcome("fail", {"error": f"{type(error).__name__}: {message}\n\n{_trace(error)}"}, error)
+    return Outcome(
+        "fail", {"error": f"{type(error).__name__}: {message}\n\n{_trace(error)}"}, error, is_from_subprocess(error)
+    )
 
 
 def class_path(error: BaseException) -> str:

@@ -134,3 +134,18 @@ def terminate_fork() -> int | None:
     process.join(30)
     process.kill()
     return process.exitcode
+
+
+@jobs.job
+def check_subprocess(trace: Path) -> None:
+    """Raises its own error if its subprocess fails."""
+    record(trace)
+    try:
+        subprocess.run(["sh", "-c", f"echo $$ >>{trace}; exec sleep 600"], check=True)
+    except subprocess.CalledProcessError as error:
+        raise RuntimeError("the conversion has failed") from error
+
+
+@jobs.job
+async def check_subprocess_in_thread(trace: Path) -> None:
+    await asyncio.to_thread(check_subprocess, trace)

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 #: A shorter stall of the process is not mentioned in the error of a timeout, in seconds.
 _STALL_NOTED_MIN = 2.0
+#: How much later than a subprocess the worker may notice a stop signal that both have received, in seconds.
+_SIGNAL_LAG = 0.2
 
 log = logging.getLogger("windlass")
 
@@ -71,9 +73,22 @@ class Call:
         for job in self.jobs:
             job._has_lost_subprocesses = True
 
+    def end_timeouts(self) -> None:
+        """A wait after the handler's end must not turn its error into a timeout."""
+        for job in self.jobs:
+            if not job._has_timed_out():
+                job._first_deadline = math.inf
+
     def can_notice_stop(self) -> bool:
         """A coroutine and an isolated handler get an exception, which they may catch."""
         return self.is_isolated or self.cancel is not None or any(it._can_notice_stop() for it in self.jobs)
+
+
+def _until_stop_is_noticed(call: Call, outcomes: list[Outcome]) -> Iterator[float]:
+    """Yields a pause if a subprocess may have ended by a stop signal that has not reached the worker yet."""
+    if any(it.is_from_subprocess for it in outcomes) and not all(job._is_worker_stopping for job in call.jobs):
+        call.end_timeouts()
+        yield _SIGNAL_LAG
 
 
 class Calls:
@@ -176,7 +191,7 @@ class Calls:
         context = self._context.copy()
         context.run(leftovers.current.set, call.leftovers)
         outcomes = context.run(execute, handler, self._begin(call), self._apps[handler], run_coroutine)
-        for pause in self._until_leftovers_end(call, outcomes):
+        for pause in self._pauses_before_report(call, outcomes):
             time.sleep(pause)
         self._finish(call, outcomes)
 
@@ -197,10 +212,14 @@ class Calls:
         call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
         leftovers.current.set(call.leftovers)
         outcomes = await aexecute(call.handler, self._begin(call), self._apps[call.handler])
-        for pause in self._until_leftovers_end(call, outcomes):
+        for pause in self._pauses_before_report(call, outcomes):
             with contextlib.suppress(asyncio.CancelledError):  # A stop must not cut the wait short.
                 await asyncio.sleep(pause)
         self._finish(call, outcomes)
+
+    def _pauses_before_report(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
+        yield from self._until_leftovers_end(call, outcomes)
+        yield from _until_stop_is_noticed(call, outcomes)
 
     def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
         """Yields pauses while a retry would run beside work that the call has left, up to the stuck timeout."""
@@ -209,9 +228,7 @@ class Calls:
             call.leftovers.tasks = cancel_branches(self._loop, call.leftovers)
         if not (has_failed or call.leftovers.tasks) or not call.leftovers.describe():
             return
-        for job in call.jobs:
-            if not job._has_timed_out():
-                job._first_deadline = math.inf  # The wait must not turn the handler's error into a timeout.
+        call.end_timeouts()
         limit, ended_at = self._options.stuck_timeout, time.monotonic()
         while (leftover := call.leftovers.describe()) and not all(job.has_ended for job in call.jobs):
             if call.stopped_at is not None:
@@ -250,6 +267,8 @@ class Calls:
 
     def _decide(self, call: Call, outcomes: list[Outcome]) -> None:
         """Keeps the outcomes of an isolated handler, so that no timeout or stop replaces them while its process ends."""
+        for pause in _until_stop_is_noticed(call, outcomes):
+            time.sleep(pause)
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
                 if not job.has_ended:
@@ -289,6 +308,13 @@ class Calls:
             stall = self.stalls.total() - self._call_of[job].stalls
             is_noted = stall > _STALL_NOTED_MIN and not self._call_of[job].is_isolated
             return endings.with_stall(outcome, stall) if is_noted else outcome
+        # systemd signals every process of a service, and Ctrl-C every process of a worker inside an application.
+        is_hit_by_stop = outcome.is_from_subprocess and job._is_worker_stopping and not job._stop.is_set()
+        if is_hit_by_stop and endings.interrupted(job.max_attempts, self._options.release_on_stop) is RELEASED:
+            log.warning(
+                "job %s (%s) returns to its queue, because its subprocess failed during the stop", job.id, job.kind
+            )
+            return RELEASED
         if job.interruption and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
             outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop, job.interruption)
             fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"

@@ -136,7 +136,7 @@ class Reporter:
 
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
-        for job, (action, body, _), *_ in batch:
+        for job, (action, body, *_), *_ in batch:
             path = f"/jobs/{job.id}/{action}"
             try:
                 check_recorded(self._server.send("POST", path, {"lease": job.lease, **body}, _REQUEST_TIMEOUT))
