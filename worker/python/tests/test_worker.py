@@ -1,6 +1,7 @@
 """How the worker fetches, reports and stops."""
 
 import asyncio
+import dataclasses
 import threading
 import time
 
@@ -10,6 +11,7 @@ from support import DEADLINE, running_worker, until
 
 from windlass_queue import JobFailed, ResultGone, Windlass, current_job, current_jobs
 from windlass_queue._worker import fetcher, reporter
+from windlass_queue._worker.options import WorkerOptions
 
 #: The response of a server that lacks a route.
 NO_ROUTE = (404, {"code": "not_found", "detail": "no such route"})
@@ -371,3 +373,15 @@ def test_worker_whose_connections_are_refused_stops_at_once(jobs, proxy, echo, c
     with running_worker(jobs, lease="5m", stop_timeout="never"):
         until(lambda: "cannot fetch jobs" in caplog.text)
     assert "cannot sign off" not in caplog.text
+
+
+def test_handler_that_never_returns_keeps_its_slot_only_for_a_limited_time(jobs, echo, monkeypatch):
+    parse, gate = WorkerOptions.parse, threading.Event()
+    monkeypatch.setattr(WorkerOptions, "parse", lambda *args: dataclasses.replace(parse(*args), stuck_timeout=0.05))
+    stuck = jobs.job(kind="hang", timeout="100ms", max_attempts=1)(lambda: gate.wait(DEADLINE)).enqueue()
+    with running_worker(jobs, concurrency=1) as worker:
+        until(lambda: stuck.status().state == "dead")
+        assert echo.enqueue(1).result(DEADLINE / 4) == 1
+        gate.set()
+        until(lambda: not worker._calls.in_progress())
+        assert worker._calls.free_slots(0) == 1

@@ -109,6 +109,8 @@ class Calls:
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
         self._calls: set[Call] = set()
+        #: The calls in progress that have lost their slots, because their handlers do not stop.
+        self._without_slot: set[Call] = set()
         self._call_of: dict[LeasedJob, Call] = {}
         self._for_threads: queue.SimpleQueue[Call | None] = queue.SimpleQueue()
         self._threads = self._busy_threads = 0
@@ -122,7 +124,16 @@ class Calls:
 
     def _free(self) -> int:
         withheld: int = 0 if self._supervision is None else self._supervision.status.withheld_slots
-        return self._options.concurrency - withheld - len(self._calls)
+        return self._options.concurrency - withheld - len(self._calls) + len(self._without_slot)
+
+    def free_slot_of(self, call: Call) -> bool:
+        """Lets another call start although this one goes on. Returns `False` if it has no slot any more."""
+        with self._changed:
+            if call not in self._calls or call in self._without_slot:
+                return False
+            self._without_slot.add(call)
+            self._changed.notify_all()
+            return True
 
     def free_slots(self, timeout: float) -> int:
         """Returns the number of free slots. If there is none, waits up to `timeout` seconds for one."""
@@ -285,6 +296,7 @@ class Calls:
                     self._end(job, self._overrule(job, outcome, may_be_partial=may_be_partial))
             self._leases.share(call.jobs)
             self._calls.remove(call)
+            self._without_slot.discard(call)
             self._busy_threads -= call.needs_thread
             self._changed.notify_all()
 

@@ -53,6 +53,9 @@ _CANCEL_GRACE = 1.0
 DEADLOCK_TIME = 10.0
 #: The pause between two tries of the declarations for which the server has no room, in seconds.
 DECLARE_PAUSE = 5.0
+#: For how many stuck timeouts a handler that does not stop keeps its slot, if no supervisor replaces the process.
+#: It may never end, but it still uses a thread and memory, so the delay limits how fast such handlers accumulate.
+_KEPT_SLOT_STUCK_TIMEOUTS = 20
 
 log = logging.getLogger("windlass")
 
@@ -343,6 +346,15 @@ class Worker:
                 self._calls.kill_subprocesses(call)
             if call.stopped_at and now - call.stopped_at > limit and call not in self._stuck:
                 self._on_stuck(call)
+            is_overdue = call.stopped_at and now - call.stopped_at > limit * _KEPT_SLOT_STUCK_TIMEOUTS
+            if is_overdue and self._supervision is None and self._calls.free_slot_of(call):
+                advice = "restart the application to end the handler"
+                log.error(
+                    "job %s (%s) has still not stopped, and loses its slot; %s",
+                    call.jobs[0].id,
+                    call.jobs[0].kind,
+                    advice,
+                )
         if self._calls.has_killed and not self._calls.is_closed:
             log.warning("the subprocesses of a job were killed; this process finishes its other jobs and is replaced")
             self._retire()
@@ -368,7 +380,8 @@ class Worker:
         self._stuck.add(call)
         message = f"job {call.jobs[0].id} ({call.jobs[0].kind}) has not stopped after {self._options.stuck_timeout:g} s"
         if self._supervision is None:
-            log.warning("%s, and keeps its slot", message)
+            kept = self._options.stuck_timeout * (_KEPT_SLOT_STUCK_TIMEOUTS - 1)
+            log.warning("%s, and keeps its slot for up to %g s more", message, kept)
         else:
             log.warning("%s; this process finishes its other jobs and is replaced", message)
             self._retire()
