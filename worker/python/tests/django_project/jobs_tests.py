@@ -15,7 +15,7 @@ from django.contrib.auth.models import Group
 from django.core import checks
 from django.core.cache import caches
 from django.core.management import CommandError, call_command
-from django.db import connection, connections, transaction
+from django.db import DatabaseError, connection, connections, transaction
 from shop import tasks
 from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
@@ -338,6 +338,32 @@ def test_step_must_commit_its_writes(windlass_fake, alias, begin, method):
         windlass_fake.run_all(app, raise_errors=False)
         end("ROLLBACK")
         assert (handle.status().state, "has not committed" in handle.status().reason) == (state, not commits)
+
+
+@pytest.mark.parametrize("ending", ["none", "close", "commit and close", "rollback and close", "close after an error"])
+def test_step_on_a_new_connection_must_commit_before_it_closes(windlass_fake, ending):
+    app = Windlass()
+
+    def write() -> None:
+        connection.close()
+        transaction.set_autocommit(False)
+        Group.objects.create(name="manual")
+        if ending == "close after an error":
+            try:
+                Group.objects.create(name="manual")
+            except DatabaseError:
+                connection.close()
+        elif ending != "none":
+            for method in ending.split(" and "):
+                getattr(connection, method)()
+        Group.objects.count()
+
+    handle = app.job(kind="write")(lambda: current_job().step("write", write)).enqueue()
+    windlass_fake.run_all(app, raise_errors=False)
+    connection.close()
+    is_lost = ending in ("none", "close")
+    assert handle.status().state == ("dead" if is_lost else "succeeded")
+    assert ("has not committed" in handle.status().reason) == is_lost
 
 
 @pytest.mark.parametrize("in_test_transaction", [False, True])

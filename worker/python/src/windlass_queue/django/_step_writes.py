@@ -7,6 +7,7 @@ handler runs, and report to the context of the step.
 from __future__ import annotations
 
 import functools
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Sequence
@@ -14,6 +15,7 @@ from contextvars import ContextVar
 from typing import Any, NamedTuple
 
 from asgiref.sync import AsyncToSync
+from django.db import Error
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 
@@ -23,20 +25,31 @@ from .._observed import AfterCall, observed
 from ._atomic import open_blocks
 from ._open_transactions import is_driver_in_transaction
 
+
+class _Identity:
+    """Stands for one transaction that a handler has begun."""
+
+    #: Whether its connection was closed without a commit or a rollback.
+    is_lost = False
+
+
 #: The open blocks of the threads that wait for this context in `async_to_sync`.
 _blocks_of_callers: ContextVar[Sequence[object]] = ContextVar("windlass_django_blocks", default=())
 #: The connections whose autocommit a handler has turned off, and not the `atomic()` of a test.
 _manual: weakref.WeakSet[BaseDatabaseWrapper] = weakref.WeakSet()
 #: An object for the present transaction of each connection, or `None` if no handler has begun it.
-_begun: weakref.WeakKeyDictionary[BaseDatabaseWrapper, object] = weakref.WeakKeyDictionary()
+_begun: weakref.WeakKeyDictionary[BaseDatabaseWrapper, _Identity | None] = weakref.WeakKeyDictionary()
 _lock = threading.Lock()
 
 
 class _Transaction(NamedTuple):
     connection: weakref.ref[BaseDatabaseWrapper]
-    identity: object
+    identity: _Identity | None
 
     def is_open(self) -> bool:
+        """A lost transaction stays open, because its writes will never be committed."""
+        if self.identity is not None and self.identity.is_lost:
+            return True
         if (connection := self.connection()) is None or self.identity is None:
             return False
         return _begun.get(connection) is self.identity and not _is_idle(connection)
@@ -61,7 +74,7 @@ def _execute(cursor: CursorWrapper, sql: object = "", *_: Any, **__: Any) -> Aft
     if _is_idle(connection) or connection not in _begun:
         # With autocommit, only a `BEGIN` in raw SQL opens a transaction.
         is_own = is_in_handler() and (connection.autocommit or connection in _manual)
-        _begun[connection] = object() if is_own else None
+        _begun[connection] = _Identity() if is_own else None
     if (writes := _writes.current.get()) is None:
         return None
     transaction = _Transaction(weakref.ref(connection), _begun[connection])
@@ -73,11 +86,24 @@ def _execute(cursor: CursorWrapper, sql: object = "", *_: Any, **__: Any) -> Aft
 
 
 def _set_autocommit(connection: BaseDatabaseWrapper, autocommit: bool, *_: Any, **__: Any) -> AfterCall:
-    if autocommit or not is_in_handler():
-        _manual.discard(connection)
-    else:
-        _manual.add(connection)
-    return _end(connection) if connection.autocommit != autocommit else None
+    is_change = connection.autocommit != autocommit
+
+    # This must follow the call, which may connect first and thereby turn autocommit on.
+    def changed(_result: object) -> None:
+        if autocommit or not is_in_handler():
+            _manual.discard(connection)
+        else:
+            _manual.add(connection)
+        if is_change:
+            _begun.pop(connection, None)
+
+    return changed
+
+
+def _close(connection: BaseDatabaseWrapper) -> None:
+    # Closing is the usual way to recover from a database error, and then stands for a rollback.
+    if (identity := _begun.get(connection)) and not isinstance(sys.exc_info()[1], Error) and not _is_idle(connection):
+        identity.is_lost = True
 
 
 def _end(connection: BaseDatabaseWrapper) -> AfterCall:
@@ -95,6 +121,7 @@ def _observe() -> None:
         (CursorWrapper, ("execute", "executemany"), _execute),
         (BaseDatabaseWrapper, ("set_autocommit",), _set_autocommit),
         (BaseDatabaseWrapper, ("commit", "rollback"), _end),
+        (BaseDatabaseWrapper, ("close",), _close),
     ):
         for method in methods:
             setattr(target, method, observed(getattr(target, method), notify))
