@@ -109,7 +109,7 @@ class _Call:
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         outer_transactions = _transaction.list_open()
         if _transaction.find_current is not None:  # Only Django's application sends jobs after a commit.
-            _unsent.follow_threads()
+            _unsent.follow_thread_pools()
         for job in jobs:
             job._unsent = jobs[0]._unsent
             job._app = None if handler.many else app

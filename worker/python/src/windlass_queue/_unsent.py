@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import concurrent.futures
 import functools
-import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
@@ -21,8 +20,7 @@ current: ContextVar[list[str]] = ContextVar("windlass_unsent")
 
 def of_caller() -> list[str]:
     """Returns the list of the handler for which this thread works, or else a new one."""
-    found: list[str] = current.get(getattr(threading.current_thread(), "_windlass_unsent", []))
-    return found
+    return current.get([])
 
 
 def error_for(unsent: Sequence[str]) -> Dead:
@@ -32,16 +30,13 @@ def error_for(unsent: Sequence[str]) -> Dead:
 
 
 @functools.cache
-def follow_threads() -> None:
-    """Passes the list on to new threads and to the calls of thread pools, which do not inherit context variables."""
-    start = threading.Thread.start
+def follow_thread_pools() -> None:
+    """Reports the unsent jobs of a call in a thread pool, which has no context, to the handler that has submitted it.
+
+    Plain threads are not followed, because a thread that one job has started may work for others.
+    """
     submit: Callable[..., Any] = ThreadPoolExecutor.submit
     interpreter_pool = getattr(concurrent.futures, "InterpreterPoolExecutor", ())
-
-    @functools.wraps(start)
-    def start_followed(thread: threading.Thread) -> None:
-        vars(thread).setdefault("_windlass_unsent", of_caller())
-        start(thread)
 
     @functools.wraps(submit)
     def submit_followed(pool: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
@@ -51,13 +46,15 @@ def follow_threads() -> None:
         unsent = of_caller()
 
         def run() -> Any:
-            token = current.set(unsent)
+            own: list[str] = []
+            token = current.set(own)
             try:
                 return function(*args, **kwargs)
             finally:
                 current.reset(token)
+                # Only a finished call counts, because one that outlives the handler may be serving other jobs.
+                unsent.extend(own)
 
         return submit(pool, run)
 
-    threading.Thread.start = start_followed  # type: ignore[method-assign, assignment]
     ThreadPoolExecutor.submit = submit_followed  # type: ignore[method-assign, assignment]

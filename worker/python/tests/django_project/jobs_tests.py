@@ -487,6 +487,13 @@ def test_refused_job_of_a_commit_is_not_forgotten_in_a_thread_or_later_run(worke
     assert shared.enqueue("with-room", "pool").result(DEADLINE) is None
 
 
+@pytest.mark.parametrize("start", ["thread", "pool"])
+def test_job_does_not_die_of_a_refusal_in_a_shared_thread_that_it_has_started(worker, server, start):
+    echo.using(queue=f"full-{start}").enqueue("first")
+    server.request("PUT", f"/queues/full-{start}/length", {"max_length": 1})
+    assert tasks.start_shared_thread.enqueue(f"full-{start}", start).result(DEADLINE) is None
+
+
 def test_job_can_be_cancelled_right_after_its_commit(outbox):
     for _ in range(3):
         with transaction.atomic():

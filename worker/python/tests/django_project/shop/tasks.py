@@ -1,6 +1,8 @@
 import asyncio
 import contextlib
+import contextvars
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import django
@@ -66,7 +68,7 @@ def _enqueue_and_go_on(queue: str, then: str) -> None:
 
     job = current_job()
     if then == "thread":
-        (thread := threading.Thread(target=enqueue)).start()
+        (thread := threading.Thread(target=contextvars.copy_context().run, args=[enqueue])).start()
         thread.join()
     elif then == "pool":
         _pool.submit(enqueue).result()
@@ -95,3 +97,21 @@ enqueue_and_go_on_isolated = jobs.job(kind="go_on_isolated", backoff="fixed:10ms
 async def enqueue_and_sleep(queue: str) -> None:
     await current_job().astep("enqueue", sync_to_async(enqueue_on_commit.function), queue)
     await current_job().asleep("pause", "10ms")
+
+
+@jobs.job
+def start_shared_thread(queue: str, start: str) -> None:
+    """The thread outlives the job, as one that serves all jobs of the process does."""
+    has_enqueued = threading.Event()
+
+    def serve() -> None:
+        enqueue_on_commit(queue)
+        connection.close()
+        has_enqueued.set()
+        time.sleep(2)
+
+    if start == "thread":
+        threading.Thread(target=serve, daemon=True).start()
+    else:
+        _pool.submit(serve)
+    has_enqueued.wait(60)
