@@ -110,3 +110,15 @@ def test_unique_of_one_job_replaces_the_declared_one_with_a_warning(caplog, decl
     for key in "ab":
         assert sync.using(unique=Unique(key=key, **given)).job().unique == Unique(key=key, **given)
     assert [f"drops {dropped};" in message for message in caplog.messages] == ([True] if dropped else [])
+
+
+@pytest.mark.parametrize("word", ["nan", "NaN", "NaT", "None", "<NA>"])
+def test_text_of_a_missing_value_in_a_key_causes_one_warning(windlass_fake, caplog, word):
+    load = Windlass().job(kind=f"load-{word.encode().hex()}")(lambda: None)
+    for text in ("banana", "Nonesuch-1", "nan7", "f\u00e9nan"):
+        load.using(idempotency_key=text, unique=Unique(key=text), group=text).enqueue()
+    assert caplog.messages == []
+    for text in (f"order_{word}", f"{word}:7"):
+        load.using(idempotency_key=text, unique=Unique(key=text), group=text).enqueue()
+    names = ("idempotency_key", "the unique key", "group")
+    assert [f"{name} contains {word!r}" in it for name, it in zip(names, caplog.messages, strict=True)] == [True] * 3

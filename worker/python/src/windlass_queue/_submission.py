@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
@@ -38,6 +39,8 @@ BATCH_BYTES_MAX = 4 * 1024 * 1024
 #: The server's limits for one `POST /publish`.
 _MESSAGES_MAX = 10_000
 _MESSAGES_BYTES_MAX = 16 * 1024 * 1024
+#: The texts that an f-string makes of a missing value, as words.
+_MISSING_VALUE = re.compile(r"(?<![^\W_])(?:nan|NaN|NaT|None)(?![^\W_])|<NA>")
 
 log = logging.getLogger("windlass")
 
@@ -195,6 +198,7 @@ class Submission:
         is_marked = marks_id and job.id is not None and isinstance(self._backend, Server)
         job.id = job.choose_id()
         body = job.body()
+        _warn_of_missing_values(job)
         check_unique_paths(body.get("unique", {}).get("by", []), job.payload)
         body = self._trace(job) or body
         if is_marked:
@@ -276,6 +280,15 @@ class Submission:
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
+
+
+def _warn_of_missing_values(job: OutgoingJob[Any]) -> None:
+    """The application has already turned the value into text, and may mean that text, so it cannot be refused."""
+    unique_key = job.unique.key if job.unique else None
+    for name, text in (("idempotency_key", job.idempotency_key), ("the unique key", unique_key), ("group", job.group)):
+        if text is not None and (missing := _MISSING_VALUE.search(str(text))):
+            effect = "if a value is missing there, unrelated jobs share this text"
+            warn_once(job.kind, f"%s: {name} contains {missing[0]!r}; {effect}")
 
 
 def _note_in_callers(job: OutgoingJob[Any], *, is_duplicate: bool) -> None:
