@@ -7,6 +7,8 @@ import type { Known, Table } from "./values.js";
 
 /** The number of names that the server deletes in one commit. */
 const TURN_NAMES_MAX = 1_000;
+/** The remedy for a call that has the async context of another turn, or of none. */
+export const BIND_ADVICE = "if a limiter or queue calls it, wrap that callback in AsyncResource.bind() of node:async_hooks";
 
 /** One call of the function of `loop`. */
 export class Turn {
@@ -60,10 +62,10 @@ export class Names {
   readonly #taken = new Set<string>();
 
   /** Throws a `TypeError` if the name is invalid or in use. */
-  claim(table: Table, name: string, method: string, turn: Turn | undefined): void {
+  claim(table: Table, name: string, method: string, turn: Turn | undefined, isDuringLoop: boolean): void {
     const earlier = this.#methods[table].get(stepName(name));
     if (earlier !== undefined && !(earlier === "save" && method === "save")) {
-      throw new TypeError(`the name ${JSON.stringify(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\``);
+      throw new TypeError(`the name ${JSON.stringify(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`);
     }
     this.#methods[table].set(name, method);
     if (method !== "save") turn?.add(table, name);
