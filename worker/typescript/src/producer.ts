@@ -102,6 +102,11 @@ export class Producer {
     this.#spread = options.spread === undefined ? undefined : namespaceNames(options.spread);
   }
 
+  /** Is equal for clients that were given the same namespaces. Unlike `namespaces`, it does not read the environment. */
+  get destination(): string {
+    return JSON.stringify([this.options.url, this.#spread, this.#token]);
+  }
+
   /** Reads the environment at first use, because applications often load their `.env` file after their imports. */
   get backend(): Backend | Spread {
     return redirects.at(-1) ?? (this.#server ??= openBackend(this.#findEndpoint(), this.#spread, this.#giveUpMs, this.options.fetch));

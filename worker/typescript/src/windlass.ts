@@ -1,5 +1,6 @@
 // The client, on which an application defines its jobs.
 
+import { applyDeclarations, noteSchedule } from "./apply.js";
 import type { Backend } from "./backend.js";
 import { saveBackup } from "./backup.js";
 import { checkKeys, flag, noMoreOptions, noOptions, text, texts, trimmedName } from "./check.js";
@@ -18,14 +19,12 @@ import { DEFAULT_KEYS, encodeOptions, type JobDefaults, MESSAGE_KEYS, mergeOptio
 import { warnIfForeign } from "./origin.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
-import { ownersOf } from "./pruning.js";
 import { checkSchema, type Schema } from "./schema.js";
 import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 import type { Sentry } from "./sentry.js";
 import type { OpenTelemetry } from "./spans.js";
 import { listStreams, Stream, type StreamStatus } from "./stream.js";
 import { lacksKey, tooOld } from "./versions.js";
-import { StoredSettings } from "./worker/stored-settings.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "./workflow/builder.js";
 import { WorkflowHandle } from "./workflow/handle.js";
 
@@ -384,7 +383,9 @@ export class Windlass {
   schedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions, extra?: unknown): void {
     noMoreOptions("schedule(name, job, options)", extra);
     const work = request instanceof Workflow ? request : draftOf(request);
-    this.declarations.schedule(trimmedName("the name of a schedule", name), work, options, this.producer.name);
+    const exact = trimmedName("the name of a schedule", name);
+    this.declarations.schedule(exact, work, options, this.producer.name);
+    noteSchedule(this, exact);
   }
 
   /**
@@ -486,8 +487,8 @@ export class Windlass {
   apply(): Promise<void>;
   /**
    * Stores the declarations, as above. With `prune`, it then deletes and logs each schedule that an application of the same
-   * `name` has stored and that this one does not declare, so call it in a program that has loaded all declarations. A starting
-   * worker never prunes, because an old one would delete the schedules of a new release.
+   * `name` has stored and that no client of this process with that name declares, so call it in a program that has loaded all
+   * declarations. A starting worker never prunes, because an old one would delete the schedules of a new release.
    *
    * `prune` defaults to `false`, and throws a `TypeError` if the client has no {@link WindlassOptions.name | name}.
    */
@@ -496,26 +497,7 @@ export class Windlass {
     // As a callback, as in `.then(apply)`, the method may get any value.
     const options: { prune?: boolean } = tagOf(given) === "Object" && isPlain(given as object) ? (given as object) : {};
     checkKeys("apply()", options, ["prune"]);
-    const { name, log, members } = this.producer;
-    const prune = flag("prune", options.prune ?? false);
-    if (prune && name === undefined) throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
-    // The token may not be allowed to read schedules, and the next request reports any other error.
-    for (const schedule of name === undefined ? [] : await members[0].schedules().catch(() => [])) {
-      const other = ownersOf(schedule).find((owner) => owner !== name);
-      if (other && this.declarations.hasSchedule(schedule.name)) log("warn", `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`);
-    }
-    for (const [index, member] of members.entries()) {
-      const [all, stored] = [this.declarations.list(index === 0), new StoredSettings(member, (message) => log("warn", message))];
-      for (const declaration of all) {
-        const change = await stored.changeIn(declaration, all);
-        if (change) await this.store(change, member);
-      }
-    }
-    if (!prune || name === undefined) return;
-    for (const schedule of await members[0].schedules()) {
-      if (!ownersOf(schedule).includes(name) || this.declarations.hasSchedule(schedule.name)) continue;
-      if (await members[0].deleteSchedule(schedule.name)) log("info", `deleted the schedule ${schedule.name}, which ${name} no longer declares`);
-    }
+    await applyDeclarations(this, flag("prune", options.prune ?? false));
   }
 
   /**

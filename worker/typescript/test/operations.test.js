@@ -74,6 +74,22 @@ it("lists, counts and pauses in all namespaces of a spread", async (t) => {
   assert.deepEqual([await jobs.count({ queue: "rare" }), (await all(jobs.list({ queue: "rare" }))).length], [1, 1]);
 });
 
+it("does not prune the schedules of another client with the same name and namespace", async (t) => {
+  const site = await server(t);
+  const declare = (schedule, options) => {
+    const jobs = site.client({ name: "parts", ...options });
+    jobs.schedule(schedule, jobs.define("report").job(), { every: "1d" });
+    return jobs;
+  };
+  const gone = declare("gone");
+  await gone.apply();
+  gone.declarations.removeSchedule("gone");
+  declare("gone", { url: `${site.url}/n/other` });
+  await declare("second").apply();
+  await declare("first").apply({ prune: true });
+  assert.deepEqual((await site.api("GET", "/schedules")).map(({ name }) => name).sort(), ["first", "second"]);
+});
+
 it("prunes only the schedules that the same application has declared earlier", async (t) => {
   const site = await server(t);
   const declare = (name, ...schedules) => {
@@ -84,7 +100,10 @@ it("prunes only the schedules that the same application has declared earlier", a
     return jobs;
   };
   const stored = async () => (await site.api("GET", "/schedules")).map(({ name }) => name).sort();
-  await declare("shop", "kept", "job", "message", "flow").apply();
+  const earlier = declare("shop", "kept", "job", "message", "flow");
+  await earlier.apply();
+  // An earlier release would have run in another process.
+  for (const name of await stored()) earlier.declarations.removeSchedule(name);
   await declare("blog", "blog").apply();
   await declare(undefined, "manual").apply();
   await declare("shop", "kept").apply();
