@@ -50,9 +50,9 @@ export class Unreachable extends WindlassError {
  * low, or the database takes no writes. The client has retried for `giveUpAfter`. The code is `unreachable`.
  *
  * If this error or {@link QueueFull} escapes from a handler, the job is snoozed for a quarter of its age, from 5 s to 10 minutes,
- * and uses no attempt. That includes the `cause` of {@link PartlyEnqueued} and of your own errors, but not that of an error that
- * chooses an outcome, such as {@link Dead}. The attempt fails instead if the job has `maxAttempts: 1`, or if the handler has enqueued
- * other jobs since its last step, because it would enqueue them again.
+ * and uses no attempt. That includes an `AggregateError` of only such errors, and the `cause` of {@link PartlyEnqueued} and of your own
+ * errors, but not that of an error that chooses an outcome, such as {@link Dead}. The attempt fails instead if the job has
+ * `maxAttempts: 1`, or if the handler has enqueued other jobs since its last step, because it would enqueue them again.
  */
 export class StoreFull extends Unreachable {
   static { brand(this, "StoreFull"); }

@@ -59,6 +59,9 @@ describe("a handler without room", { concurrency: 3 }, () => {
       ["dead", () => raise(new Dead("gave up", { cause: full() }))],
       ["retrying", () => raise(wrapped(new Unreachable("in doubt", full())))],
       ["retrying", () => raise(cycle)],
+      ["scheduled", () => raise(wrapped(new AggregateError([full(), wrapped(full())])))],
+      ["retrying", () => raise(new AggregateError([full(), new Error("bug")]))],
+      ["retrying", () => raise(new AggregateError([]))],
     ];
     const handles = await jobs.enqueueMany(cases.map((_, n) => main.job(n)));
     startWorker(t, jobs, [main.handle((n, job) => cases[n][1](job))]);

@@ -25,9 +25,13 @@ export function waitsForRoom(job: RunningJob, error: unknown): boolean {
   return job.maxAttempts > 1 && !job.hasEnqueued && !job.stopReason && isCausedByRefusal(error);
 }
 
-function isCausedByRefusal(thrown: unknown): boolean {
+function isCausedByRefusal(thrown: unknown, outer: unknown[] = []): boolean {
   // An outcome that the handler has chosen stands, and another error of the client means that the request may have been stored.
   const decides = (error: unknown): boolean => [WindlassError, Dead, Retry, Snooze].some((known) => error instanceof known) && !(error instanceof PartlyEnqueued);
-  const deciding = causesOf(thrown).find(decides);
-  return deciding instanceof StoreFull || deciding instanceof QueueFull;
+  const causes = causesOf(thrown);
+  const deciding = causes.find(decides);
+  if (deciding) return deciding instanceof StoreFull || deciding instanceof QueueFull;
+  const group = causes.find((error) => error instanceof AggregateError);
+  if (!group || outer.includes(group) || !Array.isArray(group.errors)) return false;
+  return group.errors.length > 0 && group.errors.every((error) => isCausedByRefusal(error, [...outer, group]));
 }
