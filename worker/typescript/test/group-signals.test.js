@@ -27,6 +27,7 @@ describe("a signal to all processes", { concurrency: 2 }, () => {
       await worker.ended;
       const { state, attempt } = await site.job(handle);
       assert.deepEqual([state, attempt, (await site.api("GET", `/jobs/${handle.id}/steps`)).steps], ["ready", 0, []]);
+      assert.match([...worker.lines, ...worker.errors].join("\n"), /was interrupted by the worker's stop and returns to the queue/);
     });
   }
 

@@ -11,7 +11,7 @@ import { CallContext, type CallOwner, subjectOf } from "./call-context.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Cancelled, EndedByStop, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { rejectionsReported } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
@@ -57,7 +57,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   }
   for (const job of jobs) job.markReturned();
   if (outcomes.some(isFailure)) await Promise.all(outcomes.map((outcome, index) => isFailure(outcome) && jobs[index].awaitStopSignal(outcome.error)));
-  for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new Interrupted());
+  for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new EndedByStop());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await rejectionsReported();
   context.end();

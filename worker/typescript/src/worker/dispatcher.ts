@@ -18,7 +18,7 @@ import { conclude } from "./report.js";
 import { type JobLink, linkTo, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
-import { Cancelled, Interrupted, isUncaught, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Cancelled, EndedByStop, Interrupted, isUncaught, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { UNWIND_MS } from "./unwinding.js";
 
@@ -162,7 +162,7 @@ export class Dispatcher implements CallOwner {
       job.onStop = undefined;
     }
     if (!this.#isStopping) await sleep(SIGNAL_LAG_MS);
-    if (this.#isStopping) for (const job of open) job.abort(new Interrupted());
+    if (this.#isStopping) for (const job of open) job.abort(new EndedByStop());
   }
 
   /** A program that fails may only lack its database or memory for now, so the worker goes on. With `untilEmpty` it might never end. */

@@ -10,7 +10,7 @@ import { NoRoom } from "./no-room.js";
 import { RELEASE, type Report } from "./protocol.js";
 import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, Interrupted, LeaseLost, Released, TimedOut, Unconfirmed } from "./stop-reasons.js";
+import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
 
 interface Circumstances {
   log: Log;
@@ -34,7 +34,7 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
   const noted = (text: string): string => (note ? `${text}; ${note}` : text);
   if (error === job.firstStopReason && error instanceof Interrupted) {
     const isDead = job.maxAttempts === 1 && !releaseOnStop;
-    log(isDead ? "error" : "warn", `${subject} ${error instanceof Unconfirmed ? "was interrupted without a confirmed lease" : "has not finished in time"} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
+    log(isDead ? "error" : "warn", `${subject} ${error.event} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
     return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
   const hasFailedInTime = job.hasSettled && job.firstStopReason instanceof TimedOut && error !== job.firstStopReason;

@@ -29,15 +29,23 @@ export class LeaseLost extends WindlassError {
 export class Interrupted extends LeaseLost {
   /** Why the job has not finished. */
   readonly why: string = "the worker stopped before the job finished";
+  /** What the log says about the job. */
+  readonly event: string = "has not finished in time";
 
   constructor(message = "the worker is stopping and has released the job") {
     super(message);
   }
 }
 
+/** The handler has failed because of the stop, as when the signal has also reached its subprocess. */
+export class EndedByStop extends Interrupted {
+  override readonly event = "was interrupted by the worker's stop";
+}
+
 /** With `stopUnconfirmed`, the server has not renewed the lease in time, and may soon give the job to another worker. */
 export class Unconfirmed extends Interrupted {
   override readonly why = "the worker could not renew the job's lease and interrupted it";
+  override readonly event = "was interrupted without a confirmed lease";
 
   constructor() {
     super("the worker cannot renew the job's lease");

@@ -8,7 +8,7 @@ import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
 import type { TryStepOptions } from "../../steps.js";
 import { describe } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
-import { Interrupted } from "../stop-reasons.js";
+import { EndedByStop } from "../stop-reasons.js";
 import { encodeFailure, failureIn } from "./failure.js";
 import type { StepRun } from "./run.js";
 import { checkedNotLoop, claimStep, runStep, savedJson } from "./saving.js";
@@ -36,7 +36,7 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
     const record = (failures: number, error: unknown): string => {
       // The job is interrupted here, so that a handler that catches the error cannot go on as if the step had failed.
       const isChosen = error instanceof Dead || error instanceof Retry || error instanceof Snooze;
-      if (!run.job.stopReason && !isChosen && run.job.isCausedByStopping(error)) run.job.abort(new Interrupted());
+      if (!run.job.stopReason && !isChosen && run.job.isCausedByStopping(error)) run.job.abort(new EndedByStop());
       // These end the run, and say nothing about the step.
       if (run.job.stopReason || hasCode(error, "stale_lease")) throw error;
       if (error instanceof Snooze || waitsForRoom(run.job, error)) {
