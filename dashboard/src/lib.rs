@@ -60,7 +60,7 @@ use windlass_core::time::{Timestamp, millis};
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
 pub use gateway::{ConnectFuture, Directory, Gateway, Hangup, Location, LocationFuture, Owner, OwnerStream};
-pub use problem::refusal;
+pub use problem::{no_response, refusal};
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
 pub use standby_page::{standby_page, wants_page};
 

@@ -39,6 +39,13 @@ pub fn refusal(error: ApiError) -> HttpResponse {
     Problem::from(error).error_response()
 }
 
+/// Builds the response of a standby that has forwarded a request to an owner that did not respond.
+#[doc(hidden)]
+#[must_use]
+pub fn no_response() -> HttpResponse {
+    Problem::no_response("the owner has failed or was replaced before it responded").error_response()
+}
+
 /// An error response as defined by RFC 9457. Its `code` is stable.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Problem)]
@@ -98,6 +105,11 @@ impl Problem {
     /// Creates the error for a request that fails validation.
     pub(crate) fn invalid(detail: impl Into<String>) -> Problem {
         ApiError::new(ErrorCode::Invalid, detail).into()
+    }
+
+    pub(crate) fn no_response(what: &str) -> Problem {
+        let detail = format!("{what}; the request may have been executed");
+        Problem::new(StatusCode::BAD_GATEWAY, "no_response", "The owner did not respond", detail)
     }
 
     pub(crate) fn not_found(detail: impl Into<String>) -> Problem {

@@ -177,10 +177,8 @@ async fn send(
         response = connection.sender.send_request(request) => response.map_err(|error| error.to_string()),
         () = owner.replaced() => Err("another node took over".to_owned()),
     };
-    let response = response.map_err(|why| {
-        let detail = format!("the owner {node} did not respond ({why}); the request may have been executed");
-        Problem::new(StatusCode::BAD_GATEWAY, "no_response", "The owner did not respond", detail)
-    })?;
+    let response =
+        response.map_err(|why| Problem::no_response(&format!("the owner {node} did not respond ({why})")))?;
     Ok(response.map(|body| Download { body, connection: Some(connection), idle }))
 }
 

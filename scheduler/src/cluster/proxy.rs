@@ -37,6 +37,7 @@ mod forward;
 pub(super) mod health_probe;
 mod responses;
 
+use std::cell::Cell;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
@@ -268,7 +269,7 @@ enum RelayOpening {
 impl Serve for RelayService {
     const NAME: &'static str = "relay";
 
-    async fn serve<R, W>(self, mut reader: R, writer: W, origin: PeerOrigin, mut pass: ConnectionPermit)
+    async fn serve<R, W>(self, mut reader: R, mut writer: W, origin: PeerOrigin, mut pass: ConnectionPermit)
     where
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
@@ -296,15 +297,24 @@ impl Serve for RelayService {
         };
         pass.greeted();
         set_reset_on_close(&owner, self.config.protocol, true);
-        tokio::select! {
+        let unanswered = Cell::new(responses::unanswered(&self.config));
+        let (client, first) = ((&mut reader, &mut writer), (received, &unanswered));
+        let is_closing = tokio::select! {
             biased;
             // Poll the copying future first, so that bytes already received are still delivered. They may be
             // the last responses of an owner that is shutting down gracefully.
-            () = copy_bidirectional((reader, writer), owner.split(), received, (self.config.protocol, load)) => {}
-            () = self.closing.cancelled() => return,
-            () = self.replaced(&target) => load.cut(),
+            () = copy_bidirectional(client, owner.split(), first, (self.config.protocol, load)) => false,
+            () = self.closing.cancelled() => true,
+            () = self.replaced(&target) => {
+                load.cut();
+                false
+            }
+        };
+        set_reset_on_close(&owner, self.config.protocol, is_closing);
+        drop(owner);
+        if let Some(response) = unanswered.take() {
+            close_with(reader, writer, response).await;
         }
-        set_reset_on_close(&owner, self.config.protocol, false);
     }
 
     fn excuse(&self, why: Rejection) -> Bytes {

@@ -89,19 +89,25 @@ impl PortTraffic {
 }
 
 /// Copies in both directions until both are closed or one stalls. `received` was already read from the client
-/// and is sent first.
+/// and is sent first. `unanswered` is cleared by the owner's first byte, and is sent in its place if the owner
+/// closes the connection without one.
 pub(super) async fn copy_bidirectional<R, W>(
     (reader, writer): (R, W),
     (from_owner, to_owner): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-    received: Bytes,
+    (received, unanswered): (Bytes, &Cell<Option<Bytes>>),
     (protocol, load): (super::Protocol, &PortTraffic),
 ) where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
 {
     let passed = Cell::new(0_u64);
-    let up = Direction { passed: &passed, total: &load.up_bytes, large: &load.large };
-    let down = Direction { passed: &passed, total: &load.down_bytes, large: &load.large };
+    let up = Direction { passed: &passed, total: &load.up_bytes, large: &load.large, if_silent: None };
+    let down = Direction {
+        passed: &passed,
+        total: &load.down_bytes,
+        large: &load.large,
+        if_silent: Some(unanswered),
+    };
     let mut up = pin!(up.go(reader, to_owner, received));
     let mut down = pin!(down.go(from_owner, writer, Bytes::new()));
     let after_owner =
@@ -131,6 +137,7 @@ struct Direction<'a> {
     passed: &'a Cell<u64>,
     total: &'a AtomicU64,
     large: &'a Arc<Semaphore>,
+    if_silent: Option<&'a Cell<Option<Bytes>>>,
 }
 
 impl Direction<'_> {
@@ -147,6 +154,7 @@ impl Direction<'_> {
             return passed;
         }
         // An error here only means that the peer has already disconnected.
+        let _ = self.push(&mut to, &self.if_silent.and_then(Cell::take).unwrap_or_default()).await;
         let _ = to.shutdown().await;
         Ok(())
     }
@@ -165,6 +173,7 @@ impl Direction<'_> {
             if read == 0 {
                 return Ok(());
             }
+            self.if_silent.inspect(|bytes| bytes.set(None));
             self.push(to, &buffer.bytes).await?;
             buffer.fit(read, self.large);
         }

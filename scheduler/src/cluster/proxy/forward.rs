@@ -4,6 +4,7 @@
 //! certificate is accepted by its hash, which the owner publishes in the database. A certificate authority
 //! could not be used, because a certificate usually names the cluster and not one node.
 
+use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -88,10 +89,11 @@ impl Traffic {
         let load = self.load(protocol);
         let _open = load.enter();
         set_reset_on_close(socket(&owner), protocol, true);
+        let first = (received, &Cell::default());
         tokio::select! {
             biased;
             // Copy first, so that the last responses of an owner that stops gracefully are still delivered.
-            () = copy_bidirectional(client, tokio::io::split(&mut owner), received, (protocol, load)) => {}
+            () = copy_bidirectional(client, tokio::io::split(&mut owner), first, (protocol, load)) => {}
             () = replaced => load.cut(),
         }
         set_reset_on_close(socket(&owner), protocol, false);

@@ -132,6 +132,36 @@ fn proxied_connections_are_closed_only_when_another_node_becomes_the_owner() {
 }
 
 #[test]
+fn http_request_that_the_owner_leaves_unanswered_gets_status_502() {
+    for (end, begun) in
+        ["replaced", "dead", "taken over"].into_iter().flat_map(|end| [(end, ""), (end, "HTTP/1.1 2")])
+    {
+        run(async {
+            let (relay, set_owner, at) = open(Protocol::Http, false, 20);
+            let (first, target) = owner().await;
+            set_owner.send_replace(target);
+            let mut peer = dial(at).await;
+            peer.write_all(b"POST /api/v1/heartbeat HTTP/1.1\r\n\r\n").await.expect("written");
+            let (mut served, _) = first.accept().await.expect("a connection");
+            served.read_exact(&mut [0; 35]).await.expect("arrived");
+            served.write_all(begun.as_bytes()).await.expect("written");
+            peer.read_exact(&mut vec![0; begun.len()]).await.expect("arrived");
+            match end {
+                "replaced" => _ = set_owner.send_replace(owner().await.1),
+                "dead" => drop(served),
+                _ => relay.close().await,
+            }
+            let rest = String::from_utf8(read_to_end(&mut peer).await).expect("text");
+            if begun.is_empty() {
+                assert!(rest.starts_with("HTTP/1.1 502") && rest.contains("no_response"), "{end}: {rest}");
+            } else {
+                assert_eq!(rest, "", "{end}");
+            }
+        });
+    }
+}
+
+#[test]
 fn proxy_holds_a_connection_until_a_dead_owner_is_replaced() {
     run(async {
         let (relay, set_owner, at) = open(Protocol::Native, false, 20);

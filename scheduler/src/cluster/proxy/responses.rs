@@ -26,6 +26,13 @@ pub(super) fn unavailable(config: &RelayConfig, why: String, page: Option<String
     }
 }
 
+/// Returns the response for a request that the owner has not answered. A load balancer such as nginx takes a
+/// connection that is closed without one for a failure of this node, which may be the only one that works.
+pub(super) fn unanswered(config: &RelayConfig) -> Option<Bytes> {
+    (config.protocol == Protocol::Http && !config.tls)
+        .then(|| answer(windlass_dashboard::no_response(), true))
+}
+
 /// Returns the error that is sent when a connection limit is reached.
 pub(super) fn busy(config: &RelayConfig, text: String) -> Bytes {
     refusal(config, ApiError::new(ErrorCode::Busy, text))
