@@ -188,7 +188,9 @@ impl DispatcherParts {
         if !grant.is_limited() {
             texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
             texts.extend(self.router.outboxes().problems());
-            texts.extend(self.cut_off_nodes().take(NAMED_MAX));
+            texts.extend(self.cut_off_nodes().into_iter().take(NAMED_MAX).map(|node| {
+                format!("node {node} cannot reach the database, so it cannot take over; check its log")
+            }));
             let scope = self.access.scope();
             texts.extend(scope.places.iter().flat_map(|places| places.problems(scope.record.shard)));
             texts.extend(self.registry.background().problems().into_iter().take(NAMED_MAX));

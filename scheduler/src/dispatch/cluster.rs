@@ -55,17 +55,15 @@ impl DispatcherParts {
         }))
     }
 
-    /// Describes the other nodes that cannot reach the database although this one can.
-    pub(super) fn cut_off_nodes(&self) -> impl Iterator<Item = String> {
+    /// Returns the names of the other nodes that cannot reach the database although this one can.
+    pub(super) fn cut_off_nodes(&self) -> Vec<String> {
         let members =
             if self.writer.store().trouble().is_none() { self.cluster.members() } else { Vec::new() };
         let is_cut_off = |node: &cluster::Member| {
             node.id != self.node
                 && node.facts.get(cluster::facts::CUT_OFF).is_some_and(|value| value == "true")
         };
-        members.into_iter().filter(is_cut_off).map(|node| {
-            format!("node {} cannot reach the database, so it cannot take over; check its log", node.id)
-        })
+        members.into_iter().filter(is_cut_off).map(|node| node.id).collect()
     }
 
     /// Drains a node, so that another node takes over its shards.
@@ -88,8 +86,11 @@ impl DispatcherParts {
             }
         }
         // Without another live node, draining would leave the store without an owner.
+        let cut_off = self.cut_off_nodes();
         let other = |known: &&ClusterNode| {
-            known.state != NodeState::Gone && known.name != *node.as_ref().unwrap_or(&self.node)
+            known.state != NodeState::Gone
+                && !cut_off.contains(&known.name)
+                && known.name != *node.as_ref().unwrap_or(&self.node)
         };
         if !nodes.iter().any(|known| other(&known)) {
             return Err(cluster::no_other_node());

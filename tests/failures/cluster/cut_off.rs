@@ -77,7 +77,7 @@ async fn replaced_owner_without_the_database_is_not_ready() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn standby_without_the_database_is_named_in_the_status() -> Result<()> {
+async fn standby_without_the_database_is_named_in_the_status_and_prevents_a_drain() -> Result<()> {
     let (Some(fleet), dir) = (fleet(&["a"], &[])?, tempfile::tempdir()?) else { return Ok(()) };
     let (url, seed) =
         (fragile_url(&fleet.postgres)?, fleet.nodes["a"].gossip.context("no gossip")?.to_string());
@@ -87,6 +87,7 @@ async fn standby_without_the_database_is_named_in_the_status() -> Result<()> {
     anyhow::ensure!(!is_named()?);
     cut(&fleet.postgres)?;
     until("b is named", TIMEOUT, async || is_named().is_ok_and(|it| it)).await?;
+    anyhow::ensure!(windlass(&fleet, "node drain a").is_err(), "no node could take over");
     fleet.postgres.sql("ALTER ROLE fragile LOGIN")?;
     until("b has recovered", TIMEOUT, async || is_named().is_ok_and(|it| !it)).await.map(drop)
 }
