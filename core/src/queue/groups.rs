@@ -125,8 +125,8 @@ pub(super) struct Groups {
     pub(super) group_by: Option<String>,
     /// The job kinds whose rate limiter state has changed and must be written to the store.
     dirty_kinds: BTreeSet<String>,
-    /// When a dead job blocked each of these groups, or when the queue was recovered.
-    blocked_since: BTreeMap<GroupNo, Timestamp>,
+    /// Since when the jobs have waited in each group that a dead job blocks.
+    pub(super) blocked_since: BTreeMap<GroupNo, Timestamp>,
     /// The groups whose state has changed and must be written.
     dirty: BTreeSet<GroupNo>,
 }

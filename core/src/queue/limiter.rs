@@ -190,7 +190,9 @@ impl Limiter {
 
     /// Returns the write that stores the starts of a quota beside the bucket with the key `bucket`.
     pub(super) fn note(&self, bucket: &[u8], now: Now) -> Option<Write> {
-        self.limits.rate.filter(|rate| is_quota(*rate))?;
+        if !self.counts_starts() {
+            return None;
+        }
         let mut value = self.full_at(now).0.to_be_bytes().to_vec();
         self.recent.encode(now, &mut value);
         Some(Write::Put { key: keys::starts_key(bucket), value: value.into() })
@@ -257,7 +259,7 @@ impl Limiter {
         self.cap_at_one_burst(now.mono);
         // If the times differ, an older version has changed the bucket since the note was written.
         let starts = note.and_then(|note| note.strip_prefix(&full_at.0.to_be_bytes()));
-        match starts.zip(self.limits.rate.filter(|rate| is_quota(*rate))) {
+        match starts.zip(self.limits.rate) {
             Some((starts, rate)) => self.recent = RecentStarts::decode(starts, now, Bucket::of(rate).window),
             None => self.count_starts_in_bucket(now.mono),
         }

@@ -32,6 +32,16 @@ fn commands(rate: Option<StartRate>) -> [Command; 3] {
     ]
 }
 
+/// Fetches each ready job, and returns how many have started.
+fn start_all(bench: &mut Bench) -> u64 {
+    let ready = bench.driver.queue().ready_count();
+    for _ in 0..ready {
+        bench.driver.take([Op::Fetch { link: Ann, slots: 1 }]);
+        bench.pass(0);
+    }
+    ready - bench.driver.queue().ready_count()
+}
+
 fn notes(bench: &Bench) -> usize {
     let ((from, to), mut count) = (queue_range(region::QUEUE_NOTES, 1), 0);
     let mut add = |_: &[u8], _| {
@@ -56,11 +66,7 @@ fn quota_neither_delays_steady_traffic_nor_is_exceeded_if_the_server_restarts_in
         }
         bench = bench.restarted();
         (100..130).for_each(|n| _ = bench.one(job(n)));
-        for _ in 0..30 {
-            bench.driver.take([Op::Fetch { link: Ann, slots: 1 }]);
-            bench.pass(0);
-        }
-        let started = 30 - bench.driver.queue().ready_count();
+        let started = start_all(&mut bench);
         assert!((9..=11).contains(&started), "{started} with {what}");
         bench.take(Op::Ask(unset, ())).unwrap();
         assert_eq!(notes(&bench), before, "{what}");
@@ -76,12 +82,28 @@ fn jobs_behind_a_dead_job_count_as_waiting_although_they_are_not_in_memory() {
         .unwrap();
     (1..=2).for_each(|n| _ = bench.one(job(n)));
     bench.end(Verdict::Dead { error: "no".to_owned() });
+    bench.pass(WINDOW_MS / 2);
     let mut bench = bench.restarted();
-    bench.pass(WINDOW_MS);
+    bench.pass(WINDOW_MS / 2);
     let queue = bench.driver.queue();
     assert_eq!(queue.snapshot(bench.now).oldest_wait_ms, WINDOW_MS);
     assert_eq!(queue.oldest_blocked_group().and_then(|group| group.blocked_by), Some(id(1)));
     bench.take(Op::Ask(Command::Delete { reply: RequestId(1), id: id(1), known: None }, ())).unwrap();
     bench.end(Verdict::Done(None));
     assert_eq!(bench.driver.queue().snapshot(bench.now).oldest_wait_ms, 0);
+}
+
+#[test]
+fn quota_that_is_raised_in_two_steps_keeps_its_starts_across_a_restart_between_them() {
+    let rate = |starts, burst| commands(Some(StartRate { starts, per_ms: WINDOW_MS, burst: Some(burst) }));
+    for ((first, second), third) in rate(10, 10).into_iter().zip(rate(20, 10)).zip(rate(20, 20)) {
+        let (what, mut bench) = (format!("{third:?}"), Bench::new());
+        bench.take(Op::Ask(first, ())).unwrap();
+        (0..30).for_each(|n| _ = bench.one(job(n)));
+        (0..10).for_each(|_| bench.end(Verdict::Done(None)));
+        bench.take(Op::Ask(second, ())).unwrap();
+        let mut bench = bench.restarted();
+        bench.take(Op::Ask(third, ())).unwrap();
+        assert_eq!(start_all(&mut bench), 10, "{what}");
+    }
 }

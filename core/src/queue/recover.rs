@@ -11,13 +11,13 @@ use super::groups::StartState;
 use super::lease_batches::LeaseRecords;
 use super::leases::Lease;
 use super::machine::{DispatchMode, EffectsBuilder, JobSlot, Queue, QueueConfig};
-use super::record::QueueRecord;
+use super::record::{GroupRecord, QueueRecord};
 use super::size::{JobBytes, StepSizes};
 use crate::id::QueueName;
 use crate::job::{BadRecord, Chunk, ChunkIds, DeletedBitmap, Job, decode_job, job_id_of, payload_bytes_of};
 use crate::limits;
 use crate::step::StepOwner;
-use crate::store::keys::{self, ChunkKey, ChunkPosition, JobPosition, region};
+use crate::store::keys::{self, ChunkKey, ChunkPosition, GROUP_PART, GroupNo, JobPosition, region};
 use crate::time::{Mono, Now, Timestamp};
 
 /// A queue that is being rebuilt. Pass it every key and value in the queue's key ranges (regions), one range
@@ -34,6 +34,8 @@ pub struct Recovery {
     start_states: Vec<StartState>,
     /// The other notes of the queue by key, which hold the recent starts of quotas.
     notes: BTreeMap<Bytes, Bytes>,
+    /// For each group that a dead job blocks, the earliest time at which one of its jobs became ready.
+    blocked_since: BTreeMap<GroupNo, Timestamp>,
     /// The steps whose job has not been found yet.
     steps: StepSizes,
 }
@@ -75,6 +77,7 @@ impl Recovery {
             rate_full_at: Timestamp(0),
             start_states: Vec::new(),
             notes: BTreeMap::new(),
+            blocked_since: BTreeMap::new(),
             steps: StepSizes::new(config.seed),
         }
     }
@@ -105,7 +108,11 @@ impl Recovery {
             }
             Some(&region::LIMITS) => self.limits(key, &value),
             Some(&region::GROUP_LIMITS) => {
-                self.start_states.extend(self.queue.ready.groups.recover_limits(key, &value)?);
+                let state = self.queue.ready.groups.recover_limits(key, &value)?;
+                if let Some(StartState::Group(no, GroupRecord { blocked_by: Some(_), .. })) = &state {
+                    self.blocked_since.insert(*no, Timestamp::MAX);
+                }
+                self.start_states.extend(state);
                 Ok(())
             }
             Some(&(region::LEASE | region::LEASE_BATCH)) => self.lease_records.record(key, &value),
@@ -127,6 +134,9 @@ impl Recovery {
         let (_, place) =
             named.ok_or_else(|| BadRecord::Damaged("the key of a job record is malformed".to_owned()))?;
         let id = job_id_of(value)?;
+        if let Some(since) = self.blocked_since(place) {
+            *since = decode_job(value)?.run_at.min(*since);
+        }
         let queue = &mut self.queue;
         // A job with steps always has a record of its own.
         let mut step_bytes = 0;
@@ -165,6 +175,11 @@ impl Recovery {
         }
         queue.ids.add_stored(&id);
         Ok(())
+    }
+
+    fn blocked_since(&mut self, place: JobPosition) -> Option<&mut Timestamp> {
+        let JobPosition::Grouped { group, .. } = place else { return None };
+        self.blocked_since.get_mut(&(group & !GROUP_PART))
     }
 
     fn limits(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
@@ -215,6 +230,9 @@ impl Recovery {
         let has_filter = self.queue.chunks.insert(key, chunk.jobs(), holes, &timed);
         if let Some(first) = first {
             let count = rest.len() as u64;
+            if let Some(since) = self.blocked_since(key.row.place(first)) {
+                *since = chunk.job(0)?.run_at.min(*since);
+            }
             if has_filter {
                 rest.retain(|id| !id.is_timed(enqueued_at));
             }
@@ -269,8 +287,19 @@ impl Recovery {
     /// during which their workers can resume them.
     #[must_use]
     pub fn finish(self, now: Now) -> (Queue, Effects) {
-        let Recovery { mut queue, lease_records, leased, rate_full_at, start_states, notes, .. } = self;
+        let Recovery {
+            mut queue,
+            lease_records,
+            leased,
+            rate_full_at,
+            start_states,
+            notes,
+            blocked_since,
+            ..
+        } = self;
         queue.ready.groups.set_now(now);
+        queue.ready.groups.blocked_since =
+            blocked_since.into_iter().map(|(no, at)| (no, at.min(now.wall))).collect();
         let no = queue.record.no;
         for state in start_states {
             let note = notes.get(&keys::starts_key(&state.key(no)));

@@ -260,7 +260,6 @@ impl Groups {
         group.throttle = Throttle { until: self.now.mono.plus_ms(left_ms), ms };
         group.blocked_by = blocked_by.map(|(id, seq)| DeadInOrder { id, seq });
         group.is_stored = true;
-        self.blocked_since.extend(blocked_by.map(|_| (no, self.now.wall)));
         *self.groups.get_or_insert_with(no, Group::default) = group;
         self.review(no);
     }
@@ -293,7 +292,7 @@ impl Groups {
     }
 
     /// Returns the group that a dead job has blocked longest among those with jobs on disk, and since when.
-    /// Such jobs are not loaded, so their own times are unknown.
+    /// Such jobs are not loaded, so only recovery sees their own times.
     pub(in crate::queue) fn blocked_on_disk(&self) -> Option<(Timestamp, &str)> {
         let waiting = self.blocked_since.iter().filter(|(no, _)| self.has_tail(**no));
         waiting.filter_map(|(no, since)| Some((*since, &*self.groups.get(*no)?.name))).min()
