@@ -194,12 +194,13 @@ fn may_be_json(req: &HttpRequest) -> bool {
 /// Parses the query parameters. An unknown parameter is refused with a suggestion.
 fn query<T: DeserializeOwned>(req: &HttpRequest) -> Result<T, Problem> {
     let read = |text: &str| web::Query::<T>::from_query(text).map(web::Query::into_inner);
-    read(req.query_string()).map_err(|error| {
+    let pairs: Vec<_> =
+        req.query_string().split('&').filter(|pair| !undeclared::avoids_caches(pair)).collect();
+    read(&pairs.join("&")).map_err(|error| {
         let message = unwrap_query(&error);
         // serde's error does not name the parameter, so each parameter is parsed separately to find the
         // invalid one.
-        let wrong =
-            req.query_string().split('&').find(|pair| read(pair).is_err_and(|e| unwrap_query(&e) == message));
+        let wrong = pairs.iter().find(|pair| read(pair).is_err_and(|e| unwrap_query(&e) == message));
         let detail = match wrong.and_then(|pair| pair.split_once('=')) {
             Some((name, value)) if message.contains("digit") || message.contains("number") => {
                 format!("{name} must be a whole number in the allowed range, not {value:?}")

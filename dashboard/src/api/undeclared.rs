@@ -1,7 +1,7 @@
 //! Handles query parameters and bodies that a route of the API does not have.
 //!
 //! They are meant to narrow the request, as `?dry_run=true` or `{"kind":"mail"}` do. A request that changes
-//! or deletes what exists is therefore refused. Requests that add jobs, and those of workers, are executed,
+//! or deletes what exists is therefore refused. Requests that add to it, and those of workers, are executed,
 //! because refusing them would stop work; the first one logs a warning.
 
 use std::sync::Once;
@@ -30,8 +30,8 @@ pub(crate) async fn check(
     let is_strict = match route.gate {
         Gate::Needs(Need::Steer | Need::Manage) => true,
         Gate::Needs(Need::Work) => false,
-        // These routes cancel a job, close a batch, or delete a binding or a consumer.
-        _ => !doc.has_body(),
+        // A `POST` with a body adds or finds something, except for the update of a job.
+        _ => route.verb != RouteMethod::Post || !doc.has_body() || route.path.ends_with("/update"),
     };
     if let Some(text) = unknown_parameter(doc, req.request()) {
         if is_strict {
@@ -52,10 +52,14 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// Describes the first query parameter that the route does not have. Names that begin with `_` are added by
-/// clients to avoid caches.
+/// Returns whether a parameter has such a name as clients add to avoid caches.
+pub(super) fn avoids_caches(name: &str) -> bool {
+    name.starts_with('_')
+}
+
+/// Describes the first query parameter that the route does not have.
 fn unknown_parameter(doc: &OperationDoc, req: &HttpRequest) -> Option<String> {
-    let is_known = |name: &str| name.starts_with('_') || doc.parameters().any(|known| known == name);
+    let is_known = |name: &str| avoids_caches(name) || doc.parameters().any(|known| known == name);
     let (name, _) = pairs(req.query_string()).find(|(name, _)| !is_known(name))?;
     let advice = if doc.has_body() { "; other options belong in its body" } else { "" };
     Some(format!("this route has no query parameter {name:.100?}; {}{advice}", parameters_of(doc)))

@@ -23,7 +23,8 @@ fn every_route_that_changes_something_refuses_an_unknown_parameter_or_body() {
         if !has_body {
             refused(&path, json!({"dry_run": true}), "takes no body");
         }
-        if !has_body || matches!(route.gate, Gate::Needs(Need::Steer | Need::Manage)) {
+        let may_add = has_body && route.verb == RouteMethod::Post && !path.ends_with("update");
+        if !may_add || matches!(route.gate, Gate::Needs(Need::Steer | Need::Manage)) {
             refused(&format!("{path}?dry_run=true"), json!({}), "dry_run");
             checked += 1;
         }
@@ -50,6 +51,7 @@ fn option_in_the_wrong_place_deletes_nothing_and_the_error_names_the_right_one()
 fn empty_bodies_cache_busters_and_parameters_of_an_enqueue_are_accepted() {
     let site = Site::open();
     assert_eq!(site.ask("POST", "/api/v1/jobs?source=cron", &json!({"kind": "k"})).status, 201);
+    assert_eq!(site.ask("POST", "/api/v1/queues/default/dead/delete?_=17&kind=k", &Value::Null).status, 200);
     for body in [json!({}), json!(""), Value::Null] {
         assert_eq!(site.ask("POST", "/api/v1/queues/default/pause?_=17", &body).status, 200, "{body}");
     }
