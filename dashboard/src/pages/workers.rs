@@ -68,7 +68,7 @@ impl WorkerRow {
 
     fn queues(&self) -> Vec<String> {
         let name = |(queue, weight): &(windlass_core::id::QueueName, u32)| {
-            if *weight == 1 || self.view.strict { queue.to_string() } else { format!("{queue} ×{weight}") }
+            if *weight <= 1 || self.view.strict { queue.to_string() } else { format!("{queue} ×{weight}") }
         };
         self.view.queues.iter().map(name).collect()
     }

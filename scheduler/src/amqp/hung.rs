@@ -61,9 +61,8 @@ impl AmqpSession {
         });
         let (overdue, later): (Vec<_>, Vec<_>) = earliest.partition(|(_, (deadline, ..))| *deadline <= now);
         for (number, (_, tag, ms)) in overdue {
-            // This is RabbitMQ's text.
             let text = format!(
-                "delivery acknowledgement on channel {number} timed out. Timeout value used: {ms} ms"
+                "delivery {tag} on channel {number} timed out: it was not acknowledged within {ms} ms"
             );
             self.close_hung(number, Some(tag), text).await;
         }

@@ -36,7 +36,7 @@ impl ReplyTo {
         };
         tokio::spawn(async move {
             match link.broken.run_until_cancelled(writer.confirm_ownership()).await {
-                Some(Ok(())) => _ = link.send(&frame),
+                Some(Ok(())) => link.send(&frame),
                 _ => link.broken.cancel(),
             }
         });

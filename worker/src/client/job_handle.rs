@@ -302,7 +302,7 @@ impl JobHandle<'_> {
                 }
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
                 Ok(Err(_)) | Err(_) if began.elapsed() < timeout => {
-                    part_ms = WAIT_PART_MS_MAX.min(2 * part_ms)
+                    part_ms = WAIT_PART_MS_MAX.min(2 * part_ms);
                 }
                 Ok(Err(_)) | Err(_) => break,
             }
