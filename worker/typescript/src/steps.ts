@@ -115,6 +115,7 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  * | over 10,000 steps or 64 MiB in a job, not counting the unread signals of a series | use `loop` |
  * | a wait in a turn with the name of one that began or timed out before the turn | use another name, or reset the wait |
  * | `waitForFirst` takes a signal that has the name of a wait outside of the turn, and the loop goes on | use a series, or another name |
+ * | a step or wait that has lost its async context, during a loop beside other steps | wrap the callback of the limiter in `AsyncResource.bind` |
  * | a value that is unfinished work | await the work |
  * | a value that a proxy refuses, as with status 413 | raise the proxy's limit |
  *
@@ -264,9 +265,10 @@ export interface FlowMethods {
    * A loop in the function of `onCancel` therefore does not inherit the steps of the interrupted turn. If it has the name of the
    * interrupted loop, it continues that loop and its turn.
    *
-   * If a turn calls its steps through a limiter such as p-queue or Bottleneck, wrap each callback in `AsyncResource.bind`. A limiter
-   * runs it in the async context of an earlier call, so the step would not be part of the turn. A later turn would then make the
-   * job dead, or get the saved value instead of running the step. The worker logs a warning where it notices such a call.
+   * A turn may call its steps through a limiter such as p-queue or Bottleneck, which runs them in the async context of an earlier
+   * call. They then count as part of the running turn. If the handler also uses the limiter outside of the loop, or has other
+   * branches beside the loop, wrap each callback in `AsyncResource.bind`. Otherwise a step may be taken for one of another branch;
+   * where the worker notices the doubt, it logs a warning or makes the job dead.
    */
   loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
   /** Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON. */

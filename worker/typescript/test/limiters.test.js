@@ -27,34 +27,39 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   }
 
   describe(`a call through a limiter in the ${helper}`, () => {
-    const bound = (work) => shared(AsyncResource.bind(work));
-
-    it("runs in every turn if it is bound", async (t) => {
-      const pages = [];
-      const turn = (job, n) => bound(() => job.step("copy", () => pages.push(n))).then(() => bound(() => job.sleep("pause", "1h")));
-      await resultOf(t, (job) => job.loop("pages", upTo(2, (n) => turn(job, n)), 0));
-      assert.deepEqual(pages, [0, 1, 2]);
-    });
-
     const WORK = {
-      step: (job, work) => job.step("beside", work),
-      loop: (job, work) => job.loop("beside", upTo(0, () => job.step("row", work)), 0),
+      step: (job, work) => job.step("copy", work),
+      tryStep: (job, work) => job.tryStep("copy", work),
+      "inner loop": (job, work) => job.loop("copy", upTo(0, () => shared(() => job.step("row", work))), 0),
     };
     for (const [kind, run] of Object.entries(WORK)) {
-      it(`runs a ${kind} of another branch once, although a turn is running`, async (t) => {
-        let calls = 0;
-        await resultOf(t, async (job) => {
-          let onTurn;
-          const beside = new Promise((resolve) => (onTurn = resolve)).then(() => shared(() => run(job, () => calls++)));
-          await Promise.all([beside, job.loop("pages", upTo(2, () => (onTurn(), job.sleep("pause", "1h"))), 0)]);
-        });
-        assert.equal(calls, 1);
+      it(`runs the ${kind} and the sleep in every turn`, async (t) => {
+        const pages = [];
+        const turn = (job, n) => shared(() => run(job, () => pages.push(n))).then(() => shared(() => job.sleep("pause", "1h")));
+        await resultOf(t, (job) => job.loop("pages", upTo(2, (n) => turn(job, n)), 0));
+        assert.deepEqual(pages, [0, 1, 2]);
       });
     }
 
-    it("names the remedy if a later turn repeats it", async (t) => {
-      const handler = (job) => job.loop("pages", upTo(1, () => shared(() => job.step("copy", () => 1))), 0);
-      await assert.rejects(resultOf(t, handler), /"copy" is used twice.*AsyncResource\.bind/);
+    for (const origin of ["turn", "step"]) {
+      it(`belongs to the running turn if it has the context of an earlier ${origin}`, async (t) => {
+        const pages = [];
+        await resultOf(t, async (job) => {
+          let limited;
+          if (origin === "step") await job.step("list", () => void (limited = limiterHere()));
+          await job.loop("pages", upTo(2, (n) => (limited ??= limiterHere())(() => job.step("copy", () => pages.push(n)))), 0);
+        });
+        assert.deepEqual(pages, [0, 1, 2]);
+      });
+    }
+
+    it("makes the job dead if another branch may have made it, unless it is bound", async (t) => {
+      const pages = [];
+      const handler = (bind) => (job) =>
+        Promise.all([job.step("beside", () => 1), job.loop("pages", upTo(1, (n) => shared(bind(() => job.step("copy", () => pages.push(n))))), 0)]);
+      await t.test("unbound", (t) => assert.rejects(resultOf(t, handler((work) => work)), /step\("copy"\) has lost its async context.*AsyncResource\.bind/));
+      await t.test("bound", (t) => resultOf(t, handler((work) => AsyncResource.bind(work))));
+      assert.deepEqual(pages, [0, 1]);
     });
 
     it("names the remedy if it has the context of a turn that does not await it", async (t) => {
@@ -66,7 +71,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const { runAll } = await start(t);
       const [handle, effects] = [await main.enqueue(), []];
       const refund = (job, name, n) => shared(() => job.step(name, () => effects.push(n)));
-      const undo = (job) => refund(job, "fee", "fee").then(() => job.loop("items", upTo(1, (n) => refund(job, `item-${n}`, n)), 0));
+      const undo = (job) => refund(job, "fee", "fee").then(() => job.loop("items", upTo(1, (n) => refund(job, "item", n)), 0));
       const handler = main.handle((_, job) => job.onCancel(() => undo(job)).then(() => job.waitFor("never")), { unwind: true });
       await runAll([handler]);
       await handle.cancel();
@@ -76,14 +81,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   });
 }
 
-for (const [origin, limiter] of Object.entries({ handler: limiterHere, process: () => shared })) {
-  it(`a call in the context of the ${origin} stays outside of the turn, with a warning`, async (t) => {
-    const { runAll } = await HELPERS.fake(t);
-    const own = jobs.define(origin);
-    const handler = (job, limited) => job.loop("pages", upTo(0, () => limited(() => job.step("copy", () => 1))), 0);
-    await own.enqueue();
-    logged.length = 0;
-    await runAll([own.handle((_, job) => handler(job, limiter()))]);
-    assert.deepEqual(logged.map((line) => /step\("copy"\) is not part of the running turn of loop\("pages"\)/.test(line) || line), [true]);
-  });
-}
+it("a call in the handler's own context stays outside of the turn, with a warning", async (t) => {
+  const { runAll } = await HELPERS.fake(t);
+  const own = jobs.define("own");
+  const handler = (job, limited) => job.loop("pages", upTo(0, () => limited(() => job.step("copy", () => 1))), 0);
+  await own.enqueue();
+  logged.length = 0;
+  await runAll([own.handle((_, job) => handler(job, limiterHere()))]);
+  assert.deepEqual(logged.map((line) => /step\("copy"\) is not part of the running turn of loop\("pages"\)/.test(line) || line), [true]);
+});

@@ -99,7 +99,7 @@ export class StepRun {
   /** Runs a call of the handler. The promise is abandoned if the run ends first. */
   begin<Value>(method: string, name: string | undefined, run: (operation: Operation) => Promise<Value>): Promise<Value> {
     const operation: Operation = { method, label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`, ...this.#place() };
-    if (!TURNLESS_METHODS.includes(method)) this.#warnIfOutsideOfTurn(operation);
+    const misplacement = TURNLESS_METHODS.includes(method) ? undefined : this.#findTurn(operation);
     if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
       this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
     }
@@ -108,7 +108,8 @@ export class StepRun {
     if (this.failedSteps.size > 0 && !operation.inside && (method === "step" || method === "tryStep") && !this.failedSteps.has(name ?? "")) this.#stepAfterError ??= operation;
     this.#unawaited.add(operation);
     if (method === "loop") this.#loops.add(operation);
-    const work = run(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
+    const refusal = misplacement && (async (): Promise<never> => this.refuse(misplacement));
+    const work = (refusal || run)(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
     const settle = (): void => {
       this.#pending.delete(operation);
       this.#loops.delete(operation);
@@ -395,19 +396,25 @@ export class StepRun {
     return !!place.turn?.hasEnded || (!!place.inside && !this.#running.has(place.inside));
   }
 
-  /**
-   * A call that a limiter runs for the turn looks the same as one of another branch. It is not moved into the turn, because the
-   * end of the turn would then delete the step of that branch.
-   */
-  #warnIfOutsideOfTurn(operation: Operation): void {
+  /** Gives the running turn to a call whose context is lost. Returns the misuse if another branch may have made that call. */
+  #findTurn(operation: Operation): string | undefined {
     const outside = [...this.openTurns].filter(({ loop }) => !isWithin(operation, loop));
     const innermost = outside.at(-1);
-    if (innermost && (this.#isContextLost || !outside.some(({ loop }) => loop.hasNeighbour))) {
-      this.warnOnce("outside of a turn", `${operation.label} is not part of the running turn of ${innermost.loop.label}, so it runs only once; ${BIND_ADVICE}`);
+    if (innermost) {
+      const hasBranches = outside.some(({ loop }) => loop.hasNeighbour);
+      const { label } = innermost.loop;
+      if (this.#isContextLost) {
+        if (hasBranches) return `${operation.label} has lost its async context, and may or may not belong to ${label}; ${BIND_ADVICE}`;
+        operation.turn = innermost;
+      } else if (!hasBranches) {
+        // The first call of another branch looks the same as a callback that a limiter runs in the handler's own context.
+        this.warnOnce("outside of a turn", `${operation.label} is not part of the running turn of ${label}, so it runs only once; ${BIND_ADVICE}`);
+      }
     }
     for (const loop of this.#loops) loop.hasNeighbour ||= !isWithin(operation, loop);
     const isNeighbour = (other: Operation): boolean => other.method !== "onCancel" && !TURNLESS_METHODS.includes(other.method) && !isWithin(operation, other);
     if (operation.method === "loop") operation.hasNeighbour = [...this.#pending.keys()].some(isNeighbour);
+    return undefined;
   }
 
   /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */
