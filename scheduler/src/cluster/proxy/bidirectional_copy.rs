@@ -89,8 +89,8 @@ impl PortTraffic {
 }
 
 /// Copies in both directions until both are closed or one stalls. `received` was already read from the client
-/// and is sent first. `unanswered` is cleared by the owner's first byte, and is sent in its place if the owner
-/// closes the connection without one.
+/// and is sent first. `unanswered` is cleared by the owner's first byte, and is sent in its place if the
+/// owner closes the connection without one.
 pub(super) async fn copy_bidirectional<R, W>(
     (reader, writer): (R, W),
     (from_owner, to_owner): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
