@@ -209,7 +209,7 @@ def refused_commit_stores_nothing_and_counts_no_return():
         own = connect()
         own.tx_select()
         got = consume("orders", own)
-        until(lambda: bool(got))
+        until(lambda got=got: bool(got))
         for queue in ("open", "full"):
             own.basic_publish("", queue, b"x")
         own.basic_ack(1)
@@ -331,7 +331,7 @@ def retry_and_cancel_replace_a_hung_consumer():
         held = api(f"/jobs?queue={action}&state=running")["jobs"][0]
         api(f"/jobs/{held['id']}/{action}", {})
         assert_closed(hung, "an operator")
-        until(lambda: sorted(returns(got)), expected)
+        until(lambda got=got: sorted(returns(got)), expected)
 
 
 @case("consumers")
@@ -356,17 +356,17 @@ def priority_displaces_the_single_active_consumer_of_a_quorum_queue():
         low, high = connect("low"), connect("high")
         got = {"low": consume(kind, low)}
         publish(kind, b"1")
-        until(lambda: len(got["low"]), 1)
+        until(lambda got=got: len(got["low"]), 1)
         got["high"] = consume(kind, high, **{"x-priority": 5})
         publish(kind, b"2")
         high.connection.sleep(0.2)
         assert not got["high"]
         low.basic_ack(1)
-        until(lambda: [body for *_, body in got[winner][-1:]], [b"2"])
+        until(lambda messages=got[winner]: [body for *_, body in messages[-1:]], [b"2"])
         listed = [it for it in api("/consumers", base="/api") if it["queue"]["name"] == kind]
         assert {it["consumer_tag"]: it["active"] for it in listed} == {name: name == winner for name in got}
         high.close()
-        until(lambda: [body for *_, body in got["low"]], [b"1", b"2"])
+        until(lambda got=got: [body for *_, body in got["low"]], [b"1", b"2"])
 
 
 for group, function in CASES:
