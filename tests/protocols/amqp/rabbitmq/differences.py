@@ -195,6 +195,11 @@ def limits_classic_deliveries(found):
     return "x-delivery-limit" in arguments and not is_quorum(arguments)
 
 
+def spares_messages_at_their_limit(found):
+    has_limit = any("x-delivery-limit" in arguments for arguments in found.queues.values())
+    return found.program[-1][1].endswith(".Close") and has_limit and any(more > 0 for _, more in surplus(found))
+
+
 KNOWN = [
     Known(
         "a body over 4 MiB",
@@ -248,6 +253,11 @@ KNOWN = [
         omits_blind_copies,
     ),
     Known("`x-delivery-limit` on a classic queue", [declare(delivery_limit=2)], limits_classic_deliveries),
+    Known(
+        "a channel ends with several messages at their delivery limit",
+        [declare(queue_type="quorum", delivery_limit=0), publish("a", "b"), CONSUME, (0, "Channel.Close", {})],
+        spares_messages_at_their_limit,
+    ),
     Known(
         "`multiple` with a tag that is already acknowledged",
         [declare(), publish("a"), GET, ACK, (0, "Basic.Ack", {"delivery_tag": 1, "multiple": True})],
