@@ -167,9 +167,9 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["no resurrection", MODEL],
         edits: &[Edit {
             file: "queue/lost_workers.rs",
-            find: "if !runs.contains(&id) {",
-            plant: "if !runs.contains(&id) {\n\
-                    if PLANTED && let Some(no) = self.lease_no(&id) { self.leases.get_mut(no).cancel = false; }",
+            find: "self.end_attempt(now, &id, Verdict::Released, fx);\n            }\n        }\n        self.leases.",
+            plant: "if PLANTED && let Some(no) = self.lease_no(&id) { self.leases.get_mut(no).cancel = false; }\n\
+                    self.end_attempt(now, &id, Verdict::Released, fx);\n}\n}\nself.leases.",
         }],
     },
     Plant {
