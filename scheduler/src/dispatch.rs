@@ -339,3 +339,10 @@ pub(crate) fn accept_jobs(jobs: &mut [JobSpec], clock: &Clock) -> Result<usize, 
 /// The maximum total size of the jobs in one request. It is about as much as fits into a frame, and far below
 /// the store's limit for a batch.
 pub const BATCH_BYTES_MAX: usize = limits::FRAME_BYTES_MAX + limits::BATCH_JOBS_MAX * 128;
+
+#[cfg(test)]
+impl Dispatcher {
+    pub(crate) fn queues(&self) -> Vec<QueueHandle> {
+        self.parts.upgrade().expect("the node is running").registry.all()
+    }
+}

@@ -47,6 +47,8 @@ mod embedded;
 mod front;
 mod handle;
 mod host;
+#[cfg(test)]
+mod idle_queues_test;
 mod keeper;
 mod leadership;
 mod maintenance;

@@ -206,6 +206,12 @@ impl Queue {
         missing_unique_paths(job).or_else(|| missing_group(job, group_by?))
     }
 
+    /// Whether an ordered group has state in memory. Otherwise [`Queue::groups`] lists no such group.
+    #[must_use]
+    pub fn has_ordered_groups(&self) -> bool {
+        self.ready.groups.has_ordered()
+    }
+
     /// Returns the id of a group's first job, if that job is in memory.
     #[must_use]
     pub fn first_of_group(&self, name: &str) -> Option<JobId> {

@@ -28,7 +28,7 @@ const LONG_DELIVERY_MS: u64 = 30 * MINUTE_MS;
 /// There is an alert if a job without a timeout has run this long.
 const LONG_RUN_MS: u64 = 12 * 60 * MINUTE_MS;
 /// A queue that does not respond in this time must not hold back the alerts, which may say why.
-const READ_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of alerts with the same code. Further queues and schedules are only counted.
 const NAMED_MAX: usize = 5;
 
@@ -230,8 +230,9 @@ impl DispatcherParts {
 
     /// Names the jobs that may hang. A long run can be intended, so this is not a problem that pages anybody.
     async fn long_runs(&self, grant: &Grant) -> Vec<Alert> {
-        let (queues, now) = (self.visible_queues(grant), self.clock.now().wall);
-        let read = move |queue: &Queue, _| long_run(&queue.longest_running(None, 1).pop()?, now);
+        let (mut queues, now) = (self.visible_queues(grant), self.clock.now());
+        queues.retain(|queue| queue.may_have_running_jobs(now));
+        let read = move |queue: &Queue, _| long_run(&queue.longest_running(None, 1).pop()?, now.wall);
         let alerts = join_all(queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(read)))).await;
         alerts.into_iter().flatten().flatten().flatten().take(NAMED_MAX).collect()
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use tokio::time::timeout;
 use windlass_core::access::Grant;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobState, Membership};
@@ -11,6 +13,7 @@ use windlass_core::requests::{Alert, AlertCode, GroupView, QueueView, WorkflowNo
 use windlass_core::workflow::{Stall, Workflow, read};
 
 use super::DispatcherParts;
+use super::alerts::READ_TIMEOUT;
 use crate::queue::QueueHandle;
 
 /// The maximum number of workflows that the alerts of one kind name.
@@ -61,12 +64,9 @@ impl DispatcherParts {
         let mut alerts = Vec::new();
         let search = async {
             self.find_stalled(grant, &mut alerts).await;
-            let mut budget = READ_MAX;
-            for queue in queues.iter().filter_map(|view| self.registry.find(&view.name)) {
-                self.find_blocked(grant, &queue, &mut budget, &mut alerts).await;
-            }
+            self.find_blocked(grant, queues, &mut alerts).await;
         };
-        if tokio::time::timeout(TIMEOUT, search).await.is_err() {
+        if timeout(TIMEOUT, search).await.is_err() {
             tracing::debug!("the search for stalled workflows has timed out");
         }
         alerts
@@ -92,13 +92,7 @@ impl DispatcherParts {
     }
 
     /// Finds ordered groups in which a job of a workflow waits behind a job that waits for that workflow.
-    async fn find_blocked(
-        &self,
-        grant: &Grant,
-        queue: &QueueHandle,
-        budget: &mut usize,
-        alerts: &mut Vec<Alert>,
-    ) {
+    async fn find_blocked(&self, grant: &Grant, queues: &[QueueView], alerts: &mut Vec<Alert>) {
         let blockers = |queue: &Queue, _| {
             let groups =
                 queue.groups().groups.into_iter().filter(|group| group.limits.in_order && group.running == 0);
@@ -110,9 +104,17 @@ impl DispatcherParts {
                 .take(READ_MAX)
                 .collect::<Vec<_>>()
         };
-        for id in queue.read(blockers).await.unwrap_or_default() {
-            let Some(left) = budget.checked_sub(1) else { return };
-            *budget = left;
+        let now = self.clock.now();
+        let mut queues: Vec<_> = queues.iter().filter_map(|view| self.registry.find(&view.name)).collect();
+        queues.retain(|queue| queue.may_have_ordered_groups(now));
+        let answers = join_all(queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(blockers)))).await;
+        let mut found = Vec::new();
+        for (queue, answer) in queues.iter().zip(answers) {
+            if let Ok(Ok(ids)) = answer {
+                found.extend(ids.into_iter().map(|id| (queue, id)));
+            }
+        }
+        for (queue, id) in found.into_iter().take(READ_MAX) {
             if let Some(text) = self.why_blocked(grant, queue, id).await {
                 alerts.push(Alert { queue: Some(queue.name().clone()), job: Some(id), ..alert(text) });
             }

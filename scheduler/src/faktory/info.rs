@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use windlass_core::job::JobState;
-use windlass_core::queue::Queue;
 use windlass_core::requests::QueueView;
 
 use super::reply::{CommandError, FaktoryReply};
@@ -34,8 +33,8 @@ impl FaktoryState {
         let queues = self.registry().all();
         let mut views: Vec<QueueView> = Vec::with_capacity(queues.len());
         for some in queues.chunks(CONCURRENT_READS) {
-            for view in join_all(some.iter().map(|queue| queue.read(Queue::snapshot))).await {
-                views.push(view?);
+            for view in join_all(some.iter().map(|queue| queue.view(self.now()))).await {
+                views.push(view?.0);
             }
         }
         let count = |state| views.iter().filter_map(|view| view.counts.get(&state)).sum::<u64>();

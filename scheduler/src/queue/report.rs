@@ -1,13 +1,14 @@
 //! Publishes the statistics and the view of a queue. The actor updates them a second after a change, because
 //! that costs too much for every message.
 //!
-//! The view spares an idle queue from being woken by every list of queues. It is used only while it equals
-//! what the queue itself would answer.
+//! The view spares an idle queue from being woken by every list of queues or alerts. It is used only while it
+//! equals what the queue itself would answer.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use windlass_core::job::JobState;
 use windlass_core::queue::{Deadline, Queue};
 use windlass_core::requests::{ApiError, QueueView};
 use windlass_core::series::QueueStats;
@@ -33,6 +34,7 @@ pub(super) struct QueueReport {
 struct IdleView {
     view: QueueView,
     is_vacant: bool,
+    has_ordered_groups: bool,
     waiting_since: Option<Timestamp>,
     /// The number of messages that the actor had handled.
     handled: u64,
@@ -60,9 +62,14 @@ impl QueueReport {
 
     /// Publishes the view of a queue that has executed its first `handled` messages.
     pub(super) fn set_view(&self, queue: &Queue, now: Now, handled: u64, deadline: Deadline) {
-        let (view, is_vacant, waiting_since) =
-            (queue.snapshot(now), queue.is_vacant(), queue.waiting_since());
-        *lock(&self.idle) = Some(IdleView { view, is_vacant, waiting_since, handled, deadline });
+        *lock(&self.idle) = Some(IdleView {
+            view: queue.snapshot(now),
+            is_vacant: queue.is_vacant(),
+            has_ordered_groups: queue.has_ordered_groups(),
+            waiting_since: queue.waiting_since(),
+            handled,
+            deadline,
+        });
     }
 
     /// Withdraws the view. It must be called before the queue changes.
@@ -70,11 +77,17 @@ impl QueueReport {
         *lock(&self.idle) = None;
     }
 
-    fn view(&self, now: Now) -> Option<(QueueView, bool)> {
+    /// Reads the published view, unless the queue may have changed since.
+    fn read_idle<T>(&self, now: Now, read: impl FnOnce(&IdleView) -> T) -> Option<T> {
         let (sent, idle) = (self.sent.load(Ordering::SeqCst), lock(&self.idle));
-        let idle = idle.as_ref().filter(|idle| idle.handled == sent && !idle.deadline.is_due(now))?;
-        let oldest_wait_ms = idle.waiting_since.map_or(0, |since| now.wall.since_ms(since));
-        Some((QueueView { oldest_wait_ms, ..idle.view.clone() }, idle.is_vacant))
+        idle.as_ref().filter(|idle| idle.handled == sent && !idle.deadline.is_due(now)).map(read)
+    }
+
+    fn view(&self, now: Now) -> Option<(QueueView, bool)> {
+        self.read_idle(now, |idle| {
+            let oldest_wait_ms = idle.waiting_since.map_or(0, |since| now.wall.since_ms(since));
+            (QueueView { oldest_wait_ms, ..idle.view.clone() }, idle.is_vacant)
+        })
     }
 }
 
@@ -88,6 +101,23 @@ impl QueueHandle {
             Some(view) => Ok(view),
             None => self.read(|queue, now| (queue.snapshot(now), queue.is_vacant())).await,
         }
+    }
+
+    /// Returns `false` if the queue is idle and has no running job. It does not wake the queue.
+    pub(crate) fn may_have_running_jobs(&self, now: Now) -> bool {
+        let has_any =
+            |idle: &IdleView| idle.view.counts.get(&JobState::Running).is_some_and(|jobs| *jobs > 0);
+        self.0.report.read_idle(now, has_any).unwrap_or(true)
+    }
+
+    /// Returns `false` if the queue is idle and has no ordered group in memory. It does not wake the queue.
+    pub(crate) fn may_have_ordered_groups(&self, now: Now) -> bool {
+        self.0.report.read_idle(now, |idle| idle.has_ordered_groups).unwrap_or(true)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn messages_sent(&self) -> u64 {
+        self.0.report.sent.load(Ordering::SeqCst)
     }
 
     /// Returns the attempts that the queue has reported since the last call, and its longest wait.

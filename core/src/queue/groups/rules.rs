@@ -337,6 +337,10 @@ impl Groups {
         self.rules.of(group)
     }
 
+    pub(in crate::queue) fn has_ordered(&self) -> bool {
+        self.groups.iter().any(|(_, group)| group.limits.in_order)
+    }
+
     /// Returns a view of the queue's groups and their limits.
     pub(in crate::queue) fn view(&self) -> GroupsView {
         let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });
