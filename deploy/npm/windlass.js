@@ -5,6 +5,7 @@ import { createRequire } from "node:module";
 import { constants } from "node:os";
 
 const FORWARDED_SIGNALS = ["SIGINT", "SIGTERM", "SIGHUP", "SIGQUIT"];
+const PARENT_CHECK_MS = 250;
 
 const require = createRequire(import.meta.url);
 const { version, optionalDependencies } = require("./package.json");
@@ -33,11 +34,23 @@ function findBinary() {
   }
 }
 
+// npx passes a signal only to the shell in which it runs this program. Debian's shell then exits without passing it on.
+function stopWithParent(server) {
+  const parent = process.ppid;
+  setInterval(() => {
+    // A second signal would cut a graceful stop short.
+    if (process.ppid !== parent && !server.killed) server.kill("SIGTERM");
+  }, PARENT_CHECK_MS).unref();
+}
+
 const binary = findBinary();
 // The listeners come first, because a signal without one would end the launcher and leave the server running.
 // Ctrl-C reaches the server twice, directly and from here; it ignores the duplicate.
 for (const signal of FORWARDED_SIGNALS) process.on(signal, () => server.kill(signal));
 const server = spawn(binary, process.argv.slice(2), { stdio: "inherit" });
+// Any other parent, such as a script, may leave the server in the background on purpose.
+const { npm_lifecycle_event: event, npm_lifecycle_script: script } = process.env;
+if (event === "npx" && /^["']?windlass["']?$/.test(script)) stopWithParent(server);
 
 server.on("error", (error) => fail(`cannot run ${binary}: ${error.message}`));
 server.on("exit", (code, signal) => {

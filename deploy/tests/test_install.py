@@ -6,6 +6,7 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import sys
 import tarfile
 import time
@@ -88,6 +89,15 @@ class NpmLauncher(EmptyProject):
             launcher = self.start_dev(self.windlass)
             os.kill(launcher.server_pid, signal.SIGKILL)
             self.assertEqual(launcher.wait(DEADLINE_S), -signal.SIGKILL)
+
+    def test_server_stops_when_npx_is_terminated(self):
+        self.start_dev("npx", "--no", "--", "windlass").terminate()
+        host, port = self.env["WINDLASS_SERVER"].split(":")
+        deadline = time.monotonic() + DEADLINE_S
+        with self.assertRaises(ConnectionError):
+            while time.monotonic() < deadline:
+                socket.create_connection((host, int(port))).close()
+                time.sleep(0.1)
 
     def test_error_names_the_missing_package_or_the_unsupported_platform(self):
         (installed,) = (self.folder / "node_modules/@windlass-queue").iterdir()
