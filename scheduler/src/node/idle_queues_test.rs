@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{GroupLimits, Request};
-use windlass_worker::{Client, Job, Worker};
+use windlass_core::id::QueueName;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Request, WorkRequest};
 
 use super::{Node, NodeConfig};
 use crate::queue::QueueHandle;
@@ -12,26 +13,28 @@ use crate::store::StoreConfig;
 #[tokio::test(flavor = "multi_thread")]
 async fn alerts_wake_only_queues_with_running_jobs_or_ordered_groups() {
     let dir = tempfile::tempdir().unwrap();
-    let (defaults, native) =
-        (NodeConfig::new(StoreConfig::sled(dir.path().join("data"))), "127.0.0.1:0".parse().ok());
-    let node =
-        Node::start(NodeConfig { native, http: None, faktory: None, gossip: None, ..defaults }).unwrap();
-    let address = node.native_addr().unwrap().to_string();
-    let client = Client::connect(address.clone()).await.unwrap();
-    let worker = Worker::builder(address).queues(["running"]);
-    let _worker = worker.handle("k", |_: u32| std::future::pending::<()>()).build().start().unwrap();
-    let in_order = GroupLimits { in_order: true, ..GroupLimits::default() };
-    client.set_group_limits("ordered", "g", in_order).await.unwrap();
-    for queue in ["ordered", "running", "waiting"] {
-        client.enqueue(Job::new("k", &1).unwrap().queue(queue).group("g")).await.unwrap();
+    let defaults = NodeConfig::new(StoreConfig::sled(dir.path().join("data")));
+    let config = NodeConfig { native: None, http: None, faktory: None, gossip: None, ..defaults };
+    let node = Node::start(config).unwrap();
+    let (api, name) = (node.api(), |name: &str| QueueName::new(name).unwrap());
+    let limits = GroupLimits { in_order: true, ..GroupLimits::default() };
+    api.call(Request::SetGroupLimits { queue: name("ordered"), groups: "g".into(), limits }).await.unwrap();
+    let mut job = JobSpec::new("k", Payload::json("1"));
+    job.options_mut().set_group(Some("g".into()));
+    for queue in ["ordered", "running", "waiting"].map(name) {
+        api.call(Request::Enqueue { queue, jobs: vec![job.clone()] }).await.unwrap();
     }
+    let (worker, queues) = (HttpWorkerInfo::default(), vec![(name("running"), 1)]);
+    let fetch =
+        FetchJobs { worker, queues, strict: false, count: 1, wait_ms: 10_000, lease_ms: Some(600_000) };
+    api.work(WorkRequest::Fetch(fetch)).await.unwrap();
 
-    let (queues, mut woken) = (node.api().queues(), Vec::new());
+    let (queues, mut woken) = (api.queues(), Vec::new());
     // A queue counts as idle a second after its last message, and background tasks also send some.
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         let before: Vec<_> = queues.iter().map(QueueHandle::messages_sent).collect();
-        client.call(Request::ListAlerts).await.unwrap();
+        api.call(Request::ListAlerts).await.unwrap();
         let changed = queues.iter().zip(before).filter(|(queue, sent)| queue.messages_sent() != *sent);
         woken = changed.map(|(queue, _)| queue.name().as_str()).collect();
         if !woken.contains(&"waiting") {
