@@ -96,7 +96,8 @@ impl HttpWorkers {
         );
         let write = if value.is_empty() { Write::Delete { key } } else { Write::Put { key, value } };
         let (written, workers) = (self.parts().registry.writer().write(vec![write], true), self.clone());
-        actix_rt::spawn(async move {
+        // A fetch can come through the dispatcher from a thread that actix does not run.
+        tokio::spawn(async move {
             let is_stored = written.await.is_ok();
             let long = &mut workers.table().long;
             // After an error, the next check tries again.
