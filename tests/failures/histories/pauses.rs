@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use windlass_core::job::JobState;
 use windlass_tests::check::Options;
+use windlass_tests::history::part_files;
+use windlass_tests::life::lives;
 use windlass_tests::load::{Load, Mix};
 use windlass_tests::producer::Producer;
 use windlass_tests::script::Work;
@@ -53,6 +55,44 @@ async fn report_is_refused_after_the_lease_has_expired() -> Result<()> {
     println!("{report}");
     ensure!(report.again >= 1, "no job ran twice, so no report was late: {report}");
     Ok(())
+}
+
+/// Waits until the job's handler has started `runs` times, and returns the attempt number of each run.
+async fn wait_for_runs(bed: &TestBed, work: &Work, runs: usize) -> Result<Vec<u32>> {
+    let (file, begun) = (part_files(bed.history_dir())?.remove(0), Instant::now());
+    loop {
+        if let Some(life) = lives(&file)?.0.iter().find(|it| it.id == work.id && it.runs.len() >= runs) {
+            return Ok(life.runs.iter().map(|run| run.attempt).collect());
+        }
+        ensure!(begun.elapsed() < TIMEOUT, "run {runs} did not start");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// The other job may have caused the loss, so the job repeats its third attempt instead of becoming dead.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn third_loss_beside_another_job_uses_no_attempt() -> Result<()> {
+    let mut bed = TestBed::start(TestBedConfig { workers: 1, ..short() })?;
+    let client = Client::connect(bed.server.address()).await?;
+    let producer = Producer::connect(bed.server.address(), bed.recorder.clone()).await?;
+    let [job, neighbour] = [(); 2].map(|()| Work::plain("default").script(10_000, "d").kept());
+    producer.enqueue(&job).await?;
+    for run in 1..=3 {
+        wait_for_runs(&bed, &job, run).await?;
+        if run == 3 {
+            producer.enqueue(&neighbour).await?;
+            wait_for_runs(&bed, &neighbour, 1).await?;
+        }
+        bed.workers[run - 1].halt()?;
+        bed.add_worker()?;
+    }
+    assert_eq!(wait_for_runs(&bed, &job, 4).await?, [1, 2, 3, 3]);
+    // A resumed worker would cancel its handler, and the checker lets any cancelled run repeat its attempt.
+    (0..3).try_for_each(|worker| bed.kill_worker(worker))?;
+    assert_eq!(client.wait_end(job.id, TIMEOUT).await?.state, JobState::Succeeded);
+    bed.drain(&client, DRAIN_TIMEOUT).await?;
+    bed.check_history(&client, Options::default()).await.map(drop)
 }
 
 /// Workers are suspended repeatedly, for times both shorter and longer than the lease.

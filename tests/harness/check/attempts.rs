@@ -2,6 +2,7 @@
 //! number is repeated only if the earlier run did not count as an attempt.
 
 use windlass_core::job::JobState;
+use windlass_core::limits::CRASHES_MAX;
 
 use super::{Found, Property};
 use crate::life::{Life, Run, World};
@@ -31,6 +32,8 @@ impl Property for Attempts {
                 1
             } else if is_free(old, new, world) {
                 unconfirmed(&life.runs[..at], new, world).map(|run| run.attempt).fold(old.attempt, u32::min)
+            } else if may_be_spared(&life.runs[..at - 1], old) {
+                old.attempt
             } else {
                 old.attempt + 1
             };
@@ -73,6 +76,14 @@ fn is_free(old: &Run, new: &Run, world: &World) -> bool {
     given_back || orderly || world.disturbed(SERVER, old.start.saturating_sub(1_000_000), new.start)
 }
 
+/// Returns whether `run` may have lost its worker when one more loss would make the job dead. Such a loss
+/// uses no attempt if another job may have caused it.
+fn may_be_spared(earlier: &[Run], run: &Run) -> bool {
+    // Count the losses by the attempt number, because a delivery to a suspended worker leaves no run.
+    let failures = earlier.iter().filter(|run| run.recorded() == Some("retry")).count();
+    run.recorded().is_none() && run.attempt as usize >= failures + CRASHES_MAX as usize
+}
+
 /// Returns the last of the `earlier` runs if a server fault before the run `new` may have lost them. The
 /// embedded store delivers a job before the previous outcome is durable, so one fault can lose several.
 fn unconfirmed<'a>(earlier: &'a [Run], new: &'a Run, world: &'a World) -> impl Iterator<Item = &'a Run> {
@@ -108,6 +119,32 @@ mod tests {
             sample.nemesis("server", "kill", 35);
             sample.job(1).run((2, 1), 1, 70, 80, "done").reported(81);
             sample.dumped(1, job("succeeded", 1).token(2, 1));
+            sample.breaks(violations);
+        }
+    }
+
+    #[test]
+    fn attempt_number_may_repeat_only_from_the_third_lost_worker() {
+        for (runs, violations) in [
+            (&["lost", "lost", "lost"][..], &[][..]),
+            (&["unseen", "failed", "lost", "lost"], &[]),
+            (&["lost", "lost"], &["S7"]),
+            (&["failed", "lost", "lost"], &["S7"]),
+            (&["lost", "lost", "failed"], &["S7"]),
+        ] {
+            let (mut sample, last) = (Sample::default(), runs.len() as u32);
+            sample.job(1).enqueued(0, 1);
+            for (attempt, outcome) in (1..).zip(runs).filter(|(_, outcome)| **outcome != "unseen") {
+                let at = u64::from(attempt) * 10;
+                let run = sample.job(1).run((1, at), attempt, at, at + 1, "retry");
+                if *outcome == "lost" {
+                    run.refused_report(at + 2)
+                } else {
+                    run.reported(at + 2)
+                };
+            }
+            sample.job(1).run((1, 90), last, 90, 91, "done").reported(92);
+            sample.dumped(1, job("succeeded", last).token(1, 90));
             sample.breaks(violations);
         }
     }
