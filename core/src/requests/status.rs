@@ -48,7 +48,7 @@ pub struct Alert {
     pub text: String,
     /// The queue that it concerns.
     pub queue: Option<QueueName>,
-    /// The dead job that blocks the queue's oldest job.
+    /// The job that blocks others, or that has run for a long time.
     pub job: Option<JobId>,
     /// The failure that it concerns.
     pub failure: Option<FailureId>,

@@ -74,7 +74,7 @@ fn long_run(job: &JobView, now: Timestamp) -> Option<Alert> {
     } else {
         return None;
     };
-    Some(about(queue, AlertCode::Wait, text))
+    Some(Alert { job: Some(id), ..about(queue, AlertCode::Wait, text) })
 }
 
 fn describe_stop(queue: &QueueName, writer: &StoreWriter) -> String {
