@@ -11,6 +11,7 @@ mod cluster;
 mod declarations;
 mod deletion;
 mod firings;
+mod full_view;
 mod http_workers;
 mod job_act;
 mod job_copy;
@@ -51,6 +52,7 @@ pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeSta
 pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use deletion::{Deletion, DeletionCount};
 pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
+pub use full_view::FullView;
 pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
@@ -251,6 +253,9 @@ pub enum Response {
     Names(Vec<String>),
     /// Positions in [`Request::WaitJobs`], each with the ended job or the reason why it cannot be awaited.
     EndedJobs(Vec<(u32, Result<Box<JobView>, ApiError>)>),
+    /// The form in which protocol 5 carries namespaces and streams. The client library unwraps it.
+    #[serde(skip)]
+    FullView(FullView),
 }
 
 /// The result of enqueueing one job.

@@ -142,24 +142,24 @@ pub struct NamespaceFigures {
     /// The number of ended jobs that are stored on disk, including the dead ones.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    stored_jobs: Unencoded<u64>,
+    pub(super) stored_jobs: Unencoded<u64>,
     /// The number of messages that the streams retain.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    stream_messages: Unencoded<u64>,
+    pub(super) stream_messages: Unencoded<u64>,
     /// The rows that wait in its outboxes.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    outbox_rows: Unencoded<u64>,
+    pub(super) outbox_rows: Unencoded<u64>,
 }
 
 impl NamespaceFigures {
-    /// Sets the number of ended jobs that are stored on disk. The native protocol does not carry it.
+    /// Sets the number of ended jobs that are stored on disk.
     pub fn set_stored_jobs(&mut self, jobs: u64) {
         *self.stored_jobs = jobs;
     }
 
-    /// Sets the number of messages that the streams retain. The native protocol does not carry it.
+    /// Sets the number of messages that the streams retain.
     pub fn set_stream_messages(&mut self, messages: u64) {
         *self.stream_messages = messages;
     }

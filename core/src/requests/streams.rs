@@ -335,7 +335,7 @@ pub struct StreamView {
 }
 
 impl StreamView {
-    /// Returns the expiry of consumers in milliseconds. The native protocol does not carry it.
+    /// Returns the expiry of consumers in milliseconds, or `None` if they never expire.
     #[must_use]
     pub fn consumer_expiry_ms(&self) -> Option<u64> {
         *self.consumer_expiry_ms
@@ -384,14 +384,13 @@ pub struct StreamConsumer {
 }
 
 impl StreamConsumer {
-    /// Returns why a subscribed queue gets no messages now, or an empty text. The native protocol does not
-    /// carry it.
+    /// Returns why a subscribed queue gets no messages now, or an empty text.
     #[must_use]
     pub fn waits_because(&self) -> &str {
         &self.waits_because
     }
 
-    /// Returns why the reader needs an operator, or an empty text. The native protocol has only the alert.
+    /// Returns why the reader needs an operator, or an empty text.
     #[must_use]
     pub fn problem(&self) -> &str {
         &self.problem

@@ -352,11 +352,13 @@ impl SessionActor {
                 self.post_gathered();
                 let calling = self.parts.api.call(body);
                 let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
-                let knows_all_codes = self.protocol >= Request::CountWorkflows.first_protocol();
+                let adapt = if self.protocol >= Request::CountWorkflows.first_protocol() {
+                    Response::wrap_full_view
+                } else {
+                    Response::with_released_codes
+                };
                 ctx.spawn(wrap_future::<_, Self>(async move {
-                    let result = calling.await;
-                    let result =
-                        if knows_all_codes { result } else { result.map(Response::with_released_codes) };
+                    let result = calling.await.map(adapt);
                     reply(if reads_all_names {
                         result
                     } else {

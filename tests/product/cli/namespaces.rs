@@ -219,3 +219,17 @@ fn reserved_management_is_closed_to_the_admins_of_default() {
     assert!(with(&team, "token revoke ops").err.contains("there is no token"));
     assert_eq!([&team, &ops].map(|token| with(token, "audit").ok().out.contains("payroll")), [false, true]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_counts_stored_jobs_and_the_messages_of_streams() {
+    let server = Server::start();
+    server.run(&["stream", "set", "sales", "--topics", "sold"]).ok();
+    server.run(&["message", "publish", "sold"]).ok();
+    let id = server.run(&["job", "enqueue", "k", "--retention", "1d"]).ok().out;
+    server.run(&["job", "cancel", id.trim()]).ok();
+    let are_counted = async || {
+        let all = server.run(&["--json", "namespace", "list"]).ok().json();
+        all[0]["stored_jobs"] == 1 && all[0]["stream_messages"] == 1
+    };
+    windlass_tests::wait::until("both are counted", windlass_tests::api::TIMEOUT, are_counted).await.unwrap();
+}

@@ -10,7 +10,7 @@ use windlass_worker::{Client, Message, StreamStart};
 use super::{Site, assert_mentions, publish, site};
 
 /// Runs a command line, and returns its exit code with its output.
-fn windlass(site: &Site, line: &str) -> (i32, String) {
+pub(super) fn windlass(site: &Site, line: &str) -> (i32, String) {
     let mut command = Command::new(binary());
     let output = command
         .args(line.split(' '))

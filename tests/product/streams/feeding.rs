@@ -44,6 +44,8 @@ fn subscription_that_does_not_advance_says_why_and_raises_an_alert() {
     assert_eq!(until_held(&site)["offset"], 10);
     site.advance(6 * 60_000);
     until_alert(&site, "has not advanced");
+    let (_, shown) = super::clients::windlass(&site, "stream get log");
+    assert_mentions(&shown, &["default has not advanced", "waits because its queue is at a length limit"]);
     for path in ["/api/queues/%2F/default", "/api/vhosts/%2F"] {
         let answer = windlass_tests::http::send(site.server.http, "GET", path, &[], b"");
         assert_eq!(answer.expect("a response").json()["messages"], 1_000, "{path}");

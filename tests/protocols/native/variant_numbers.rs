@@ -304,6 +304,7 @@ fn response_variants_keep_their_wire_numbers() {
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
         (57, Response::EndedJobs(Vec::new())),
         (56, Response::Names(Vec::new())),
+        (58, Response::Streams(Vec::new()).wrap_full_view()),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");

@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use windlass_core::access::TOKEN_ENDED;
-use windlass_core::requests::ErrorCode;
+use windlass_core::requests::{ErrorCode, Response};
 use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 
 use super::alarm::Alarm;
@@ -394,7 +394,9 @@ impl ConnectionLoop {
                 // The server is about to close the connection. The call is then repeated with the new token.
                 ServerFrame::Reply { result: Err(e), .. }
                     if e.message == TOKEN_ENDED && self.route.token.has_file() => {}
-                ServerFrame::Reply { request, result } => self.calls.answer(request, result, Instant::now()),
+                ServerFrame::Reply { request, result } => {
+                    self.calls.answer(request, result.map(Response::unwrap_full_view), Instant::now());
+                }
                 ServerFrame::Refused(e) => return Err(TransportError::Refused(e)),
                 ServerFrame::HeartbeatAck { seq } => {
                     self.jobs.iter_mut().for_each(|jobs| jobs.heartbeat_answered(seq));

@@ -1,6 +1,6 @@
 //! Prints streams and their readers.
 
-use windlass_core::quantity::grouped;
+use windlass_core::quantity::{duration_text, grouped};
 use windlass_core::requests::{StreamConsumer, StreamView};
 
 use crate::cli::error::CliError;
@@ -21,7 +21,9 @@ fn oldest(stream: &StreamView) -> String {
 }
 
 pub(super) fn settings(stream: &StreamView, out: Output) -> Result<(), CliError> {
-    out.line(format!("stream {}: topics {}, {}", stream.name, topics(stream), stream.limits()))?;
+    let expiry = stream.consumer_expiry_ms().map(|ms| format!(", consumer expiry {}", duration_text(ms)));
+    let (limits, expiry) = (stream.limits(), expiry.unwrap_or_default());
+    out.line(format!("stream {}: topics {}, {limits}{expiry}", stream.name, topics(stream)))?;
     if stream.topics.is_empty() {
         output::note("without --topics, a stream gets only the messages of exchanges that it is bound to");
     }
@@ -76,5 +78,17 @@ pub(super) fn one(stream: &StreamView, out: Output) -> Result<(), CliError> {
     out.table(
         &["READER", "TYPE", "OFFSET", "LAG", "MISSED", "ONLY"],
         stream.consumers.iter().map(row).collect(),
-    )
+    )?;
+    stream.consumers.iter().try_for_each(|reader| explain(reader, out))
+}
+
+fn explain(reader: &StreamConsumer, out: Output) -> Result<(), CliError> {
+    let name = cell(&reader.name);
+    if !reader.problem().is_empty() {
+        out.line(format!("{name} {}", reader.problem()))?;
+    }
+    if !reader.waits_because().is_empty() {
+        out.line(format!("{name} waits because {}", reader.waits_because()))?;
+    }
+    Ok(())
 }

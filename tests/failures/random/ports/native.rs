@@ -62,7 +62,7 @@ impl NativeClient {
     pub(crate) fn call(&mut self, body: Request) -> Result<Option<Result<Response, ApiError>>> {
         self.send(&ClientFrame::Call { request: 1, body })?;
         let answer = self.wait_for(|frame| match frame {
-            ServerFrame::Reply { result, .. } => Some(result),
+            ServerFrame::Reply { result, .. } => Some(result.map(Response::unwrap_full_view)),
             _ => None,
         })?;
         if let Some(Err(error)) = &answer {
