@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::streams::StreamTable;
+use super::streams::{StreamRecord, StreamTable};
 use super::topology::Edit;
 use super::{
     Binding, DeclaredOptions, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits,
@@ -23,6 +23,7 @@ use crate::id::QueueName;
 use crate::store::features::Feature;
 use crate::store::keys::{new_settings_marker, region};
 use crate::store::{ReadError, Store, Write};
+use crate::stream;
 use crate::time::Mono;
 
 const EXCHANGE: u8 = b'x';
@@ -88,6 +89,35 @@ pub(super) fn put_options_record(name: &QueueName, options: DeclaredOptions) -> 
 
 pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Vec<Write> {
     put_if_any(key(POLICIES, ""), policies.map(|text| json(&&**text)))
+}
+
+/// Returns a stored record without the settings that delete a queue, or a stream's messages or consumers, as
+/// time passes. Returns `None` if the record can be used as it is.
+#[must_use]
+pub fn record_without_expiry(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    let changed = match *key.first_chunk()? {
+        [region::ROUTING, QUEUE] => {
+            let mut stored: StoredQueue = serde_json::from_slice(value).ok()?;
+            let queue = &mut stored.queue;
+            if !queue.settings.is_temporary() {
+                return None;
+            }
+            // Clients still declare the queue with its original settings.
+            queue.without_policy = (!queue.is_implicit).then(|| Box::new(queue.as_declared().clone()));
+            (queue.settings.expires_ms, queue.settings.auto_delete) = (None, false);
+            json(&stored)
+        }
+        [region::ROUTING, OPTIONS] => {
+            json(&DeclaredOptions { consumer_expiry_ms: None, ..serde_json::from_slice(value).ok()? })
+        }
+        stream::keys::RECORDS => {
+            let mut record: StreamRecord = serde_json::from_slice(value).ok()?;
+            record.limits.max_age_ms = None;
+            json(&record)
+        }
+        _ => return None,
+    };
+    Some(changed.into_bytes())
 }
 
 impl Binding {

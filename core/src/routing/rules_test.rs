@@ -177,6 +177,30 @@ fn bindings_match_on_headers_and_filters() {
 }
 
 #[test]
+fn queues_without_expiry_stay_and_accept_their_original_declarations() {
+    let mut server = Server::default();
+    let declarations = [
+        declare("unused", QueueSettings { expires_ms: Some(1_000), ..classic() }),
+        declare("transient", QueueSettings { auto_delete: true, durable: false, ..classic() }),
+    ];
+    declarations.iter().for_each(|change| drop(server.admin(change.clone()).unwrap()));
+    server.admin(subscribe("watcher", &["#"], Some(1_000))).unwrap();
+    let ending = |table: &Topology| table.expired_queues(Mono(90_000)).len() + table.transient_queues().len();
+    assert_eq!(ending(&server.table), 3);
+    let mut writes = Vec::new();
+    let mut change = |key: &[u8], value: bytes::Bytes| {
+        let changed = record_without_expiry(key, &value);
+        writes.extend(changed.map(|value| Write::Put { key: key.to_vec().into(), value: value.into() }));
+        true
+    };
+    server.store.scan(&[], &[0xff], &mut change).unwrap();
+    server.commit(writes);
+    server.restart();
+    declarations.into_iter().for_each(|change| drop(server.admin(change).unwrap()));
+    assert_eq!((server.table.queues().count(), ending(&server.table)), (3, 0));
+}
+
+#[test]
 fn recovery_deletes_invalid_routing_records_left_by_older_versions() {
     let mut server = Server::default();
     let durable = r#"{"durable":true,"exclusive":false,"auto_delete":false}"#;

@@ -137,3 +137,25 @@ fn paused_copy_extends_its_retentions_and_its_jobs_are_copied_back_unchanged() {
     let jobs = copies.json()["jobs"].as_array().unwrap().clone();
     assert_eq!(jobs.iter().filter(|job| job["payload_base64"].is_string()).count(), 1, "the object is JSON");
 }
+
+#[test]
+fn only_a_paused_copy_under_another_name_loses_the_time_limits_of_its_streams() {
+    let server = server_with_shop();
+    let backup = server.dir.path().join("all").display().to_string();
+    let limits = "--max-age 1h --max-bytes 1MiB --consumer-expiry 1m";
+    with(&server, "", &format!("stream set sales --topics sold {limits} --namespace shop")).ok();
+    with(&server, "", "message publish sold --namespace shop").ok();
+    with(&server, "", &format!("backup {backup}")).ok();
+    with(&server, "", "namespace delete shop --force").ok();
+    let unchanged = json!([1, 1 << 20, 3_600_000, 60_000]);
+    for (name, flag, expected) in [
+        ("active", "", &unchanged),
+        ("shop", " --paused", &unchanged),
+        ("copy", " --paused", &json!([1, 1 << 20, null, null])),
+    ] {
+        with(&server, "", &format!("namespace restore {name} {backup} --from shop{flag}")).ok();
+        let stream = with(&server, "", &format!("--json stream get sales --namespace {name}")).ok().json();
+        let fields = ["end", "max_bytes", "max_age_ms", "consumer_expiry_ms"].map(|it| &stream[it]);
+        assert_eq!(&json!(fields), expected, "{name}: {stream}");
+    }
+}

@@ -14,6 +14,7 @@ use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read
 use windlass_core::queue::QueueRecord;
 use windlass_core::requests::Retention;
 use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec, Usage};
+use windlass_core::routing::record_without_expiry;
 use windlass_core::schedule::{decode_schedule, encode_schedule};
 use windlass_core::store::keys::region;
 use windlass_core::store::keys::region_range;
@@ -141,7 +142,7 @@ struct Changes {
     omitted_regions: &'static [u8],
     /// The time at which all queues and schedules are paused.
     paused_at: Option<Timestamp>,
-    /// Whether the retentions of the queues are extended, so that the ended jobs of the backup stay.
+    /// Whether the time limits of queues and streams are lifted, so that the data of an old backup stays.
     keeps_history: bool,
 }
 
@@ -173,7 +174,9 @@ fn read_parts(
             return true;
         }
         let value = paused_at.and_then(|now| paused(key, &value, now)).unwrap_or(value);
-        let suspended = keeps_history.then(|| Retention::suspend_record(key, &value)).flatten();
+        let suspend =
+            || Retention::suspend_record(key, &value).or_else(|| record_without_expiry(key, &value));
+        let suspended = keeps_history.then(suspend).flatten();
         let value = suspended.map_or(value, Bytes::from);
         size += key.len() + value.len();
         part.0.push((key.to_vec(), value.to_vec()));
@@ -282,7 +285,10 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     }
     out.line(format!("restored namespace {name}: {} records, {}", count(records), bytes(size)))?;
     if keeps_history {
-        output::note("windlass: the retentions of the copy's queues were extended to ten years");
+        output::note(
+            "windlass: the retentions of the copy's queues were extended to ten years; its streams have no \
+             age limit, and its unused queues and consumers do not expire",
+        );
     }
     note_tokens(source.original, tokens, (keeps_tokens, args.paused));
     Ok(())
