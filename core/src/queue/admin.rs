@@ -207,13 +207,13 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         // The store may still show a job that has just succeeded in its chunk, which counts as stale.
-        let has_result = known.is_some() && self.ended.finished.result(&id).is_some();
+        let has_result = known.is_some() && self.ended.finished.has_result(&id);
         let state = self.state_in_store(&id, known.as_deref());
         let state = if has_result { state.unwrap_or(JobState::Succeeded) } else { state? };
         if state.is_final() {
             let finished = &self.ended.finished;
             let result = || finished.result(&id).filter(|_| state == JobState::Succeeded);
-            let remembered = finished.get(&id).or_else(result).cloned();
+            let remembered = finished.get(&id).cloned().or_else(result);
             let job = remembered.or_else(|| self.find_stored(&id, known).map(|(_, job)| job));
             let Some(job) = job else { return Err(Refusal::NoJob(id)) };
             fx.reply(reply, Reply::Job(Box::new(self.show(&job, state))));

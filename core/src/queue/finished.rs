@@ -42,8 +42,8 @@ impl Queue {
     /// Returns the state of a job of which only the result is kept. The store may not show its end yet.
     #[must_use]
     pub fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
-        let placeholder = |_| self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded);
-        self.ended.finished.result(id).map(placeholder)
+        let placeholder = || self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded);
+        self.ended.finished.has_result(id).then(placeholder)
     }
 
     /// Drops the oldest finished jobs from memory until at most `bytes` are left. Their ids are still checked
@@ -99,9 +99,15 @@ impl FinishedJobs {
         &self.listed.counts
     }
 
-    /// Returns a job that has succeeded and is no longer listed. It lacks its payload.
-    pub(super) fn result(&self, id: &JobId) -> Option<&Arc<Job>> {
-        self.results.get(id)
+    pub(super) fn has_result(&self, id: &JobId) -> bool {
+        self.results.get(id).is_some()
+    }
+
+    /// Returns a job that has succeeded and is no longer listed, with a note in place of its payload. The
+    /// note is not stored, because most results are never read.
+    pub(super) fn result(&self, id: &JobId) -> Option<Arc<Job>> {
+        let job = Job::clone(self.results.get(id)?);
+        Some(Arc::new(Job { payload: Payload::note("the payload is no longer kept"), ..job }))
     }
 
     /// Drops the result of an earlier job with the id of a job that ends now.
@@ -129,7 +135,7 @@ impl FinishedJobs {
                 || !self.has_dropped_results
                 || job.past.as_ref().is_some_and(|past| past.result.is_some());
             if is_wanted && self.keeps_results() && state_of(&job) == JobState::Succeeded {
-                Arc::make_mut(&mut job).payload = Payload::note("the payload is no longer kept");
+                Arc::make_mut(&mut job).payload = Payload::default();
                 self.results.push(job);
                 self.has_dropped_results |= self.results.bytes > RESULTS_BYTES_MAX;
                 self.results.trim(RESULTS_BYTES_MAX);
