@@ -44,7 +44,17 @@ fn forced_deletion_of_a_namespace_names_all_its_content() {
         "n",
         "(stored jobs: 1, messages in streams: 1) and has a stream; delete",
     );
+    assert_shows(&server, "namespace delete shop", "y", "pass --force");
     assert_shows(&server, "namespace delete shop --force", "y", "namespace shop deleted");
+}
+
+#[test]
+fn namespace_that_appears_unused_is_deleted_only_after_a_question() {
+    let Some(server) = server_after(&["namespace create shop"]) else { return };
+    assert_shows(&server, "namespace delete shop", "n", "nothing was deleted");
+    assert_shows(&server, "namespace delete shop --force", "n", "nothing was deleted");
+    assert_shows(&server, "namespace delete shop", "y", "namespace shop deleted");
+    assert_shows(&server, "namespace delete shop", "y", "there is no namespace shop");
 }
 
 #[test]
