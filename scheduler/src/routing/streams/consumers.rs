@@ -19,7 +19,7 @@ fn reader(name: &str) -> Result<Reader, ApiError> {
     }
     let text = format!(
         "{name:.80?} is not a valid name for a consumer; use 1 to {STREAM_CONSUMER_NAME_BYTES_MAX} bytes, without \
-         control characters or surrounding spaces"
+         control characters or surrounding spaces, and neither '.' nor '..'"
     );
     Err(ApiError::new(ErrorCode::Invalid, text))
 }
