@@ -10,7 +10,7 @@ use super::{ApiError, ErrorCode};
 use crate::job::JobState;
 use crate::limits::{DELAY_MS_MAX, FINISHED_JOBS_DEFAULT};
 use crate::quantity::{self, duration_text, size_text};
-use crate::store::keys::is_retention_key;
+use crate::store::keys::{QueueNo, is_retention_key, retention_key};
 use crate::time::millis;
 
 /// How long a queue keeps its ended jobs on disk, and how much space they may use.
@@ -57,12 +57,23 @@ impl Retention {
     #[must_use]
     pub fn suspend_record(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let stored: Retention = is_retention_key(key).then(|| serde_json::from_slice(value).ok())??;
-        let longest = |ms: Option<u64>| ms.map(|_| crate::limits::DELAY_MS_MAX);
+        stored.suspended_json()
+    }
+
+    /// Returns the key and value that make a queue without a stored retention keep its expired jobs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn suspended_default_record(queue: QueueNo) -> Option<(Vec<u8>, Vec<u8>)> {
+        Some((retention_key(queue).to_vec(), Retention::default().suspended_json()?))
+    }
+
+    fn suspended_json(self) -> Option<Vec<u8>> {
+        let longest = |ms: Option<u64>| ms.map(|_| DELAY_MS_MAX);
         let suspended = Retention {
-            succeeded_ms: longest(stored.succeeded_ms),
-            cancelled_ms: longest(stored.cancelled_ms),
-            expired_ms: longest(Some(0)),
-            dead_ms: longest(stored.dead_ms),
+            succeeded_ms: longest(self.succeeded_ms),
+            cancelled_ms: longest(self.cancelled_ms),
+            expired_ms: Some(DELAY_MS_MAX),
+            dead_ms: longest(self.dead_ms),
             max_bytes: None,
         };
         serde_json::to_vec(&suspended).ok()

@@ -91,20 +91,22 @@ pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Vec<Write> {
     put_if_any(key(POLICIES, ""), policies.map(|text| json(&&**text)))
 }
 
-/// Returns a stored record without the settings that delete a queue, or a stream's messages or consumers, as
-/// time passes. Returns `None` if the record can be used as it is.
+/// Returns a stored record without the settings that delete queues, messages or consumers of streams as time
+/// passes. Returns `None` for a record that cannot have such settings.
 #[must_use]
 pub fn record_without_expiry(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let changed = match *key.first_chunk()? {
         [region::ROUTING, QUEUE] => {
             let mut stored: StoredQueue = serde_json::from_slice(value).ok()?;
-            let queue = &mut stored.queue;
-            if !queue.settings.is_temporary() {
-                return None;
+            let declared = stored.queue.as_declared().clone();
+            let settings = &mut stored.queue.settings;
+            (settings.expires_ms, settings.auto_delete) = (None, false);
+            if !settings.refuses_beyond {
+                // Messages that expire in other queues would arrive as dead letters and displace these.
+                (settings.max_length, settings.max_length_bytes) = (None, None);
             }
             // Clients still declare the queue with its original settings.
-            queue.without_policy = (!queue.is_implicit).then(|| Box::new(queue.as_declared().clone()));
-            (queue.settings.expires_ms, queue.settings.auto_delete) = (None, false);
+            stored.queue.without_policy = (declared != *settings).then(|| Box::new(declared));
             json(&stored)
         }
         [region::ROUTING, OPTIONS] => {

@@ -182,9 +182,10 @@ fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     let declarations = [
         declare("unused", QueueSettings { expires_ms: Some(1_000), ..classic() }),
         declare("transient", QueueSettings { auto_delete: true, durable: false, ..classic() }),
+        declare("short", QueueSettings { max_length: Some(2), ..classic() }),
+        subscribe("watcher", &["#"], Some(1_000)),
     ];
     declarations.iter().for_each(|change| drop(server.admin(change.clone()).unwrap()));
-    server.admin(subscribe("watcher", &["#"], Some(1_000))).unwrap();
     let ending = |table: &Topology| table.expired_queues(Mono(90_000)).len() + table.transient_queues().len();
     assert_eq!(ending(&server.table), 3);
     let mut writes = Vec::new();
@@ -197,7 +198,8 @@ fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     server.commit(writes);
     server.restart();
     declarations.into_iter().for_each(|change| drop(server.admin(change).unwrap()));
-    assert_eq!((server.table.queues().count(), ending(&server.table)), (3, 0));
+    assert_eq!((server.table.queues().count(), ending(&server.table)), (4, 0));
+    assert_eq!(server.table.queue(&name("short")).unwrap().settings.max_length, None);
 }
 
 #[test]

@@ -207,6 +207,11 @@ impl Planner<'_> {
         let conflict = |text: String| Err(ApiError::new(ErrorCode::Conflict, text).into());
         let known = self.table.queue(name);
         let present_ms = known.and_then(|queue| queue.settings.expires_ms);
+        let declared_ms = known.and_then(|queue| queue.as_declared().expires_ms);
+        if present_ms.is_none() && declared_ms.is_some() && expires_ms == declared_ms {
+            // A restore has removed this expiry, so that the queue stays.
+            return self.ensure_queue(name, None);
+        }
         if known.is_some_and(|queue| !queue.follows_subscriptions()) {
             if expires_ms.is_some() && expires_ms != present_ms {
                 return conflict(format!(

@@ -159,3 +159,20 @@ fn only_a_paused_copy_under_another_name_loses_the_time_limits_of_its_streams() 
         assert_eq!(&json!(fields), expected, "{name}: {stream}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn job_that_expires_in_a_paused_copy_is_stored_and_can_be_recovered() {
+    let mut server = server_with_shop();
+    let backup = server.dir.path().join("all").display().to_string();
+    let id = with(&server, "", "job enqueue k -q brief --expires-in 10s --namespace shop").ok().out;
+    with(&server, "", &format!("backup {backup}")).ok();
+    with(&server, "", &format!("namespace restore copy {backup} --from shop --paused")).ok();
+    let list = |server: &Server| with(server, "", "--json job list queue:brief --namespace copy").ok();
+    let is_expired = |server: &Server| list(server).json()["jobs"][0]["state"] == "expired";
+    until("the job expires", windlass_tests::api::TIMEOUT, async || is_expired(&server)).await.unwrap();
+    server.kill_and_restart();
+    until("the job is listed", windlass_tests::api::TIMEOUT, async || is_expired(&server)).await.unwrap();
+    with(&server, "", &format!("job retry {} --namespace copy", id.trim())).ok();
+    let enqueue = server.command(&["--json", "job", "enqueue", "--batch", "-"]);
+    assert_eq!(run_with_input(enqueue, list(&server).out.as_bytes()).ok().json()["enqueued"], 1);
+}

@@ -56,7 +56,8 @@ pub(crate) struct RestoreArgs {
     /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
-    /// Pause all queues and schedules; outboxes still feed a namespace that has their name
+    /// Pause all queues and schedules; under another name, also lift the time limits that would delete old
+    /// data; outboxes still feed a namespace that has their name
     #[arg(long)]
     paused: bool,
     /// Leave out the tokens of the original, which may have been revoked since the backup
@@ -162,6 +163,22 @@ fn paused(key: &[u8], value: &[u8], now: Timestamp) -> Option<Bytes> {
     }
 }
 
+/// Returns the records that make the queues without a retention keep their expired jobs.
+fn added_retentions(store: &dyn Store) -> Result<RestoreRecords, ReadError> {
+    let ((from, to), mut queues) = (region_range(region::QUEUE), Vec::new());
+    store.scan(&from, &to, &mut |_, value| {
+        queues.extend(QueueRecord::from_bytes(&value).ok().filter(|it| !it.is_deleted()).map(|it| it.no));
+        true
+    })?;
+    let mut added = RestoreRecords::default();
+    for (key, value) in queues.into_iter().filter_map(Retention::suspended_default_record) {
+        if store.get(&key)?.is_none() {
+            added.0.push((key, value));
+        }
+    }
+    Ok(added)
+}
+
 /// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
 fn read_parts(
     store: &dyn Store,
@@ -169,6 +186,18 @@ fn read_parts(
     parts: &mpsc::Sender<RestoreRecords>,
 ) -> Result<(), ReadError> {
     let (mut part, mut size) = (RestoreRecords::default(), 0);
+    let mut add = |key: Vec<u8>, value: Vec<u8>| {
+        size += key.len() + value.len();
+        part.0.push((key, value));
+        if size < BACKUP_PART_BYTES_MAX {
+            return true;
+        }
+        size = 0;
+        parts.blocking_send(std::mem::take(&mut part)).is_ok()
+    };
+    if keeps_history && !added_retentions(store)?.0.into_iter().all(|(key, value)| add(key, value)) {
+        return Ok(());
+    }
     store.scan(&[], &[0xff], &mut |key, value| {
         if !is_restored(key) || key.first().is_some_and(|it| omitted_regions.contains(it)) {
             return true;
@@ -177,14 +206,7 @@ fn read_parts(
         let suspend =
             || Retention::suspend_record(key, &value).or_else(|| record_without_expiry(key, &value));
         let suspended = keeps_history.then(suspend).flatten();
-        let value = suspended.map_or(value, Bytes::from);
-        size += key.len() + value.len();
-        part.0.push((key.to_vec(), value.to_vec()));
-        if size < BACKUP_PART_BYTES_MAX {
-            return true;
-        }
-        size = 0;
-        parts.blocking_send(std::mem::take(&mut part)).is_ok()
+        add(key.to_vec(), suspended.unwrap_or_else(|| value.to_vec()))
     })?;
     // The send fails only if the restore has failed already.
     let _ = parts.blocking_send(part);
