@@ -9,7 +9,7 @@ mod name;
 mod record;
 mod stored;
 
-pub use catalog::{Catalog, CatalogWrite, choose, no_namespace, not_deleted};
+pub use catalog::{Catalog, CatalogWrite, choose, no_namespace};
 pub use name::NamespaceName;
 pub use record::{
     DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState,

@@ -232,13 +232,6 @@ impl Catalog {
     }
 }
 
-/// Returns the error for a deletion that needs `--force`. `problem` is a phrase such as "is not empty".
-#[must_use]
-pub fn not_deleted(name: &NamespaceName, problem: &str) -> ApiError {
-    let text = format!("namespace {name} {problem}; pass --force to delete it with all its data");
-    ApiError::new(ErrorCode::Conflict, text)
-}
-
 /// Returns the error for a namespace that does not exist.
 #[must_use]
 pub fn no_namespace(name: &NamespaceName) -> ApiError {

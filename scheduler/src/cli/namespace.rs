@@ -6,10 +6,10 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use windlass_core::id::NodeName;
-use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState, not_deleted};
+use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
 use windlass_core::requests::{
-    ApiError, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Retention, Usage,
+    ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage,
 };
 use windlass_core::shown::shown;
 use windlass_core::text;
@@ -185,23 +185,16 @@ async fn delete(
         let print = |_: u64| out.line(format!("namespace {name} deleted"));
         server.show(Request::DeleteNamespace { name: name.clone(), force }, out, print).await
     };
-    let view = if asks && !name.is_default() { find(server, name).await? } else { None };
-    let Some(NamespaceView { figures, .. }) = view else { return send(force && !asks).await };
-    // In a cluster the figures can be two seconds old, so they only choose the question and never skip it.
-    let refusal = match figures.content() {
-        Some(content) => CliError::api(&not_deleted(name, &content)),
-        None if may_delete_empty(name, figures)? => match send(false).await {
-            Ok(()) => return Ok(()),
-            Err(refusal) => refusal,
-        },
-        None => {
-            output::note("nothing was deleted");
-            return Ok(());
-        }
+    if asks && !may_delete_if_empty(server, name).await? {
+        output::note("nothing was deleted");
+        return Ok(());
+    }
+    // Only the refusal counts the stored jobs; the list of namespaces lacks them.
+    let refusal = match send(force && !asks).await {
+        Err(refusal) if asks && force => refusal,
+        done => return done,
     };
-    let Some((content, _)) = refusal.text.split_once("; pass --force").filter(|_| force) else {
-        return Err(refusal);
-    };
+    let Some((content, _)) = refusal.text.split_once("; pass --force") else { return Err(refusal) };
     if may_delete(server, name, content).await? {
         return send(true).await;
     }
@@ -209,26 +202,28 @@ async fn delete(
     Ok(())
 }
 
-async fn find(server: &Server, name: &NamespaceName) -> Result<Option<NamespaceView>, CliError> {
+/// Asks whether to delete a namespace that has queues or clients, but no content. The queues of a healthy
+/// namespace are often empty.
+async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
     let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-    Ok(all.into_iter().find(|view| view.name == *name))
-}
-
-/// Asks whether to delete a namespace that shows no content. The queues of a healthy one are often empty.
-fn may_delete_empty(name: &NamespaceName, figures: NamespaceFigures) -> Result<bool, CliError> {
-    let question = match (figures.queues, figures.connections) {
-        (0, 0) => format!("delete namespace {name}"),
-        (queues, connections) => format!(
-            "namespace {name} has no waiting jobs, but is in use (queues: {queues}, connections: \
-             {connections}); delete it"
-        ),
-    };
-    output::confirmed(format!("{question} with its tokens, settings and audit log?"))
+    let figures = all.into_iter().find(|view| view.name == *name).unwrap_or_default().figures;
+    let (queues, connections) = (figures.queues, figures.connections);
+    if figures.content().is_some() || queues == 0 && connections == 0 {
+        return Ok(true);
+    }
+    output::confirmed(format!(
+        "namespace {name} has no waiting jobs, but is in use (queues: {queues}, connections: {connections}); \
+         delete it with its tokens, settings and audit log?"
+    ))
 }
 
 /// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.
 async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Result<bool, CliError> {
-    let Some(view) = find(server, name).await? else { return Ok(true) };
+    let read = async || {
+        let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+        Ok::<_, CliError>(all.into_iter().find(|view| view.name == *name))
+    };
+    let Some(view) = read().await? else { return Ok(true) };
     let size = match view.figures.bytes {
         0 => String::new(),
         size => format!(" ({})", bytes(size)),
@@ -236,7 +231,7 @@ async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Res
     if !output::confirmed(format!("{content}; delete it with all its data{size}?"))? {
         return Ok(false);
     }
-    let (agreed, now) = (view.figures, find(server, name).await?.unwrap_or_default().figures);
+    let (agreed, now) = (view.figures, read().await?.unwrap_or_default().figures);
     super::deletion::check_growth(agreed.jobs, now.jobs)?;
     // Only the size shows new stored jobs and new messages in streams.
     if now.bytes.saturating_sub(agreed.bytes) > IGNORED_GROWTH_BYTES.max(agreed.bytes / 10) {
@@ -265,9 +260,10 @@ async fn set(
 }
 
 async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), CliError> {
-    let view = find(server, name).await?;
+    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+    let view = all.iter().find(|view| view.name == *name);
     let view = view.ok_or_else(|| CliError::api(&windlass_core::namespace::no_namespace(name)))?;
-    if out.json { out.json_value(&view) } else { show(&view, out) }
+    if out.json { out.json_value(view) } else { show(view, out) }
 }
 
 /// Shows the size and the quota to a caller who may read only this namespace. Returns `None` for any other.

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::job::JobState;
 use windlass_core::namespace::{
-    CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace, not_deleted,
+    CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
 };
 use windlass_core::requests::{
     ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
@@ -242,4 +242,9 @@ impl DispatcherParts {
         };
         problem.map_or(Ok(()), |problem| Err(not_deleted(&record.name, &problem)))
     }
+}
+
+fn not_deleted(name: &NamespaceName, problem: &str) -> ApiError {
+    let text = format!("namespace {name} {problem}; pass --force to delete it with all its data");
+    ApiError::new(ErrorCode::Conflict, text)
 }
