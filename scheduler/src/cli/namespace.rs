@@ -88,7 +88,7 @@ pub(crate) enum Verb {
         /// Delete its jobs, schedules, streams and workflows too
         #[arg(long)]
         force: bool,
-        /// With --force, do not ask for confirmation on a terminal
+        /// Do not ask for confirmation on a terminal
         #[arg(long, short)]
         yes: bool,
     },
@@ -189,7 +189,7 @@ async fn delete(
         output::note("nothing was deleted");
         return Ok(());
     }
-    // Only the refusal counts the stored jobs; the list of namespaces lacks them.
+    // Only the refusal has current counts; in a cluster, the list of namespaces can be two seconds old.
     let refusal = match send(force && !asks).await {
         Err(refusal) if asks && force => refusal,
         done => return done,
@@ -202,19 +202,22 @@ async fn delete(
     Ok(())
 }
 
-/// Asks whether to delete a namespace that has queues or clients, but no content. The queues of a healthy
-/// namespace are often empty.
+/// Asks whether to delete a namespace that shows no content. The queues of a healthy namespace are often
+/// empty, and the list may lack its newest queues and clients.
 async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
     let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-    let figures = all.into_iter().find(|view| view.name == *name).unwrap_or_default().figures;
-    let (queues, connections) = (figures.queues, figures.connections);
-    if figures.content().is_some() || queues == 0 && connections == 0 {
+    let view = all.into_iter().find(|view| view.name == *name && !name.is_default());
+    let Some(figures) = view.map(|view| view.figures).filter(|it| it.content().is_none()) else {
         return Ok(true);
-    }
-    output::confirmed(format!(
-        "namespace {name} has no waiting jobs, but is in use (queues: {queues}, connections: {connections}); \
-         delete it with its tokens, settings and audit log?"
-    ))
+    };
+    let question = match (figures.queues, figures.connections) {
+        (0, 0) => format!("delete namespace {name}"),
+        (queues, connections) => format!(
+            "namespace {name} has no waiting jobs, but is in use (queues: {queues}, connections: \
+             {connections}); delete it"
+        ),
+    };
+    output::confirmed(format!("{question} with its tokens, settings and audit log?"))
 }
 
 /// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.
