@@ -100,7 +100,7 @@ pub fn record_without_expiry(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
             let mut stored: StoredQueue = serde_json::from_slice(value).ok()?;
             let declared = stored.queue.as_declared().clone();
             let settings = &mut stored.queue.settings;
-            (settings.expires_ms, settings.auto_delete) = (None, false);
+            (settings.expires_ms, settings.message_ttl_ms, settings.auto_delete) = (None, None, false);
             if !settings.refuses_beyond {
                 // Messages that expire in other queues would arrive as dead letters and displace these.
                 (settings.max_length, settings.max_length_bytes) = (None, None);

@@ -182,7 +182,7 @@ fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     let declarations = [
         declare("unused", QueueSettings { expires_ms: Some(1_000), ..classic() }),
         declare("transient", QueueSettings { auto_delete: true, durable: false, ..classic() }),
-        declare("short", QueueSettings { max_length: Some(2), ..classic() }),
+        declare("short", QueueSettings { max_length: Some(2), message_ttl_ms: Some(5), ..classic() }),
         subscribe("watcher", &["#"], Some(1_000)),
     ];
     declarations.iter().for_each(|change| drop(server.admin(change.clone()).unwrap()));
@@ -199,7 +199,7 @@ fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     server.restart();
     declarations.into_iter().for_each(|change| drop(server.admin(change).unwrap()));
     assert_eq!((server.table.queues().count(), ending(&server.table)), (4, 0));
-    assert_eq!(server.table.queue(&name("short")).unwrap().settings.max_length, None);
+    assert_eq!(server.table.queue(&name("short")).unwrap().settings, classic());
 }
 
 #[test]

@@ -308,8 +308,8 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     out.line(format!("restored namespace {name}: {} records, {}", count(records), bytes(size)))?;
     if keeps_history {
         output::note(
-            "windlass: the retentions of the copy's queues were extended to ten years; its streams have no \
-             age limit, and its unused queues and consumers do not expire",
+            "windlass: the retentions of the copy's queues were extended to ten years; the age limits of its \
+             streams, the expiry and auto-delete of its queues, and the limits that drop messages were removed",
         );
     }
     note_tokens(source.original, tokens, (keeps_tokens, args.paused));
