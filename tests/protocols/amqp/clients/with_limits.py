@@ -274,7 +274,8 @@ def message_of_a_hung_consumer():
         hung.channel().basic_get("hung")
         api("/test/advance", {"ms": 30 * 60_000})
         (held,) = api("/jobs?queue=hung&state=running")["jobs"]
-        assert [it["job"] for it in api("/alerts") if "consumer has held message" in str(it)] == [held["id"]]
+        (alert,) = (it for it in api("/alerts") if it["job"] == held["id"])
+        assert "an AMQP consumer has held message" in str(alert)
         api(f"/jobs/{held['id']}/retry", {})
         assert take("hung")[0].redelivered
 
