@@ -174,6 +174,11 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
     })
 }
 
+async fn find(server: &Server, name: &NamespaceName) -> Result<Option<NamespaceView>, CliError> {
+    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+    Ok(all.into_iter().find(|view| view.name == *name))
+}
+
 async fn delete(
     server: &Server,
     name: &NamespaceName,
@@ -205,8 +210,7 @@ async fn delete(
 /// Asks whether to delete a namespace that shows no content. The queues of a healthy namespace are often
 /// empty, and the list may lack its newest queues and clients.
 async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bool, CliError> {
-    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-    let view = all.into_iter().find(|view| view.name == *name && !name.is_default());
+    let view = find(server, name).await?.filter(|_| !name.is_default());
     let Some(figures) = view.map(|view| view.figures).filter(|it| it.content().is_none()) else {
         return Ok(true);
     };
@@ -222,11 +226,7 @@ async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bo
 
 /// Asks whether to delete a namespace with its content, and checks that this has not grown much meanwhile.
 async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Result<bool, CliError> {
-    let read = async || {
-        let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-        Ok::<_, CliError>(all.into_iter().find(|view| view.name == *name))
-    };
-    let Some(view) = read().await? else { return Ok(true) };
+    let Some(view) = find(server, name).await? else { return Ok(true) };
     let size = match view.figures.bytes {
         0 => String::new(),
         size => format!(" ({})", bytes(size)),
@@ -234,7 +234,7 @@ async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Res
     if !output::confirmed(format!("{content}; delete it with all its data{size}?"))? {
         return Ok(false);
     }
-    let (agreed, now) = (view.figures, read().await?.unwrap_or_default().figures);
+    let (agreed, now) = (view.figures, find(server, name).await?.unwrap_or_default().figures);
     super::deletion::check_growth(agreed.jobs, now.jobs)?;
     // Only the size shows new stored jobs and new messages in streams.
     if now.bytes.saturating_sub(agreed.bytes) > IGNORED_GROWTH_BYTES.max(agreed.bytes / 10) {
@@ -263,10 +263,9 @@ async fn set(
 }
 
 async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), CliError> {
-    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-    let view = all.iter().find(|view| view.name == *name);
+    let view = find(server, name).await?;
     let view = view.ok_or_else(|| CliError::api(&windlass_core::namespace::no_namespace(name)))?;
-    if out.json { out.json_value(view) } else { show(view, out) }
+    if out.json { out.json_value(&view) } else { show(&view, out) }
 }
 
 /// Shows the size and the quota to a caller who may read only this namespace. Returns `None` for any other.

@@ -13,7 +13,7 @@ use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
 use windlass_core::queue::QueueRecord;
 use windlass_core::requests::Retention;
-use windlass_core::requests::{NamespaceChange, NamespaceView, Request, RestoreRecords, RestoreSpec, Usage};
+use windlass_core::requests::{NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage};
 use windlass_core::routing::record_without_expiry;
 use windlass_core::schedule::{decode_schedule, encode_schedule};
 use windlass_core::store::keys::region;
@@ -253,8 +253,7 @@ async fn check_space(server: &Server, store: &dyn Store) -> Result<(), CliError>
 async fn wait_until_served(server: &Server, name: &NamespaceName) -> Result<(), CliError> {
     let begun = Instant::now();
     loop {
-        let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
-        let view = all.into_iter().find(|view| view.name == *name).unwrap_or_default();
+        let view = super::find(server, name).await?.unwrap_or_default();
         if view.owner.is_some() {
             return Ok(());
         }
