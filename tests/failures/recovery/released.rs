@@ -29,6 +29,7 @@ const STORED: &[&str] = &[
     "cron",
     "dead_ms",
     "deadline",
+    "declared",
     "end",
     "ended_at",
     "enqueued_at",
@@ -66,6 +67,7 @@ const STORED: &[&str] = &[
     "queues",
     "rate",
     "result",
+    "retention",
     "retention_ms",
     "role",
     "run_at",
@@ -115,11 +117,12 @@ fn postgres_databases_written_by_released_versions_are_fully_readable() {
 
 #[test]
 fn workflow_suspended_job_and_stream_of_a_released_version_continue() {
-    let dir = tempfile::tempdir().unwrap();
-    unpack(&folder().join("cf8fa63/sled.tar.xz"), dir.path());
-    let server = Server::start(dir.path(), &[]).unwrap();
-    let api = Api::new(server.http);
+    for version in ["cf8fa63", "6fc9b10"] {
+        with_store_of(version, continue_work);
+    }
+}
 
+fn continue_work(api: &Api) {
     api.take_from("depot", "ship").ack(json!("shipped"));
     api.take_from("depot", "bill").ack(Value::Null);
     api.until_node("order-42", "c", "succeeded");
@@ -132,6 +135,31 @@ fn workflow_suspended_job_and_stream_of_a_released_version_continue() {
     api.ok("POST /publish/log.upgraded", &json!(31));
     assert_eq!(api.get("/streams/log/messages?from=30")["messages"][0]["payload"], 31);
     assert_eq!(api.take_from("replayed", "log.upgraded").payload(), 31);
+}
+
+#[test]
+fn wait_for_several_signals_compensation_and_failure_node_of_a_released_version_continue() {
+    with_store_of("6fc9b10", |api| {
+        let suspended = api.jobs("undo", "scheduled").remove(0);
+        let path = format!("/jobs/{}", text(&suspended["id"]));
+        api.ok(&format!("POST {path}/signals/no"), &json!("too expensive"));
+        let run = api.take_from("undo", "order");
+        assert_eq!(run.steps()["comment#2"], json!(["signalled", "two"]));
+
+        run.wait("appeal", None);
+        api.post(&format!("{path}/cancel"));
+        assert_eq!(api.take_from("undo", "order").header("windlass-on-cancel").as_deref(), Some("woken"));
+
+        api.take_from("depot", "charge").die("declined");
+        api.until_node("order-43", "refund", "running");
+    });
+}
+
+fn with_store_of(version: &str, test: impl FnOnce(&Api)) {
+    let dir = tempfile::tempdir().unwrap();
+    unpack(&folder().join(version).join("sled.tar.xz"), dir.path());
+    let server = Server::start(dir.path(), &[]).unwrap();
+    test(&Api::new(server.http));
 }
 
 /// The upper half of the format number in the manifest has a bit for each key prefix from `0` on that the
