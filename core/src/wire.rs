@@ -45,10 +45,19 @@ const SMALL_BODY_MAX: usize = limits::FRAME_BYTES_MAX_UNGREETED;
 /// is a list of pairs of empty strings.
 const SMALL_MEMORY_MAX: usize = 64 * SMALL_BODY_MAX;
 
-/// Returns a bincode configuration that refuses, before allocating, any length that would need more than
-/// `MEMORY_MAX` bytes.
-fn config<const MEMORY_MAX: usize>() -> Configuration<LittleEndian, Varint, Limit<MEMORY_MAX>> {
-    bincode::config::standard().with_limit::<MEMORY_MAX>()
+/// Refuses, before allocating, any length that would need more memory than the largest frame.
+const CONFIG: Configuration<LittleEndian, Varint, Limit<{ limits::FRAME_BYTES_MAX }>> =
+    bincode::config::standard().with_limit();
+
+/// A value that may use only [`SMALL_MEMORY_MAX`] bytes of the limit. A second configuration would do the
+/// same, but every decoder would be compiled for both.
+struct Small<T>(T);
+
+impl<T: bincode::Decode<()>> bincode::Decode<()> for Small<T> {
+    fn decode<D: bincode::de::Decoder<Context = ()>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        decoder.claim_bytes_read(limits::FRAME_BYTES_MAX - SMALL_MEMORY_MAX)?;
+        T::decode(decoder).map(Small)
+    }
 }
 
 /// A bincode writer that appends to a buffer. `std::io::Write` is several times slower for fields of a few
@@ -136,15 +145,15 @@ pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Byte
 
 fn decode_front<T: bincode::Decode<()>>(body: &[u8]) -> Result<(T, usize), DecodeError> {
     if body.len() <= SMALL_BODY_MAX {
-        bincode::decode_from_slice(body, config::<SMALL_MEMORY_MAX>())
+        bincode::decode_from_slice(body, CONFIG).map(|(Small(value), used)| (value, used))
     } else {
-        bincode::decode_from_slice(body, config::<{ limits::FRAME_BYTES_MAX }>())
+        bincode::decode_from_slice(body, CONFIG)
     }
 }
 
 /// Decodes the first fields of a body without copying them.
 pub(crate) fn borrow_front<'a, T: bincode::BorrowDecode<'a, ()>>(body: &'a [u8]) -> Result<T, DecodeError> {
-    bincode::borrow_decode_from_slice(body, config::<{ limits::FRAME_BYTES_MAX }>()).map(|(value, _)| value)
+    bincode::borrow_decode_from_slice(body, CONFIG).map(|(value, _)| value)
 }
 
 /// Decodes a body that must contain exactly one value.

@@ -19,7 +19,7 @@ mod made;
 #[expect(dead_code, reason = "the other items are only used by the tests")]
 mod sample;
 
-#[actix_web::main]
+#[actix_rt::main]
 async fn main() -> std::io::Result<()> {
     let port = std::env::args().nth(1).and_then(|port| port.parse().ok()).unwrap_or(7420);
     let backend = match std::env::args().nth(2).as_deref() {

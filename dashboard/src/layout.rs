@@ -3,6 +3,7 @@
 use actix_web::HttpRequest;
 use actix_web::cookie::{Cookie, SameSite, time::Duration};
 use actix_web::http::header;
+use askama::Template;
 
 use windlass_core::access::{Need, Principal};
 use windlass_core::namespace::NamespaceName;
@@ -96,7 +97,30 @@ pub(crate) struct PageLayout {
     pub(crate) may_switch: bool,
 }
 
+/// The header and the menus. Like [`Footer`], they are not a part of `base.html`, because askama compiles
+/// that file again for each page.
+#[derive(Template)]
+#[template(path = "base_navigation.html")]
+pub(crate) struct Navigation<'a> {
+    shell: &'a PageLayout,
+}
+
+/// The footer and the dialogs.
+#[derive(Template)]
+#[template(path = "base_footer.html")]
+pub(crate) struct Footer<'a> {
+    shell: &'a PageLayout,
+}
+
 impl PageLayout {
+    pub(crate) fn navigation(&self) -> Navigation<'_> {
+        Navigation { shell: self }
+    }
+
+    pub(crate) fn footer(&self) -> Footer<'_> {
+        Footer { shell: self }
+    }
+
     /// Builds the layout for a request.
     pub(crate) fn of(dashboard: &Dashboard, req: &HttpRequest, place: NavItem) -> PageLayout {
         let cookie = |name: &str| req.cookie(name).map(|cookie| cookie.value().to_owned());

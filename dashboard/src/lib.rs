@@ -26,6 +26,7 @@ mod forms;
 #[doc(hidden)]
 pub mod fuzz;
 mod gateway;
+mod handler;
 mod i18n;
 mod layout;
 mod live;

@@ -36,7 +36,7 @@ pub(crate) mod workflow_node;
 pub(crate) mod workflows;
 
 use actix_web::http::{StatusCode, header};
-use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError, web};
+use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
@@ -239,7 +239,7 @@ pub(crate) use fragments;
 pub(crate) fn to<Args: FromRequest + 'static>(
     handler: impl Handler<Args, Output = HttpResult>,
 ) -> actix_web::Route {
-    web::to(move |req: HttpRequest, args: Args| {
+    crate::handler::to(move |req: HttpRequest, args: Args| {
         let response = handler.call(args);
         async move { response.await.unwrap_or_else(|problem| failure(&caller_of(&req), &req, problem)) }
     })

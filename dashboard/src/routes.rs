@@ -29,7 +29,7 @@ use crate::openapi::{
     NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
 };
 use crate::problem::Problem;
-use crate::{Gateway, api, assets, browser_security, forms, live, openapi, pages, sign_in};
+use crate::{Gateway, api, assets, browser_security, forms, handler, live, openapi, pages, sign_in};
 
 /// HTTP method of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,7 +109,7 @@ macro_rules! route {
             gate: gate!($gate),
             path: $path,
             doc: None,
-            to: || web::to($($handler)::+),
+            to: || handler::to($($handler)::+),
         }
     };
     ($verb:ident $gate:ident $path:literal => $($handler:ident)::+, $doc:expr) => {
@@ -118,7 +118,7 @@ macro_rules! route {
             gate: gate!($gate),
             path: $path,
             doc: Some($doc),
-            to: || web::to($($handler)::+),
+            to: || handler::to($($handler)::+),
         }
     };
 }

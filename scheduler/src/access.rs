@@ -19,10 +19,10 @@ pub(crate) mod rights;
 mod secret;
 mod tokens;
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use litemap::LiteMap;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
     AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Principal, TOKEN_ENDED, decode_token,
@@ -81,7 +81,7 @@ pub struct ConfiguredTokens {
 pub struct AccessLoadError(pub(crate) String);
 
 struct TokenTable {
-    tokens: BTreeMap<AccessTokenId, LiveToken>,
+    tokens: LiteMap<AccessTokenId, LiveToken>,
     /// Cancelled when the first token of any namespace is created, which closes all unauthenticated sessions.
     open: CancellationToken,
 }
@@ -114,7 +114,7 @@ impl Access {
         rng: Rng,
         configured: ConfiguredTokens,
     ) -> Result<Access, AccessLoadError> {
-        let mut tokens = BTreeMap::new();
+        let mut tokens = LiteMap::new();
         let mut broken = None;
         let (from, to) = region_range(region::TOKEN);
         let scanned = writer.store().scan(&from, &to, &mut |_, value| match decode_token(&value) {

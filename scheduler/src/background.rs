@@ -14,6 +14,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use crate::listener::LogLimiter;
 use crate::mutex::lock;
 use crate::panic_guard::PanicGuards;
+use crate::task;
 
 /// The pause after the first error. It doubles with each further error, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(125);
@@ -50,7 +51,7 @@ impl Background {
     /// Runs work that handles its own errors. `name` continues the words "the task to".
     pub(crate) fn spawn(&self, name: &str, work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
         let guard = self.guards.hold(format!("the task to {name}"));
-        actix_rt::spawn(async move {
+        task::spawn_local(async move {
             let _guard = guard;
             work.await;
         })

@@ -29,6 +29,7 @@ use windlass_dashboard::{Gateway, Hangup};
 
 use self::watched::Watched;
 use crate::listener::{LogLimiter, ProxyHeaders, Stream, Tls, close_with, is_gone, opening};
+use crate::task;
 
 /// Number of threads that serve HTTP.
 pub(crate) const HTTP_THREADS: usize = 2;
@@ -101,7 +102,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
         })?
         .run();
     let handle = server.handle();
-    actix_rt::spawn(async move {
+    task::spawn_local(async move {
         if let Err(error) = server.await {
             tracing::error!(%error, "the HTTP server failed");
         }

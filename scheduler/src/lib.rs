@@ -62,6 +62,7 @@ pub mod routing;
 pub mod schedules;
 mod series;
 mod system;
+mod task;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod telemetry;
 pub mod testing;

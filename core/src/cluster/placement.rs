@@ -5,7 +5,9 @@
 //! only one of them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use litemap::LiteMap;
 
 use super::{ShardNo, rank};
 use crate::id::NodeName;
@@ -95,7 +97,7 @@ pub struct Placement<'a> {
 }
 
 /// The number of shards of each node.
-type Loads<'a> = BTreeMap<&'a NodeName, usize>;
+type Loads<'a> = LiteMap<&'a NodeName, usize>;
 
 impl<'a> Placement<'a> {
     /// Returns the nodes in the order in which they claim `shard` if its owner is gone: the pinned node, then

@@ -1,6 +1,6 @@
 //! Defines the catalog of namespaces, and the rules for changing it and for choosing a client's namespace.
 
-use std::collections::BTreeMap;
+use litemap::LiteMap;
 
 use super::{DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use crate::access::{AccessTokenId, AccessTokenRecord, AccessTokenText};
@@ -13,8 +13,8 @@ use crate::requests::{ApiError, ErrorCode, NamespaceChange};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Catalog {
     /// Includes the deleted namespaces, and always `default`.
-    records: BTreeMap<ShardNo, NamespaceRecord>,
-    tokens: BTreeMap<AccessTokenId, AccessTokenRecord>,
+    records: LiteMap<ShardNo, NamespaceRecord>,
+    tokens: LiteMap<AccessTokenId, AccessTokenRecord>,
     requires_authentication: bool,
 }
 
@@ -34,8 +34,9 @@ pub enum CatalogWrite {
 
 impl Default for Catalog {
     fn default() -> Catalog {
-        let records = BTreeMap::from([(DEFAULT_SHARD, NamespaceRecord::default())]);
-        Catalog { records, tokens: BTreeMap::new(), requires_authentication: false }
+        let mut records = LiteMap::new();
+        records.insert(DEFAULT_SHARD, NamespaceRecord::default());
+        Catalog { records, tokens: LiteMap::new(), requires_authentication: false }
     }
 }
 

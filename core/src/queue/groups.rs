@@ -28,6 +28,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 pub(super) use self::classes::ClassNo;
+use litemap::LiteMap;
+
 use self::classes::{Classes, PLAIN};
 pub(super) use self::group::retry_at;
 use self::group::{Gate, Group, TableEntries, place_of};
@@ -104,7 +106,7 @@ pub(super) struct Groups {
     /// on.
     unseen: VecDeque<(Ticket, u64)>,
     /// The fair-queueing clock of each priority.
-    clocks: BTreeMap<i8, Clock>,
+    clocks: LiteMap<i8, Clock>,
     rate_bound: RateBound,
     pace: Pace,
     /// The fair-queueing times of groups that were recently dropped from memory. If such a group gets another

@@ -8,6 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use litemap::LiteMap;
+
 use super::abilities::Abilities;
 use super::effect::{LoadFrom, Ticket};
 use super::groups::Groups;
@@ -27,7 +29,7 @@ pub(super) struct Ready {
     /// memory, but in no priority level or group.
     pub(super) blocked: BTreeMap<JobPosition, WaitingJob>,
     bound: Window,
-    levels: BTreeMap<Reverse<i8>, Level>,
+    levels: LiteMap<Reverse<i8>, Level>,
     /// The number of jobs in memory that were ready on arrival.
     hot: usize,
     /// The number of delayed jobs in memory that have become due. `due_bytes` is their size.

@@ -44,7 +44,7 @@ macro_rules! schemas {
 schemas! {
     Timestamp as "Timestamp" = milliseconds();
     Millis as "Millis" = milliseconds();
-    JobId as "JobId" = string().format(Some(SchemaFormat::KnownFormat(KnownFormat::Uuid)));
+    JobId as "JobId" = string().format(Some(SchemaFormat::Custom("uuid".into())));
     FailureId as "FailureId" = string().pattern(Some("^[0-9a-f]{16}$"));
     WorkerId as "WorkerId" = string();
     AccessTokenId as "AccessTokenId" = string();
@@ -55,7 +55,7 @@ schemas! {
     QueuePattern as "QueuePattern" = string();
     JobState as "JobState" = string().enum_values(Some(JobState::ALL.map(JobState::name)));
     NodeState as "NodeState" = string().enum_values(Some(NodeState::ALL.map(NodeState::name)));
-    WorkflowId as "WorkflowId" = string().format(Some(SchemaFormat::KnownFormat(KnownFormat::Uuid)));
+    WorkflowId as "WorkflowId" = string().format(Some(SchemaFormat::Custom("uuid".into())));
     WorkflowState as "WorkflowState" = string().enum_values(Some(WorkflowState::ALL.map(WorkflowState::name)));
     WorkflowNodeState as "WorkflowNodeState" =
         string().enum_values(Some(WorkflowNodeState::ALL.map(WorkflowNodeState::name)));

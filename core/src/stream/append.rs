@@ -1,8 +1,8 @@
 //! Collects the messages that one batch appends to streams.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use litemap::LiteMap;
 use sha2::{Digest, Sha256};
 
 use super::keys::ChunkKey;
@@ -35,7 +35,7 @@ pub(crate) struct Beside {
 /// The messages that one batch appends to streams.
 #[derive(Debug, Default)]
 pub struct Appends {
-    pub(super) streams: BTreeMap<StreamNo, Vec<Run>>,
+    pub(super) streams: LiteMap<StreamNo, Vec<Run>>,
     bytes: usize,
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use litemap::LiteMap;
+
 use super::append::Run;
 use super::keys::{self, ChunkKey};
 use super::recent::{RecentRequests, RequestKey, RequestState};
@@ -37,7 +39,7 @@ struct Subscriber {
 /// The state of all streams of a namespace.
 #[derive(Debug, Default)]
 pub struct Logs {
-    logs: BTreeMap<StreamNo, Log>,
+    logs: LiteMap<StreamNo, Log>,
     recent: RecentRequests,
     /// The subscription of each queue.
     feeds: BTreeMap<QueueName, Subscriber>,

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use litemap::LiteMap;
 
 use super::append::{KeyPart, key_part};
 use super::keys::{self, ChunkKey, each_chunk};
@@ -39,7 +40,7 @@ pub(super) struct RecentRequests {
     count: usize,
     chosen_ms: u64,
     /// For each stream, the time of the newest request that may have a record of its own.
-    kept_until: BTreeMap<StreamNo, Timestamp>,
+    kept_until: LiteMap<StreamNo, Timestamp>,
     /// The keys of such records that are no longer needed.
     forgotten: Vec<Bytes>,
 }

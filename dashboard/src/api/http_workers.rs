@@ -58,7 +58,7 @@ pub(crate) struct FetchBody {
     #[schema(minimum = 1_000, maximum = 3_600_000)]
     lease_ms: Option<u64>,
     /// The worker id from the response to an earlier fetch.
-    #[schema(format = Uuid)]
+    #[schema(format = "uuid")]
     worker: Option<String>,
     /// A human-readable name for the worker.
     name: String,
@@ -176,7 +176,7 @@ pub(crate) struct NamedLease {
 #[schema(as = Fetched)]
 pub(crate) struct FetchedJson<'a> {
     /// The worker's id. Send it with the next fetch.
-    #[schema(format = Uuid)]
+    #[schema(format = "uuid")]
     worker: String,
     /// How long a lease is valid, in milliseconds. Each heartbeat restarts this time.
     lease_ms: u64,

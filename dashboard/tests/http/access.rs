@@ -228,7 +228,7 @@ fn closed() -> Fake {
     fake
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn permission_table_lists_every_route() {
     let mut served: Vec<(&str, &str)> = ROUTES.iter().map(|route| (route.verb.name(), route.path)).collect();
     let mut described: Vec<(&str, &str)> = table().into_iter().map(|(verb, path, _)| (verb, path)).collect();
@@ -237,7 +237,7 @@ async fn permission_table_lists_every_route() {
     assert_eq!(served, described);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 #[ignore = "long"]
 async fn every_route_enforces_the_permission_table() {
     let fake = closed();
@@ -267,7 +267,7 @@ async fn every_route_enforces_the_permission_table() {
 
 /// Covers a missing token, a wrong token, a wrong scheme, an unknown session, and a session whose token was
 /// revoked.
-#[actix_web::test]
+#[actix_rt::test]
 async fn protected_routes_require_a_valid_token() {
     let fake = closed();
     let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
@@ -327,7 +327,7 @@ where
     cookie.split(['=', ';']).nth(1).expect("the cookie has a value").to_owned()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn user_signs_in_views_pages_and_signs_out() {
     let fake = closed();
     let site = site(fake, Options { read_only: false, ..Options::default() }).await;

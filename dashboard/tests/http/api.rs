@@ -9,7 +9,7 @@ use windlass_dashboard::Options;
 use crate::fake::Fake;
 use crate::site;
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn repeated_enqueue_with_the_same_id_reports_a_duplicate() {
     let site = site(Fake::empty(), Options::default()).await;
     let body = r#"{"queue":"mail.eu/high","kind":"send_email","payload":{"n":12345678901234567890,"x":1.10},
@@ -28,7 +28,7 @@ async fn repeated_enqueue_with_the_same_id_reports_a_duplicate() {
     assert_eq!(job.json()["priority"], 5);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn invalid_requests_get_problem_json_responses() {
     let site = site(Fake::empty(), Options::default()).await;
     let cases = [
@@ -92,7 +92,7 @@ async fn invalid_requests_get_problem_json_responses() {
 
 /// A form in another encoding, or a multipart form from `curl -F`, must be refused. Skipping an unreadable
 /// field would silently use its default.
-#[actix_web::test]
+#[actix_rt::test]
 async fn form_that_is_not_urlencoded_utf8_is_refused() {
     let site = site(Fake::empty(), Options::default()).await;
     let form = |media: &'static str, body: &'static str| {
@@ -112,7 +112,7 @@ async fn form_that_is_not_urlencoded_utf8_is_refused() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn batch_response_has_an_entry_for_each_job() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -130,7 +130,7 @@ async fn batch_response_has_an_entry_for_each_job() {
     assert_eq!(fake.world.lock().unwrap().jobs.len(), 3, "a refused batch enqueues nothing");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn oversized_request_bodies_are_refused() {
     let site = site(Fake::empty(), Options::default()).await;
     let payload = "x".repeat(5 * 1024 * 1024);
@@ -146,7 +146,7 @@ async fn oversized_request_bodies_are_refused() {
     assert_eq!(site.ask(announced).await.status, StatusCode::PAYLOAD_TOO_LARGE);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn percent_encoded_slashes_in_names_are_decoded() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -164,7 +164,7 @@ async fn percent_encoded_slashes_in_names_are_decoded() {
     assert!(rest["next"].is_null());
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn schedule_can_be_created_paused_triggered_and_deleted() {
     let site = site(Fake::empty(), Options::default()).await;
     let body = r#"{"cron":"0 9 * * mon-fri","zone":"Asia/Shanghai","catch_up":"skip","queue":"mail","kind":"digest",
@@ -191,7 +191,7 @@ async fn schedule_can_be_created_paused_triggered_and_deleted() {
     assert_eq!(site.ask(twice).await.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn backend_errors_map_to_http_statuses() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -219,7 +219,7 @@ async fn backend_errors_map_to_http_statuses() {
     assert_eq!(site.get("/healthz").await.status, StatusCode::OK);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn metrics_are_well_formed_and_bounded() {
     let fake = Fake::busy();
     for n in 0..400 {
@@ -249,7 +249,7 @@ async fn metrics_are_well_formed_and_bounded() {
     assert!(reply.text.contains("windlass_jobs{queue=\"default\",state=\"succeeded\"} 64"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn wait_returns_the_finished_job_or_times_out() {
     let fake = Fake::empty();
     let (done, open) = {
@@ -267,7 +267,7 @@ async fn wait_returns_the_finished_job_or_times_out() {
     assert_eq!(long.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn node_metrics_are_served_without_a_token() {
     let site = site(Fake::empty(), Options::default()).await;
     let reply = site.get("/metrics/node").await;

@@ -9,14 +9,14 @@ use windlass_dashboard::Options;
 use crate::fake::Fake;
 use crate::site;
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cluster_page_links_to_a_download_that_has_all_parts() {
     let site = site(Fake::busy(), Options::default()).await;
     assert!(site.page("/cluster").await.text.contains("href=\"/api/v1/backup\" download"));
     assert_eq!(site.get("/api/v1/backup").await.text, "onetwo");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn failure_during_a_download_aborts_the_body() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;

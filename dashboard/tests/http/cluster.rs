@@ -18,7 +18,7 @@ fn with(view: ClusterView) -> Fake {
     fake
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn single_node_page_explains_the_benefits_of_a_cluster() {
     let site = site(Fake::busy(), Options::default()).await;
     let text = site.page("/cluster").await.text;
@@ -32,7 +32,7 @@ async fn single_node_page_explains_the_benefits_of_a_cluster() {
     );
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cluster_page_shows_three_nodes_and_their_ownership_changes() {
     let site = site(with(three()), Options::default()).await;
     let text = site.page("/cluster").await.text;
@@ -54,7 +54,7 @@ async fn cluster_page_shows_three_nodes_and_their_ownership_changes() {
     assert!(chinese.contains("<h1>集群</h1>") && chinese.contains("拥有者") && !chinese.contains('⁇'));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cluster_page_warns_of_a_shard_without_a_live_owner() {
     let site = site(with(lost()), Options::default()).await;
     let text = site.page("/cluster").await.text;
@@ -72,7 +72,7 @@ async fn cluster_page_warns_of_a_shard_without_a_live_owner() {
     assert_eq!(text.matches("class=\"relay\"").count(), 0);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn node_is_drained_by_a_confirmed_form_or_by_the_api() {
     let fake = with(three());
     let site = site(fake.clone(), Options::default()).await;
@@ -95,7 +95,7 @@ async fn node_is_drained_by_a_confirmed_form_or_by_the_api() {
     assert_eq!((reply.status, &reply.json()["code"]), (StatusCode::CONFLICT, &"conflict".into()));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn viewer_is_offered_no_drain_button() {
     let fake = with(three());
     fake.world.lock().unwrap().tokens = [("viewer".to_owned(), Role::Viewer)].into();
@@ -106,7 +106,7 @@ async fn viewer_is_offered_no_drain_button() {
     assert!(reply.text.contains("node-b04e11") && !reply.text.contains("node:drain"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cluster_state_is_available_as_json_and_metrics() {
     let site = site(with(three()), Options::default()).await;
     let view = site.get("/api/v1/cluster").await.json();
@@ -130,7 +130,7 @@ async fn cluster_state_is_available_as_json_and_metrics() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn text_reported_by_nodes_is_escaped() {
     let mut view = three();
     let text = || HOSTILE.to_owned();
@@ -155,7 +155,7 @@ async fn text_reported_by_nodes_is_escaped() {
     assert!(!asked.contains("<img"), "{asked}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cluster_page_names_the_namespace_of_each_shard() {
     let mut view = three();
     let owner = Some(view.nodes[1].name.clone());

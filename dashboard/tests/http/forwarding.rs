@@ -158,7 +158,7 @@ async fn forwarded_to_mock() -> (TcpStream, TcpStream, Arc<Remote>) {
     (client, owner, remote)
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn requests_and_responses_pass_through_a_node_unchanged() {
     let (a, b, _) = pair();
     let default = mount_open(&a.gateway, "default", Fake::empty());
@@ -181,7 +181,7 @@ async fn requests_and_responses_pass_through_a_node_unchanged() {
     check(&b.ask("GET /n/absent/api/v1/queues", "").await, 404, "unknown_namespace");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn each_request_of_a_connection_is_routed_and_connections_to_the_owner_are_reused() {
     let (a, b, remote) = pair();
     mount_open(&a.gateway, "default", Fake::empty());
@@ -198,7 +198,7 @@ async fn each_request_of_a_connection_is_routed_and_connections_to_the_owner_are
     assert!(remote.connections.load(Ordering::Relaxed) < 10);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn nodes_that_name_each_other_as_the_owner_forward_a_request_once() {
     let (a, b, there) = pair();
     let back = b.forward("shop", a.addr);
@@ -206,7 +206,7 @@ async fn nodes_that_name_each_other_as_the_owner_forward_a_request_once() {
     assert_eq!([there, back].map(|remote| remote.connections.load(Ordering::Relaxed)), [1, 0]);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn node_without_namespaces_answers_probes_and_explains_a_missing_owner() {
     let node = Node::start();
     node.set("shop", Location::Unavailable("no node owns <shop>".to_owned()));
@@ -218,7 +218,7 @@ async fn node_without_namespaces_answers_probes_and_explains_a_missing_owner() {
     check(&node.ask("GET /n/shop/\naccept: text/html", "").await, 503, "no node owns &#60;shop");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn request_is_not_repeated_when_the_owner_closes_without_a_response() {
     let (mut client, owner, remote) = forwarded_to_mock().await;
     drop(owner);
@@ -226,7 +226,7 @@ async fn request_is_not_repeated_when_the_owner_closes_without_a_response() {
     assert_eq!(remote.connections.load(Ordering::Relaxed), 1);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn request_to_a_suspended_owner_ends_when_the_owner_is_replaced() {
     let (mut client, mut owner, remote) = forwarded_to_mock().await;
     remote.is_replaced.send_replace(true);
@@ -234,7 +234,7 @@ async fn request_to_a_suspended_owner_ends_when_the_owner_is_replaced() {
     assert_eq!(read_all(&mut owner).await, "", "the connection to the owner is closed");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn response_that_the_owner_cuts_short_does_not_look_complete() {
     let (mut client, mut owner, _remote) = forwarded_to_mock().await;
     owner.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nfirst\r\n").await.unwrap();
@@ -243,7 +243,7 @@ async fn response_that_the_owner_cuts_short_does_not_look_complete() {
     assert!(!read_all(&mut client).await.contains("0\r\n\r\n"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn stream_from_the_owner_is_closed_when_its_client_is_gone() {
     let (mut client, mut owner, _remote) = forwarded_to_mock().await;
     owner.write_all(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nfirst\r\n").await.unwrap();
@@ -257,7 +257,7 @@ async fn stream_from_the_owner_is_closed_when_its_client_is_gone() {
     timeout(DEADLINE, writing).await.expect("the node closes its connection to the owner");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn live_updates_are_forwarded_with_their_links_until_the_node_stops() {
     let (a, b, _) = pair();
     mount_open(&b.gateway, "shop", Fake::busy());
@@ -267,7 +267,7 @@ async fn live_updates_are_forwarded_with_their_links_until_the_node_stops() {
     assert!(read_all(&mut client).await.ends_with("0\r\n\r\n"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn live_updates_show_other_namespaces_only_to_cluster_tokens() {
     let node = Node::start();
     mount_closed(&node.gateway, "shop");
@@ -278,7 +278,7 @@ async fn live_updates_show_other_namespaces_only_to_cluster_tokens() {
     assert!(!own.contains("event: patch"), "{own}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn only_the_session_of_a_cluster_token_is_valid_on_other_nodes_until_it_signs_out() {
     let (a, b, _) = pair();
     mount_closed(&a.gateway, "default");

@@ -36,7 +36,7 @@ pub(crate) fn request(verb: RouteMethod, uri: &str) -> TestRequest {
     TestRequest::with_uri(uri).method(method)
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn every_route_responds_with_the_security_headers() {
     let fake = Fake::busy();
     let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
@@ -66,7 +66,7 @@ async fn every_route_responds_with_the_security_headers() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unsupported_methods_get_405_with_an_allow_header() {
     let site = site(Fake::busy(), Options::default()).await;
     for route in ROUTES {
@@ -80,7 +80,7 @@ async fn unsupported_methods_get_405_with_an_allow_header() {
     assert_eq!(site.ask(head).await.status, StatusCode::OK);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn read_only_node_refuses_every_change() {
     let fake = Fake::busy();
     let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
@@ -112,7 +112,7 @@ async fn read_only_node_refuses_every_change() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cross_site_requests_cannot_change_anything() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -152,7 +152,7 @@ async fn cross_site_requests_cannot_change_anything() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unknown_host_name_is_refused_on_every_route() {
     let options = Options { hosts: vec!["jobs.example.org".to_owned()], ..Options::default() };
     let site = site(Fake::busy(), options).await;
@@ -166,7 +166,7 @@ async fn unknown_host_name_is_refused_on_every_route() {
     assert_eq!(site.ask(known).await.status, StatusCode::OK);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unknown_url_returns_json_for_the_api_and_html_for_browsers() {
     let site = site(Fake::busy(), Options::default()).await;
     let reply = site.get("/api/v1/nothing").await;

@@ -15,7 +15,7 @@ fn row(page: &str, id: &str) -> String {
     row.split('<').filter_map(|part| part.split_once('>')).map(|(_, text)| text).collect()
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
     let page = site(Fake::busy(), Options::default()).await.page("/queues/images").await.text;
     for (name, value) in [
@@ -30,7 +30,7 @@ async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
     assert!(!page.contains("<dt>Size limit</dt>"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
     let site = site(Fake::busy(), Options::default()).await;
     assert!(site.page("/queues").await.text.contains("href=\"/queues/+base64/bWFpbC5ldS9oaWdo\""));
@@ -63,7 +63,7 @@ async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
     assert_eq!(site.page("/queues/none").await.status, StatusCode::NOT_FOUND);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn limits_form_keeps_what_someone_else_has_changed() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -83,7 +83,7 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -128,7 +128,7 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     assert!(!fake.world.lock().unwrap().limited.iter().any(set));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn invalid_limits_form_keeps_the_input_and_changes_nothing() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -151,7 +151,7 @@ async fn invalid_limits_form_keeps_the_input_and_changes_nothing() {
     assert!(fake.world.lock().unwrap().limited.is_empty());
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -171,7 +171,7 @@ async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -196,7 +196,7 @@ async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields(
     assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn reason_why_a_job_is_waiting_is_translated() {
     let fake = Fake::busy();
     let id = {
@@ -215,7 +215,7 @@ async fn reason_why_a_job_is_waiting_is_translated() {
     assert!(page.contains("队列 mail 最多同时运行 5 个任务，现有 5 个在运行"), "{page}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn exchanges_page_shows_the_queues_for_a_routing_key() {
     let site = site(Fake::busy(), Options::default()).await;
     let page = site.page("/exchanges").await.text;

@@ -73,7 +73,7 @@ fn code(reply: &Reply) -> (u16, String) {
     (reply.status.as_u16(), reply.json()["code"].as_str().unwrap_or_default().to_owned())
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn request_acts_in_the_namespace_of_its_path_or_else_of_its_token() {
     let (gateway, default, shop) = open(Fake::empty());
     let site = site_of(&gateway).await;
@@ -92,7 +92,7 @@ async fn request_acts_in_the_namespace_of_its_path_or_else_of_its_token() {
     assert_eq!((jobs(&default), jobs(&shop)), (2, 2));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unknown_namespace_never_falls_back_to_default() {
     let (gateway, default, shop) = open(Fake::empty());
     let site = site_of(&gateway).await;
@@ -108,7 +108,7 @@ async fn unknown_namespace_never_falls_back_to_default() {
     assert_eq!((jobs(&default), jobs(&shop)), (0, 0));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn every_route_answers_below_the_base_path_as_it_does_in_default() {
     let (fake, shop) = (Fake::busy(), Fake::busy());
     let ids = (first_job(&fake), first_job(&shop));
@@ -122,7 +122,7 @@ async fn every_route_answers_below_the_base_path_as_it_does_in_default() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn links_and_redirects_stay_in_the_namespace() {
     let (gateway, _, shop) = open(Fake::busy());
     let (site, id) = (site_of(&gateway).await, first_job(&shop));
@@ -166,7 +166,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
     assert_eq!(site.get("/n/shop/api/v1/openapi.json").await.json()["servers"][0]["url"], "/n/shop");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn pages_do_not_mention_namespaces_while_there_is_only_default() {
     let site = site(Fake::empty(), Options::default()).await;
     for page in ["/", "/queues", "/workers", "/cluster"] {
@@ -175,7 +175,7 @@ async fn pages_do_not_mention_namespaces_while_there_is_only_default() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn foreign_and_missing_namespaces_give_the_same_answer() {
     let site = site_of(&closed()).await;
     for token in [token_of("default"), token_of("shop"), "wrong".to_owned()] {
@@ -195,7 +195,7 @@ async fn foreign_and_missing_namespaces_give_the_same_answer() {
     assert_eq!(code(&reply), (404, "unknown_namespace".to_owned()));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn session_is_valid_only_where_its_token_is() {
     let site = site_of(&closed()).await;
     let default = sign_in(&site, "", &token_of("default")).await;
@@ -221,13 +221,13 @@ async fn session_is_valid_only_where_its_token_is() {
     assert_eq!(site.ask(browser(get("/"), &[&default])).await.status, StatusCode::OK);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn sign_in_with_the_token_of_a_namespace_continues_in_that_namespace() {
     let reply = site_of(&closed()).await.form("/login", &[("token", &token_of("shop"))]).await;
     assert_eq!((reply.status, reply.header("location")), (StatusCode::TEMPORARY_REDIRECT, "/n/shop/login"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn one_broken_namespace_fails_only_its_own_probe_and_metrics() {
     let (gateway, default, shop) = open(Fake::busy());
     let site = site_of(&gateway).await;
@@ -251,7 +251,7 @@ async fn one_broken_namespace_fails_only_its_own_probe_and_metrics() {
     assert_eq!((reply.status.as_u16(), &reply.json()["detail"]), (503, &"damaged".into()));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn owned_metrics_need_a_cluster_token() {
     let site = site_of(&closed()).await;
     let metrics = site.ask(bearer(get("/metrics/owned"), &cluster_token())).await.text;
@@ -262,7 +262,7 @@ async fn owned_metrics_need_a_cluster_token() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn put_creates_a_namespace_or_changes_its_settings() {
     let site = site(Fake::empty(), Options::default()).await;
     let put = |name: &str, body: &'static str| {
@@ -287,7 +287,7 @@ async fn put_creates_a_namespace_or_changes_its_settings() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn namespaces_page_shows_owners_quotas_and_failures_in_both_languages() {
     let site = site_of(&open(Fake::empty()).0).await;
     let text = site.page("/namespaces").await.text;

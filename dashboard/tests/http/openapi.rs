@@ -88,7 +88,7 @@ fn body_of(operation: &str) -> Value {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn openapi_document_lists_exactly_the_api_routes() {
     let document = site(Fake::empty(), Options::default()).await.get("/api/v1/openapi.json").await.json();
     let mut described = BTreeSet::new();
@@ -105,7 +105,7 @@ async fn openapi_document_lists_exactly_the_api_routes() {
     assert_eq!(described, served);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn responses_match_the_openapi_document() {
     let fake = Fake::busy();
     let ids: Vec<String> = fake.world.lock().unwrap().jobs.keys().map(ToString::to_string).collect();

@@ -12,7 +12,7 @@ use crate::fake::Fake;
 use crate::sample::HOSTILE;
 use crate::site;
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn user_input_is_escaped_on_every_page() {
     let fake = Fake::busy();
     let id = fake.hostile();
@@ -69,7 +69,7 @@ async fn user_input_is_escaped_on_every_page() {
     assert!(!reply.text.contains("<img") && reply.text.contains("role=\"alert\""));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn job_page_shows_the_exact_payload_and_the_attempts() {
     let fake = Fake::busy();
     let id = {
@@ -84,7 +84,7 @@ async fn job_page_shows_the_exact_payload_and_the_attempts() {
     assert!(text.contains("and 2 earlier attempts with this error"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn error_summaries_show_the_message_instead_of_the_stack_trace() {
     let fake = Fake::busy();
     let id = {
@@ -109,7 +109,7 @@ async fn error_summaries_show_the_message_instead_of_the_stack_trace() {
     assert!(text.contains("line 7, in send"), "the attempt shows the full trace");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn unfinished_scan_shows_its_progress_and_does_not_claim_that_nothing_matches() {
     let fake = Fake::busy();
     fake.world.lock().unwrap().scanned = Some(7);
@@ -119,7 +119,7 @@ async fn unfinished_scan_shows_its_progress_and_does_not_claim_that_nothing_matc
     assert!(site.page("/failures").await.text.contains("Counted 7 of"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn invalid_search_keeps_the_input_and_shows_the_error() {
     let site = site(Fake::busy(), Options::default()).await;
     for (query, typed, wrong) in [
@@ -138,7 +138,7 @@ async fn invalid_search_keeps_the_input_and_shows_the_error() {
     );
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn error_page_is_translated_and_has_the_menu() {
     let site = site(Fake::busy(), Options::default()).await;
     let text = site.page("/nothing?lang=zh-CN").await.text;
@@ -152,7 +152,7 @@ async fn error_page_is_translated_and_has_the_menu() {
 
 /// Characters that change the writing direction are escaped in visible text, but kept in form values so that
 /// they are submitted unchanged.
-#[actix_web::test]
+#[actix_rt::test]
 async fn direction_override_in_a_job_kind_is_escaped() {
     let fake = Fake::busy();
     let id = fake.world.lock().unwrap().add("mail", "gpj.\u{202e}exe", "1", JobState::Dead, 5_000);
@@ -167,7 +167,7 @@ async fn direction_override_in_a_job_kind_is_escaped() {
     assert!(html.contains("name=\"kind\" value=\"gpj.\u{202e}exe\""), "{html}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn buttons_work_without_scripts() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -186,7 +186,7 @@ async fn buttons_work_without_scripts() {
     assert!(!site.page("/queues").await.text.contains("The queue is paused."));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn destructive_action_requires_confirmation() {
     let fake = Fake::busy();
     let dead =
@@ -204,7 +204,7 @@ async fn destructive_action_requires_confirmation() {
     assert_eq!(site.form("/do", &elsewhere).await.header("location"), "/");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn bulk_operation_counts_matching_jobs_before_it_changes_them() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -238,7 +238,7 @@ async fn bulk_operation_counts_matching_jobs_before_it_changes_them() {
     assert_eq!((spec.dry_run, spec.pace, spec.reason.as_str()), (false, Some(50), "old ones"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn bulk_page_shows_progress_and_can_stop_the_operation() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
@@ -266,7 +266,7 @@ async fn bulk_page_shows_progress_and_can_stop_the_operation() {
     assert!(!read_only.page("/jobs?state=dead").await.text.contains("All that match:"));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn action_on_several_jobs_reports_the_first_failure() {
     let fake = Fake::busy();
     let ids: Vec<String> = {
@@ -291,7 +291,7 @@ async fn action_on_several_jobs_reports_the_first_failure() {
     assert_eq!(site.form("/do", &[("do", "job:retry")]).await.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn enqueue_form_creates_a_job() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -314,7 +314,7 @@ async fn enqueue_form_creates_a_job() {
     assert_eq!(view.payload.data, r#"{"n":12345678901234567890}"#);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn schedule_form_creates_and_changes_a_schedule() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -334,7 +334,7 @@ async fn schedule_form_creates_and_changes_a_schedule() {
 }
 
 /// The list of workers is truncated, but the totals include all workers.
-#[actix_web::test]
+#[actix_rt::test]
 async fn worker_slot_totals_include_workers_that_are_not_listed() {
     let fake = Fake::busy();
     {
@@ -349,7 +349,7 @@ async fn worker_slot_totals_include_workers_that_are_not_listed() {
 
 /// The form shows only whole seconds and text, so saving it must preserve the exact values of unchanged
 /// fields.
-#[actix_web::test]
+#[actix_rt::test]
 async fn schedule_form_preserves_unchanged_fields() {
     let site = site(Fake::empty(), Options::default()).await;
     let made =
@@ -368,7 +368,7 @@ async fn schedule_form_preserves_unchanged_fields() {
     assert_eq!((before["payload"].as_str(), after["payload"].as_str()), (Some("hi\nyou"), Some("hello")));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn schedule_form_shows_and_keeps_the_further_options() {
     let site = site(Fake::empty(), Options::default()).await;
     let made = r#"{"name":"s","cron":"0 6 L * *","kind":"k","catch_up":"all","catch_up_max":7,"overlap":"queue",
@@ -386,7 +386,7 @@ async fn schedule_form_shows_and_keeps_the_further_options() {
     assert_eq!(site.get("/api/v1/schedules/s").await.json(), before);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn language_comes_from_the_url_then_the_cookie_then_the_browser() {
     let site = site(Fake::busy(), Options::default()).await;
     let ask = |uri: &str, cookie: &str, accept: &str| {
@@ -433,14 +433,14 @@ async fn language_comes_from_the_url_then_the_cookie_then_the_browser() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn language_switch_keeps_the_filter() {
     let site = site(Fake::busy(), Options::default()).await;
     let text = site.page("/jobs?state=dead&queue=mail.eu%2Fhigh").await.text;
     assert!(text.contains("href=\"/jobs?state=dead&#38;queue=mail.eu%2Fhigh&#38;lang=zh-CN\""), "{text}");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn assets_are_served_under_a_versioned_url() {
     let site = site(Fake::busy(), Options::default()).await;
     let text = site.page("/").await.text;
@@ -456,7 +456,7 @@ async fn assets_are_served_under_a_versioned_url() {
 }
 
 /// The example on the API reference page must be accepted unchanged.
-#[actix_web::test]
+#[actix_rt::test]
 async fn example_job_from_the_api_reference_is_accepted() {
     let site = site(Fake::empty(), Options::default()).await;
     let text = site.page("/docs/api").await.text;
@@ -467,7 +467,7 @@ async fn example_job_from_the_api_reference_is_accepted() {
 }
 
 /// The scripts must stay small, and must not use `eval`, inline styles or external URLs.
-#[actix_web::test]
+#[actix_rt::test]
 async fn scripts_stay_small_and_self_contained() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("assets/js");
     let mut total = 0;
@@ -520,7 +520,7 @@ fn tokio_stream(
     }))
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn live_stream_reports_changes_and_backend_errors() {
     let fake = Fake::busy();
     let dashboard = Dashboard::new(std::sync::Arc::new(fake.clone()), Options::default());

@@ -34,7 +34,7 @@ fn suspended_job(fake: &Fake) -> String {
     format!("/jobs/{id}")
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn idempotency_key_names_a_workflow_that_has_no_name() {
     let site = site(Fake::empty(), Options::default()).await;
     let start = async |key, body| site.ask(with_key("/api/v1/workflows", key, body)).await;
@@ -48,7 +48,7 @@ async fn idempotency_key_names_a_workflow_that_has_no_name() {
     assert_eq!(start("a", r#"{"name":"mine","nodes":{"a":{"kind":"k"}}}"#).await.json()["name"], "mine");
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn addition_of_ten_thousand_jobs_is_passed_on_with_its_key() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -64,7 +64,7 @@ async fn addition_of_ten_thousand_jobs_is_passed_on_with_its_key() {
     assert_eq!(add(limits::BATCH_JOBS_MAX + 1).await.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn step_is_saved_with_its_decoded_name_and_the_largest_value() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -79,7 +79,7 @@ async fn step_is_saved_with_its_decoded_name_and_the_largest_value() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn body_of_a_signal_is_its_exact_value_and_an_empty_body_is_null() {
     let fake = Fake::empty();
     let site = site(fake.clone(), Options::default()).await;
@@ -92,7 +92,7 @@ async fn body_of_a_signal_is_its_exact_value_and_an_empty_body_is_null() {
     assert_eq!(site.post(&uri, "yes").await.status, StatusCode::BAD_REQUEST);
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn invalid_parameters_of_workflows_are_refused() {
     let site = site(Fake::empty(), Options::default()).await;
     for (uri, status) in [
@@ -111,7 +111,7 @@ async fn invalid_parameters_of_workflows_are_refused() {
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn pages_of_workflows_steps_and_streams_escape_user_text_and_are_translated() {
     let fake = Fake::empty();
     let job = suspended_job(&fake);
@@ -125,7 +125,7 @@ async fn pages_of_workflows_steps_and_streams_escape_user_text_and_are_translate
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn workflow_page_shows_edges_batches_and_results_and_filters_its_table() {
     let site = site(Fake::empty(), Options::default()).await;
     let text = site.page("/workflows/order-42?state=dead&node=mails").await.text;
@@ -137,7 +137,7 @@ async fn workflow_page_shows_edges_batches_and_results_and_filters_its_table() {
     assert!(site.page("/workflows?state=running").await.text.contains("No workflow matches."));
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn cancelling_a_workflow_needs_confirmation_and_a_read_only_node_offers_no_form() {
     let fake = Fake::empty();
     let job = suspended_job(&fake);
@@ -154,7 +154,7 @@ async fn cancelling_a_workflow_needs_confirmation_and_a_read_only_node_offers_no
     }
 }
 
-#[actix_web::test]
+#[actix_rt::test]
 async fn signal_form_says_when_the_job_already_has_the_signal() {
     let site = site(Fake::empty(), Options::default()).await;
     let id = JobId([1; 16]).to_string();

@@ -10,6 +10,7 @@ use super::error::AmqpError;
 use super::method::Method;
 use super::session::AmqpSession;
 use crate::queue::stopping;
+use crate::task;
 
 /// A purge in progress. It runs to completion even if its connection closes.
 pub(super) struct Purge {
@@ -31,7 +32,7 @@ impl AmqpSession {
         self.allow_on_queue(Operation::RemoveQueue, queue.name())?;
         let (registry, audit, caller) =
             (self.state.registry().clone(), self.audit.clone(), self.caller.clone());
-        let task = actix_rt::spawn(async move {
+        let task = task::spawn_local(async move {
             let purged = registry.purge(&queue, false, || false).await;
             let on = format!("queue {}", queue.name());
             audit.note(&caller, Operation::RemoveQueue, on, purged.as_ref().copied()).await;

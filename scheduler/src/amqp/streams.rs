@@ -23,6 +23,7 @@ use super::session::AmqpSession;
 use super::stream_page::{LargePage, Recipient};
 use crate::queue::consumers::ConsumerId;
 use crate::routing::{ConnectedReader, Found, Lane, MemoryWait, StreamCursor};
+use crate::task;
 
 const MAX_AGE: &str = "x-max-age";
 const MAX_BYTES: &str = "x-max-length-bytes";
@@ -224,7 +225,7 @@ impl AmqpSession {
     fn spawn_for_stream(&self, work: impl Future<Output = StreamEvent> + 'static) -> AbortOnDropHandle<()> {
         let events = self.stream_events.clone();
         // Sending fails only if the connection has closed.
-        AbortOnDropHandle::new(actix_rt::spawn(async move { _ = events.send(work.await).await }))
+        AbortOnDropHandle::new(task::spawn_local(async move { _ = events.send(work.await).await }))
     }
 
     fn await_stream(&mut self, id: ConsumerId) {

@@ -27,6 +27,7 @@ use super::process::Signals;
 use super::value;
 use crate::store::backup::{ArchiveError, Destination, ImportError, ImportProgress, Imported, import};
 use crate::store::namespaces;
+use crate::task;
 use crate::telemetry::StatusPrinter;
 
 /// The number of parts of the archive that may wait for the thread that writes them.
@@ -126,7 +127,7 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
     let destination = Destination::prepare(&args.dir).map_err(refusal)?;
     let interrupted = CancellationToken::new();
     let interrupt = interrupted.clone();
-    tokio::spawn(async move {
+    task::spawn(async move {
         signals.next().await;
         interrupt.cancel();
         signals.exit_on_next().await;

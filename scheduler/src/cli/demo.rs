@@ -20,6 +20,7 @@ use self::traffic::job;
 use super::connect::translate;
 use super::error::CliError;
 use super::runner::{self, RunningWorker};
+use crate::task;
 
 /// The running producer and workers of the demo.
 pub(crate) struct Demo {
@@ -47,7 +48,7 @@ pub(crate) async fn start(server: &str, token: &str) -> Result<Demo, CliError> {
     let produce = async move {
         tokio::join!(traffic::produce(client.clone(), outage), workflows::produce(&client));
     };
-    Ok(Demo { workers: workers.collect::<Result<_, _>>()?, producer: tokio::spawn(produce) })
+    Ok(Demo { workers: workers.collect::<Result<_, _>>()?, producer: task::spawn(produce) })
 }
 
 async fn set_up(server: &str, token: &str) -> Result<Client, Error> {

@@ -31,6 +31,7 @@ use self::start_error::not_started;
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
 use super::process_tree::{groups_below, is_running};
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
+use crate::task;
 
 /// The job kind of shell jobs.
 pub(crate) const KIND: &str = "shell";
@@ -246,8 +247,8 @@ async fn watch(
 ) -> Verdict {
     let stop_reading = CancellationToken::new();
     let stdout =
-        child.stdout.take().map(|pipe| tokio::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone())));
-    let stderr = child.stderr.take().map(|pipe| tokio::spawn(read(pipe, 0, stop_reading.clone())));
+        child.stdout.take().map(|pipe| task::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone())));
+    let stderr = child.stderr.take().map(|pipe| task::spawn(read(pipe, 0, stop_reading.clone())));
     let _readers_end = stop_reading.clone().drop_guard();
     let output = async { (join(stdout).await, join(stderr).await) }.shared();
     let leader = group.leader;

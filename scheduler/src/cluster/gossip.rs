@@ -24,6 +24,7 @@ use windlass_core::time::Now;
 use super::facts::{self, Facts};
 use super::membership::{MemberFacts, Membership};
 use crate::clock::Clock;
+use crate::task;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const INITIAL_INTERVAL: Duration = Duration::from_millis(500);
@@ -89,7 +90,7 @@ pub(super) async fn start(
     let addr = config.listen;
     let (membership, watch) = watch::channel(Membership::default());
     let (facts, mut own_facts) = watch::channel(config.facts.clone());
-    actix_rt::spawn(async move {
+    task::spawn_local(async move {
         loop {
             follow(&handle, &membership, &mut own_facts, &clock, &stop).await;
             if stop.is_cancelled() {

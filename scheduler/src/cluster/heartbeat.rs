@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::facts;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
+use crate::task;
 
 /// Interval of the heartbeats. The gossip sends changes at most once a second anyway.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +25,7 @@ pub struct NodeLoad {
 /// Publishes heartbeats until this node leaves the gossip or `load` returns `None`. Must be called on the
 /// node's actix arbiter.
 pub fn keep_heartbeat(cluster: Cluster, clock: Clock, load: impl AsyncFn() -> Option<NodeLoad> + 'static) {
-    actix_rt::spawn(async move {
+    task::spawn_local(async move {
         let mut beats = tokio::time::interval(HEARTBEAT_INTERVAL);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

@@ -10,6 +10,7 @@ use windlass_core::wire::NodeAt;
 
 use crate::cluster::{AuthenticatedNodes, Cluster, facts, proof};
 use crate::store::postgres::SHARD;
+use crate::task;
 
 /// Interval at which the membership is read. Published values change at most once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,7 +27,7 @@ impl PeerAddresses {
     pub(crate) fn keep(cluster: Cluster, me: NodeName) -> PeerAddresses {
         let (nonce, mut nonces) = watch::channel(None);
         let (publish, others) = watch::channel(Vec::new());
-        actix_rt::spawn(async move {
+        task::spawn_local(async move {
             let mut authenticated = AuthenticatedNodes::default();
             let mut tick = tokio::time::interval(POLL_INTERVAL);
             loop {

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::task;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
@@ -29,7 +30,7 @@ impl PortProbes {
         }
         if self.running.is_none() {
             let theirs = addr.to_owned();
-            self.running = Some((addr.to_owned(), tokio::spawn(async move { is_closed(&theirs).await })));
+            self.running = Some((addr.to_owned(), task::spawn(async move { is_closed(&theirs).await })));
         }
         self.closed.as_deref() == Some(addr)
     }

@@ -28,6 +28,7 @@ use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::databases::Databases;
 use crate::store::postgres::leader_row::{NodeAddresses, ShardRow};
 use crate::store::postgres::nodes::{self, NodeRow};
+use crate::task;
 
 /// Capacity of the channel for orders. Each shard has at most one claim and one release waiting.
 const ORDERS_MAX: usize = 2 * limits::NAMESPACES_MAX;
@@ -138,7 +139,7 @@ impl ShardWatch {
             let Some(database) = databases.get(name) else { continue };
             let poller = Poller::new(Arc::clone(&shared), name, database.clone());
             let orders = shared.orders.clone();
-            actix_rt::spawn(async move {
+            task::spawn_local(async move {
                 tokio::select! {
                     biased;
                     () = orders.closed() => {}

@@ -27,6 +27,7 @@ use crate::access::{Access, Audit};
 use crate::clock::Clock;
 use crate::mutex::lock;
 use crate::queue::{Act, QueueRegistry};
+use crate::task;
 
 /// The maximum number of bulk operations that are kept in memory for listing, including running ones.
 const KEPT_MAX: usize = 100;
@@ -147,7 +148,7 @@ impl BulkOperations {
         let (access, caller) = (self.access.clone(), caller.clone());
         let leaving = caller.clone();
         let run = BulkRun { bulks: self.clone(), caller, id: view.id, act: view.act, filter, began, stop };
-        tokio::spawn(run.drive(view.pace, view.dry_run, async move { access.leave(&leaving).await }));
+        task::spawn(run.drive(view.pace, view.dry_run, async move { access.leave(&leaving).await }));
         Ok(Response::Bulk(Box::new(view)))
     }
 

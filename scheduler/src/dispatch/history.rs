@@ -17,6 +17,7 @@ use crate::clock::Clock;
 use crate::mutex::lock;
 use crate::queue::{QueueFigures, QueueHandle, QueueRegistry};
 use crate::series::Series;
+use crate::task;
 
 /// The interval between samples.
 pub(super) const STEP_MS: u64 = 1_000;
@@ -75,7 +76,7 @@ impl History {
     ) {
         let history = self.clone();
         self.series.note(clock.now().wall, None, "the server was started".to_owned());
-        actix_rt::spawn(async move {
+        task::spawn_local(async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(STEP_MS));
             // After a stall, one sample covers the whole gap. Catching up with extra samples would distort
             // the chart.
@@ -89,7 +90,7 @@ impl History {
                     (has_series.then(|| queue.name().clone()), stats)
                 });
                 if history.series.add_second(now, active.collect()) {
-                    actix_rt::spawn(history.clone().write_series(registry.clone(), now.wall));
+                    task::spawn_local(history.clone().write_series(registry.clone(), now.wall));
                 }
             }
         });

@@ -12,6 +12,7 @@ use super::reply::FaktoryReply;
 use super::shared_state::FaktoryState;
 use crate::access::{Access, Audit};
 use crate::listener::{Listen, Listener, ShutdownPhases};
+use crate::task;
 use crate::workers::keeper::keep;
 
 /// The dependencies that all Faktory connections share.
@@ -75,7 +76,7 @@ pub fn open(listener: impl Listen, parts: FaktoryParts) -> Listener {
     // the server is draining.
     let (owner, closing) = (parts.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (parts.shared.parts().clock.clone(), parts.shared.parts().lease_ms);
-    actix_rt::spawn(async move {
+    task::spawn_local(async move {
         tokio::select! {
             biased;
             () = closing.cancelled() => {}

@@ -22,6 +22,7 @@ use super::port::{AcceptedStream, Listen};
 use super::proxy_protocol::PeerOrigin;
 use super::tls::is_gone;
 use crate::listener::ShutdownPhases;
+use crate::task;
 
 /// Delay after a failed accept. The usual cause is a lack of file descriptors, so retrying immediately would
 /// only waste CPU time.
@@ -153,7 +154,7 @@ impl Listener {
         let opened = Listener { stop: CancellationToken::new(), sessions: TaskTracker::new(), phases };
         let (stop, accepting) = (opened.stop.clone(), accept(opened.sessions.clone()));
         let closing = opened.phases.closing.clone();
-        actix_rt::spawn(async move {
+        task::spawn_local(async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}

@@ -3,11 +3,11 @@
 //! The catalog lists the namespace as `Deleting` until it is complete, and the keeper skips it only while its
 //! restore runs. So the partial copy is removed after a cancellation, a timeout, a crash or a fail-over.
 
-use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use tokio::sync::oneshot;
 use windlass_core::limits::{BACKUP_IDLE_MS_MAX, BACKUPS_MAX};
 use windlass_core::namespace::{NamespaceId, NamespaceRecord};
@@ -37,7 +37,7 @@ type Mailbox = Option<SyncSender<Order>>;
 /// The restores of a node. Each has a thread, and an entry until that thread has closed the store. The entry
 /// of a restore that has been ended has no sender.
 #[derive(Default)]
-pub(crate) struct Restores(Arc<Mutex<BTreeMap<[u8; 16], Mailbox>>>);
+pub(crate) struct Restores(Arc<Mutex<LiteMap<[u8; 16], Mailbox>>>);
 
 impl Restores {
     /// Starts a restore unless it runs.

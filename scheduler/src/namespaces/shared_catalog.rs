@@ -1,8 +1,8 @@
 //! Holds a node's copy of the catalog, and ends the sessions that a new copy no longer allows.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use litemap::LiteMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::AccessTokenId;
@@ -18,7 +18,7 @@ pub(crate) struct SharedCatalog(Arc<Inner>);
 struct Inner {
     current: watch::Sender<Arc<Catalog>>,
     /// For each cluster token in use, the signal that is cancelled when it is revoked.
-    revoked: Mutex<BTreeMap<AccessTokenId, CancellationToken>>,
+    revoked: Mutex<LiteMap<AccessTokenId, CancellationToken>>,
     /// Cancelled when authentication is turned on for all namespaces.
     closed: CancellationToken,
     /// Whether the main database has been unreadable for so long that a cluster token may have been revoked.

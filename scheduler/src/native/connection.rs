@@ -24,6 +24,7 @@ use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
 use crate::poll::on_own_wake;
+use crate::task;
 use crate::workers::kinds;
 use crate::workers::outbound::Outbound;
 use crate::workers::worker_registry::RegisterWorker;
@@ -114,7 +115,7 @@ impl Serve for SessionParts {
             ctx.add_stream(frames(reader, buffer, Arc::clone(&link), Arc::clone(&self.budget.arriving)));
             actor
         });
-        let writing = actix_rt::spawn(write_all(writer, Arc::clone(&link)));
+        let writing = task::spawn_local(write_all(writer, Arc::clone(&link)));
         let read = tokio::select! {
             biased;
             end = closed_by_server(&link, updates, &caller, &self) => end,

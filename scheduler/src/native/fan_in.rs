@@ -11,6 +11,7 @@ use windlass_core::wire::{LeaseRef, ReportResult, ServerFrame, Token};
 use crate::mutex::lock;
 use crate::queue::Then;
 use crate::store::writer::StoreWriter;
+use crate::task;
 use crate::workers::outbound::Outbound;
 
 const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
@@ -34,7 +35,7 @@ impl ReplyTo {
             self.link.send(&frame);
             return;
         };
-        tokio::spawn(async move {
+        task::spawn(async move {
             match link.broken.run_until_cancelled(writer.confirm_ownership()).await {
                 Some(Ok(())) => link.send(&frame),
                 _ => link.broken.cancel(),

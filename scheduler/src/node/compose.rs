@@ -41,6 +41,7 @@ use crate::routing::Router;
 use crate::schedules;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
+use crate::task;
 use crate::workers::outages::hold_leases_during_outages;
 use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
 use crate::workflows::Workflows;
@@ -165,7 +166,7 @@ impl LocalNode {
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
-        actix_rt::spawn(clock.clone().keep_pace());
+        task::spawn_local(clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
         let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;

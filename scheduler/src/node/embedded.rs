@@ -2,12 +2,12 @@
 //! Another namespace that fails is opened again after a delay, and the rest keep running.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use litemap::LiteMap;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -34,6 +34,7 @@ use crate::namespaces::{CatalogEditor, Scope};
 use crate::queue::unwritten;
 use crate::store::writer::StoreWriter;
 use crate::store::{self, Engine, OpenError, StoreConfig, namespaces};
+use crate::task;
 
 /// The first delay before a namespace that has failed is opened again. It doubles after each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
@@ -55,7 +56,7 @@ pub(super) async fn run(
     let writer = StoreWriter::bounded(store::open(&config.store)?, config.memory.waiting_bytes())?;
     let served = async {
         let table = load_table(&config, &ports, &writer).await?;
-        actix_rt::spawn(config.clock.clone().keep_pace_silently());
+        task::spawn_local(config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
         let host = Rc::new(Host::new((config, outboxes, common), (ports, shares), table, joined, None));
         serve(&host, &writer, ready, orders).await
@@ -117,7 +118,7 @@ async fn serve(
 struct Others {
     host: Rc<Host>,
     /// For each namespace that was started, a signal that is cancelled when it has stopped for good.
-    started: RefCell<BTreeMap<ShardNo, CancellationToken>>,
+    started: RefCell<LiteMap<ShardNo, CancellationToken>>,
 }
 
 impl Others {

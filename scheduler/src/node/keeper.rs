@@ -1,11 +1,11 @@
 //! Stores the changes of the catalog, and completes the creation and deletion of namespaces. The keeper runs
 //! on the node that owns `default`. Each step can be repeated, so the next owner continues after a crash.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use litemap::LiteMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -16,6 +16,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use super::table::Table;
 use crate::access::Access;
 use crate::namespaces::{CatalogEdit, CatalogEditor, Places};
+use crate::task;
 
 /// The delay before a step that has failed is repeated.
 const RETRY: Duration = Duration::from_secs(2);
@@ -62,7 +63,7 @@ pub(super) fn start(
         table.catalog.close();
     }
     let keeper = Keeper { storage, table, access };
-    AbortOnDropHandle::new(actix_rt::spawn(async move {
+    AbortOnDropHandle::new(task::spawn_local(async move {
         // A slow deletion must not delay other changes, such as the revocation of a token.
         tokio::join!(keeper.store_edits(edits), keeper.complete_steps(&editor));
     }))
@@ -105,7 +106,7 @@ impl<S: CatalogStorage> Keeper<S> {
     async fn complete_steps(&self, editor: &CatalogEditor) {
         let mut catalogs = self.table.catalog.subscribe();
         // When each step that has failed may be repeated.
-        let mut due = BTreeMap::new();
+        let mut due = LiteMap::new_vec();
         loop {
             let catalog = Arc::clone(&catalogs.borrow_and_update());
             if self.lacks_mark(&catalog) {

@@ -14,12 +14,12 @@
 //! while the node changes its role only wait briefly. The node stays in the gossip throughout.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use litemap::LiteMap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +51,7 @@ use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::databases::Databases;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::postgres::{Unfit, prepare};
+use crate::task;
 
 /// How long the node waits for the database at startup.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,9 +77,9 @@ pub(super) struct SharedNode {
     pub(super) takeovers: Takeovers,
     pub(super) first_claim_at: tokio::time::Instant,
     /// For each shard that this node claims or serves, the signal to release it.
-    pub(super) releases: RefCell<BTreeMap<ShardNo, CancellationToken>>,
+    pub(super) releases: RefCell<LiteMap<ShardNo, CancellationToken>>,
     /// For each shard whose last term failed to start, the delay that followed.
-    pub(super) delays: RefCell<BTreeMap<ShardNo, Duration>>,
+    pub(super) delays: RefCell<LiteMap<ShardNo, Duration>>,
     /// The state that the node publishes in the gossip.
     shown: Cell<Option<NodeState>>,
     /// The channel that reports the end of startup to the caller. `None` once it has been used.
@@ -158,7 +159,7 @@ impl SharedNode {
         }
         prepared?;
         let first_claim_at = first_claim_at(databases.main(), &clock).await;
-        actix_rt::spawn(clock.clone().keep_pace());
+        task::spawn_local(clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
         let cluster = gossip(&config, name.as_str(), own_facts(&presence)).await?;
         let peers = PeerAddresses::keep(cluster.clone(), name.clone());
@@ -173,7 +174,7 @@ impl SharedNode {
             clock: clock.clone(),
         });
         table.watch.get_or_init(|| watch.clone());
-        actix_rt::spawn(table.clone().keep_reporting(watch.clone(), outboxes.names()));
+        task::spawn_local(table.clone().keep_reporting(watch.clone(), outboxes.names()));
         let (owners, seats, drains) = OwnerHistory::new();
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);

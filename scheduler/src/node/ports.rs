@@ -16,6 +16,7 @@ use crate::cluster::proxy::{Protocol, Relay, RelayConfig, RelayTarget, Traffic};
 use crate::http::HTTP_THREADS;
 use crate::listener::{Port, ProxyHeaderKey, ProxyHeaders, Tls};
 use crate::store::postgres::leader_row::{NodeAddresses, ShardRow};
+use crate::task;
 
 /// Size of the kernel's backlog of connections that wait for `accept`.
 const BACKLOG: i32 = 1_024;
@@ -35,7 +36,7 @@ impl Ports {
     pub(super) fn bind(config: &NodeConfig) -> Result<Ports, StartError> {
         let tls = config.tls.as_ref().map(Tls::load).transpose()?;
         if let Some(tls) = &tls {
-            actix_rt::spawn(Arc::clone(&tls.identity).follow());
+            task::spawn_local(Arc::clone(&tls.identity).follow());
         }
         let http = bind("HTTP", config.http)?;
         let native = bind("the native port", config.native)?;

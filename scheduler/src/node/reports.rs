@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::MissedTickBehavior;
 use windlass_core::cluster::ShardNo;
@@ -130,7 +131,7 @@ impl Table {
 
     /// Takes the owners of the shards from `view`.
     pub(super) fn follow_owners(&self, view: &ClusterView) {
-        let remote: BTreeMap<ShardNo, Arc<Peer>> = {
+        let remote: LiteMap<ShardNo, Arc<Peer>> = {
             let reports = self.reports.borrow();
             let others = view.nodes.iter().filter(|node| node.status.name.as_str() != self.node);
             let peers = others.filter_map(|node| {

@@ -1,10 +1,10 @@
 //! Holds the node's table from namespaces to the places where they run: a thread of this node, or another
 //! node.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use litemap::LiteMap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use windlass_core::cluster::ShardNo;
@@ -75,10 +75,10 @@ impl LocalNamespace {
 /// Where the namespaces run, by shard.
 #[derive(Default)]
 pub(super) struct PlaceMap {
-    pub(super) local: BTreeMap<ShardNo, Arc<LocalNamespace>>,
-    pub(super) remote: BTreeMap<ShardNo, Arc<Peer>>,
+    pub(super) local: LiteMap<ShardNo, Arc<LocalNamespace>>,
+    pub(super) remote: LiteMap<ShardNo, Arc<Peer>>,
     /// Why this node last failed to create, open or remove a namespace.
-    pub(super) errors: BTreeMap<ShardNo, String>,
+    pub(super) errors: LiteMap<ShardNo, String>,
 }
 
 /// The result of looking up a namespace.

@@ -11,6 +11,7 @@ use windlass_core::store::{Store, Write};
 
 use super::{Op, QueueRecoverError, QueueRegistry, stopping, unwritten};
 use crate::mutex::lock;
+use crate::task;
 
 const KEY: &str = "queue-defaults";
 
@@ -47,7 +48,7 @@ impl QueueRegistry {
     ) -> Result<QueueDefaults, ApiError> {
         let registry = self.clone();
         // A disconnecting client drops this future, which must not separate the commit from its effect.
-        let task = tokio::spawn(async move { registry.store_defaults(change).await });
+        let task = task::spawn(async move { registry.store_defaults(change).await });
         task.await.unwrap_or_else(|_| Err(stopping()))
     }
 

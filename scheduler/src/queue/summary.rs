@@ -23,6 +23,7 @@ use super::scan::{Scan, ScanState};
 use super::tally::{JobRef, PAGE_JOBS, Tally};
 use super::{QueueHandle, QueueRegistry, stopping};
 use crate::mutex::lock;
+use crate::task;
 
 /// The number of scans that read jobs at the same moment.
 const STEPS_AT_ONCE: usize = 2;
@@ -251,7 +252,7 @@ impl QueueRegistry {
             state: Arc::clone(&state),
         };
         let (sender, end) = watch::channel(None);
-        tokio::spawn(async move {
+        task::spawn(async move {
             let began = Instant::now();
             let result = scan.run().await;
             lock(&scan.state.tally).progress.complete = result.is_ok();

@@ -16,6 +16,7 @@ use windlass_core::workflow::{self, Workflow};
 
 use super::{Router, RoutingError};
 use crate::queue::{QueueHandle, stopping, unreadable, unwritten};
+use crate::task;
 
 /// Delay before a write is retried when the store or queue was busy.
 const RETRY: Duration = Duration::from_millis(20);
@@ -51,7 +52,7 @@ impl Router {
         // Run in a separate task. A disconnecting client drops this future, which could otherwise leave the
         // table out of sync with the store.
         let task =
-            tokio::spawn(async move { router.execute(Requester::of(&caller, connection), change).await });
+            task::spawn(async move { router.execute(Requester::of(&caller, connection), change).await });
         task.await.unwrap_or_else(|_| Err(stopping().into()))
     }
 

@@ -16,6 +16,7 @@ use super::{Router, RoutingError};
 use crate::background::Next;
 use crate::queue::QueueHandle;
 use crate::queue::consumers::connection_of;
+use crate::task;
 
 /// How often the table is searched for expired queues.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -101,7 +102,7 @@ impl Router {
         let mut state = self.state();
         state.table.add_consumer(name, exclusive)?;
         if state.table.is_unconsumed(name) {
-            tokio::spawn(self.clone().note_consumer(name.clone()));
+            task::spawn(self.clone().note_consumer(name.clone()));
         }
         let limit = state.table.queue(name).and_then(|queue| queue.settings.effective_delivery_limit());
         Ok((state.deleted.entry(name.clone()).or_default().clone(), limit))

@@ -52,6 +52,7 @@ use crate::clock::Clock;
 use crate::queue::{Op, QueueRegistry, WorkerEvent, busy, stopping};
 use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
+use crate::task;
 
 /// Maximum number of HTTP workers per access token. A worker can hold its slot for an hour by requesting a
 /// long lease, so without this limit one client could use up all slots.
@@ -141,9 +142,9 @@ impl HttpWorkers {
             registration_lock,
         });
         let owner = Arc::downgrade(&inner);
-        actix_rt::spawn(keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms));
+        task::spawn_local(keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms));
         let workers = HttpWorkers { inner };
-        actix_rt::spawn(workers.clone().recover_long_leases());
+        task::spawn_local(workers.clone().recover_long_leases());
         workers
     }
 

@@ -15,6 +15,7 @@ use windlass_core::wire::{ReportResult, Token, Verdict};
 use super::leases::Held;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueHandle, next_request};
+use crate::task;
 
 /// How often leases are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -42,7 +43,7 @@ pub(crate) async fn keep<O: LeaseOwner>(owner: impl Fn() -> Option<O>, clock: Cl
         if !reports.is_empty() {
             // Report in a separate task, so that a slow or full store does not delay the renewal of other
             // leases.
-            actix_rt::spawn(join_all(reports));
+            task::spawn_local(join_all(reports));
         }
         if now.0.saturating_sub(renewed_at.0) >= lease_ms / RENEWALS {
             renewed_at = now;

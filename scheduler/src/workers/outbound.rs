@@ -19,6 +19,7 @@ use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
 
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, WorkerLink};
+use crate::task;
 
 /// Maximum number of requests in flight per connection, including waits for results. Further requests get
 /// `Busy`.
@@ -92,7 +93,7 @@ impl Lingering {
         links.push(Arc::clone(link));
         if links.len() == 1 {
             let all = Arc::clone(self);
-            actix_rt::spawn(async move {
+            task::spawn_local(async move {
                 sleep(LINGER_MAX).await;
                 let links = std::mem::take(&mut *lock(&all.0));
                 links.iter().for_each(|link| link.flush_lingering());

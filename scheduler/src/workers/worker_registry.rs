@@ -31,6 +31,7 @@ use super::outbound::Outbound;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueHandle};
+use crate::task;
 
 /// How often the registry checks for lost workers.
 const SWEEP: Duration = Duration::from_millis(100);
@@ -125,7 +126,7 @@ impl WorkerRegistry {
         };
         let registry = WorkerRegistry { workers: Arc::new(Mutex::new(workers)) };
         let weak = Arc::downgrade(&registry.workers);
-        actix_rt::spawn(async move {
+        task::spawn_local(async move {
             while let Some(workers) = weak.upgrade() {
                 WorkerRegistry { workers }.workers().sweep();
                 tokio::time::sleep(SWEEP).await;

@@ -1,5 +1,6 @@
 //! Manages the background threads of a store. It reports panics and joins all threads when the store stops.
 
+use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::thread::JoinHandle;
@@ -38,4 +39,14 @@ impl Threads {
         // The results can be ignored, because each thread catches its own panics.
         lock(&self.handles).drain(..).for_each(|thread| drop(thread.join()));
     }
+}
+
+/// Runs `work` on tokio's blocking pool. The work and its result are boxed, because tokio would otherwise
+/// generate 30 kB of code for each caller.
+pub(super) async fn on_blocking_pool<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, tokio::task::JoinError> {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    let result = tokio::task::spawn_blocking(work).await?;
+    Ok(*result.downcast().expect("the task returns the result of `work`"))
 }

@@ -292,7 +292,7 @@ impl StoreWriter {
         let on_thread = matches!(self.sender, WriterSender::Thread(_));
         async move {
             if on_thread {
-                let reading = tokio::task::spawn_blocking(move || work(&*store));
+                let reading = crate::threads::on_blocking_pool(move || work(&*store));
                 reading.await.unwrap_or_else(|e| Err(ReadError::Failed(e.to_string())))
             } else {
                 tokio::time::sleep(simulated::READ).await;

@@ -53,6 +53,7 @@ const CORE_MAY_USE: &[&str] = &[
     "cron",
     "humantime",
     "jiff",
+    "litemap",
     "proptest",
     "serde",
     "serde_json",

@@ -4,6 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use litemap::LiteMap;
+
 use super::super::limiter::Limiter;
 use super::super::record::GroupRecord;
 use super::super::suspects::is_suspect;
@@ -25,7 +27,7 @@ pub(super) struct Group {
     /// The number of running jobs.
     pub(super) running: usize,
     /// Jobs in memory, by priority and arrival.
-    pub(super) ready: BTreeMap<Reverse<i8>, BTreeMap<u64, WaitingJob>>,
+    pub(super) ready: LiteMap<Reverse<i8>, BTreeMap<u64, WaitingJob>>,
     /// The number of jobs in `ready`.
     pub(super) jobs: usize,
     /// The cohort (a key prefix in the store) of the group's ready and running jobs.
@@ -118,7 +120,7 @@ impl Group {
 
     /// Returns the group's first job in memory.
     pub(super) fn head(&self) -> Option<&WaitingJob> {
-        self.ready.first_key_value()?.1.first_key_value().map(|(_, entry)| entry)
+        self.ready.first()?.1.first_key_value().map(|(_, entry)| entry)
     }
 
     pub(super) fn put(&mut self, priority: i8, seq: u64, entry: WaitingJob) {
@@ -155,7 +157,7 @@ impl Group {
 
     /// Returns the group's last job in memory.
     pub(super) fn tail(&self) -> Option<&WaitingJob> {
-        self.ready.last_key_value()?.1.last_key_value().map(|(_, entry)| entry)
+        self.ready.last()?.1.last_key_value().map(|(_, entry)| entry)
     }
 
     /// Returns the number of jobs in memory with this priority.

@@ -21,8 +21,12 @@ pub(super) fn data<'a, T: Deserialize<'a>>(text: &'a str, error: &serde_json::Er
         Ok(_) => (Place::default(), message),
         Err(error) => (Place::of(error.path()), error.into_inner().to_string()),
     };
-    let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
-    let Place { job, key } = place;
+    at_place(place, &message)
+}
+
+/// Rewords a message of serde about the value at `place`.
+fn at_place(Place { job, key }: Place, message: &str) -> String {
+    let message = message.rsplit_once(" at line ").map_or(message, |(message, _)| message);
     let rest = match mismatch(message) {
         Some((expected, found)) => {
             let what = if key.is_empty() { "this" } else { &key };

@@ -13,6 +13,7 @@ use super::hardware::disk_bytes;
 use super::scenario::Meter;
 use crate::cli::error::CliError;
 use crate::system::memory;
+use crate::task;
 
 /// Interval at which a line is written to the CSV file.
 const STEP: Duration = Duration::from_millis(100);
@@ -49,7 +50,7 @@ impl Series {
     /// is stopped.
     pub(super) fn follow(&self, meter: Arc<Meter>) -> Sampler {
         let (file, begun) = (Arc::clone(&self.file), self.begun);
-        Sampler(tokio::spawn(async move {
+        Sampler(task::spawn(async move {
             let mut ticks = tokio::time::interval(STEP);
             ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
             loop {

@@ -1,8 +1,9 @@
 //! Does the work that only the main database needs: it reads the catalog and the nodes, sends this node's
 //! heartbeat, and orders releases.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use litemap::LiteMap;
 
 use windlass_core::cluster::{ShardNo, ShardSpec};
 use windlass_core::limits;
@@ -31,7 +32,7 @@ pub(super) struct MainDatabase {
     /// replica, in which the same version of the catalog can have other contents.
     is_current: bool,
     /// The epoch of each shard when the nodes were last read.
-    epochs: BTreeMap<ShardNo, Epoch>,
+    epochs: LiteMap<ShardNo, Epoch>,
     nodes_due: Mono,
     /// Until this time only shard 0 is claimed, because the catalog has just been created.
     first_heartbeats_due: Mono,
@@ -47,7 +48,7 @@ impl MainDatabase {
             namespaces: Arc::default(),
             nodes: Arc::default(),
             is_current: false,
-            epochs: BTreeMap::new(),
+            epochs: LiteMap::new(),
             nodes_due: Mono::default(),
             first_heartbeats_due: Mono::default(),
             heartbeat_due: Mono::default(),

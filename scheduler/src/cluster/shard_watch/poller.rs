@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use litemap::LiteMap;
 use tokio::time::MissedTickBehavior;
 use windlass_core::cluster::{LeaderRow, RowReading, ShardNo};
 use windlass_core::id::NodeName;
@@ -61,7 +62,7 @@ pub(super) struct Poller {
     name: Option<String>,
     session: Session,
     readable: bool,
-    beats: BTreeMap<ShardNo, Beats>,
+    beats: LiteMap<ShardNo, Beats>,
     /// The active shards whose leader row was missing in the last read.
     missing: BTreeSet<ShardNo>,
     /// One probe for each owner's address.
@@ -76,7 +77,7 @@ impl Poller {
             name: name.map(str::to_owned),
             session: Session { database, connection },
             readable: true,
-            beats: BTreeMap::new(),
+            beats: LiteMap::new(),
             missing: BTreeSet::new(),
             probes: BTreeMap::new(),
         }

@@ -1,10 +1,10 @@
 //! Limits the memory of the pages that have been read and not yet sent or stored.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use litemap::LiteMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use windlass_core::stream::{Entry, PageSize, StreamNo};
@@ -68,7 +68,7 @@ pub(super) struct PageBudget {
     /// Further memory for one large message of each stream, so that the slow readers of one stream do not
     /// stop those of another.
     singles: Arc<Semaphore>,
-    single_of: Mutex<BTreeMap<StreamNo, Weak<OwnedSemaphorePermit>>>,
+    single_of: Mutex<LiteMap<StreamNo, Weak<OwnedSemaphorePermit>>>,
     /// When a reader has last waited for memory in vain, and for which stream.
     starved_at: Mutex<Option<(Instant, StreamNo)>>,
     /// When a page has last found no room in `bytes`.

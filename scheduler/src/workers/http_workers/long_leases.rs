@@ -13,6 +13,7 @@ use windlass_core::time::Mono;
 
 use super::HttpWorkers;
 use crate::queue::QueueHandle;
+use crate::task;
 use crate::workers::keeper::renew;
 
 /// The record has an id and a big-endian lease time in milliseconds for each worker.
@@ -97,7 +98,7 @@ impl HttpWorkers {
         let write = if value.is_empty() { Write::Delete { key } } else { Write::Put { key, value } };
         let (written, workers) = (self.parts().registry.writer().write(vec![write], true), self.clone());
         // A fetch can come through the dispatcher from a thread that actix does not run.
-        tokio::spawn(async move {
+        task::spawn(async move {
             let is_stored = written.await.is_ok();
             let long = &mut workers.table().long;
             // After an error, the next check tries again.

@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -170,7 +171,8 @@ impl Database {
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<tokio::task::JoinHandle<T>, DbError> {
-        Ok(self.inner.runtime.as_ref().ok_or_else(gone)?.spawn(work))
+        // Without the box, tokio would generate its code again for each statement.
+        Ok(self.inner.runtime.as_ref().ok_or_else(gone)?.spawn(work.boxed()))
     }
 
     /// Connects to the first host that accepts writes, starting with the host that worked last. Each address
