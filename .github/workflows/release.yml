@@ -83,7 +83,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     env:
-      BUILD: cargo build --release --locked --package windlass-scheduler --bin windlass --target-dir target/server
+      BUILD: cargo build --profile dist --locked --package windlass-scheduler --bin windlass --target-dir target/server
       MACOSX_DEPLOYMENT_TARGET: "11.0"
       MAINTAINER: ${{ vars.MAINTAINER }}
       PLATFORM: ${{ matrix.platform }}
@@ -125,7 +125,7 @@ jobs:
           formats=(python npm archive)
           [ "$WHEEL" != manylinux ] || formats+=(deb)
           # With --repository, this fails unless it can collect the licence notices of all dependencies.
-          RUSTUP_TOOLCHAIN=$RUST deploy/dist --binary target/server/release/windlass --maintainer "$MAINTAINER" \
+          RUSTUP_TOOLCHAIN=$RUST deploy/dist --binary target/server/dist/windlass --maintainer "$MAINTAINER" \
             --repository "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" "${formats[@]}"
           # deploy/dist names the files after the binary's headers, so this fails if the binary is not the intended one.
           ls target/dist/windlass_server-*-"$WHEEL"_*.whl "target/dist/windlass-$VERSION-$PLATFORM.tar.gz"

@@ -317,7 +317,7 @@ class Windlass(Peer):
 
     def prepare(self, sizes):
         if not Path(self.binary).exists():
-            raise Missing(f"{self.binary} is not there; `cargo build --release` makes it")
+            raise Missing(f"{self.binary} is not there; `cargo build --profile dist` makes it")
 
     def version(self):
         return sh([self.binary, "--version"]).split()[1]

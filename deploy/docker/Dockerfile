@@ -20,8 +20,8 @@ COPY . .
 # out in the same step.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
-    cargo build --release --locked --package windlass-scheduler --bin windlass \
- && cp target/release/windlass /windlass \
+    cargo build --profile dist --locked --package windlass-scheduler --bin windlass \
+ && cp target/dist/windlass /windlass \
  && PYTHONPATH=deploy python3 -B -m pack.notices > /LICENSE-THIRD-PARTY
 
 FROM debian:${DEBIAN}-slim

@@ -29,12 +29,12 @@ def workspace_version() -> str:
     return found[1]
 
 
-def build() -> Path:
-    """Makes a release build and returns its path, which depends on the user's cargo configuration."""
+def build(profile: str) -> Path:
+    """Builds the server and returns its path, which depends on the user's cargo configuration."""
     if shutil.which("cargo") is None:
         raise PackError("cargo is not installed; install Rust, or pass an existing server with --binary")
-    command = ["cargo", "build", "--release", "--locked", "--package", "windlass-scheduler", "--bin", "windlass"]
-    command.append("--message-format=json-render-diagnostics")
+    command = ["cargo", "build", f"--profile={profile}", "--locked", "--package", "windlass-scheduler"]
+    command += ["--bin", "windlass", "--message-format=json-render-diagnostics"]
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if done.returncode != 0:
         raise PackError("the server could not be built")

@@ -73,13 +73,22 @@ class Command(EmptyProject):
         self.run_command("cc", "small.c", "-o", "small", PATH=os.environ["PATH"])
         return self.folder / "small"
 
-    def test_default_binary_is_the_release_build_and_old_packages_are_replaced(self):
+    def fake_cargo(self, profile):
+        """Installs a cargo that can build only this profile."""
         message = json.dumps({"reason": "compiler-artifact", "executable": str(self.small_server())})
         crates, graph = [{"id": "a", "name": "windlass-scheduler"}], {"nodes": [{"id": "a", "deps": []}]}
         metadata = json.dumps({"packages": crates, "resolve": graph, "workspace_members": ["a"]})
-        cases = f"'build --release') echo '{message}';; metadata*) echo '{metadata}';; *) exit 1"
+        cases = f"'build --profile={profile}') echo '{message}';; metadata*) echo '{metadata}';; *) exit 1"
         script = f'#!/bin/sh\ncase "$1 $2" in {cases};; esac\n'
         formats.write(self.folder / "tools/cargo", script, 0o755)
+
+    def test_profile_selects_the_build(self):
+        self.fake_cargo("release")
+        self.dist("archive", "--profile", "release")
+        self.assertEqual(len(list(self.out.glob("*.tar.gz"))), 1)
+
+    def test_default_binary_is_the_dist_build_and_old_packages_are_replaced(self):
+        self.fake_cargo("dist")
         for name in ("windlass_server-0.0.1-py3-none-any.whl", "notes.txt"):
             formats.write(self.out / name, "")
         self.dist("archive")
