@@ -49,7 +49,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("incidents", nargs="*", help=f"by default all: {', '.join(INCIDENTS)}")
     parser.add_argument("--pairs", action="store_true", help="run each pair of the incidents together")
-    parser.add_argument("--binary", type=Path, default=ROOT / "target/debug/windlass-under-test", help="the server")
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/ci/windlass-under-test", help="the server")
     parser.add_argument("--seed", type=int, default=int(os.environ.get("WINDLASS_SEED", "1")))
     arguments = parser.parse_args()
     if unknown := set(arguments.incidents) - set(INCIDENTS):

@@ -44,7 +44,7 @@ class Workers:
         command = {
             "python": [sys.executable, "-m", "windlass_queue", "shop:jobs"],
             "typescript": ["node", "shop.mjs"],
-            "rust": [str(ROOT / "target/debug/shop")],
+            "rust": [str(ROOT / "target/ci/shop")],
         }[language]
         with (self._directory / f"{language}.log").open("a") as log:
             return subprocess.Popen(

@@ -70,7 +70,7 @@ def run_program(shell, page, block):
         (shell.folder / "app.ts").write_text(block.text)
         started = [shell.start("tsx app.ts")]
     else:
-        started = [shell.start(f"{ROOT}/target/debug/examples/guide {page.stem}")]
+        started = [shell.start(f"{os.environ['WINDLASS_GUIDE']} {page.stem}")]
     (expected,) = (block.text for block in blocks(page) if block.language == "text")
 
     def log():

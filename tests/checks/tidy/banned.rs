@@ -88,7 +88,8 @@ fn has_word(line: &str, text: &str) -> bool {
 fn no_file_contains_a_machine_specific_path() {
     let roots = ["work", "root", "tmp/w", "home/runner"].map(|name| format!("/{name}/"));
     let texts = files(&[
-        ".rs", ".md", ".toml", ".yml", ".html", ".css", ".js", ".svg", "justfile", ".ci/run", ".txt", ".json",
+        ".rs", ".md", ".toml", ".yml", ".html", ".css", ".js", ".svg", "justfile", ".ci/run", ".ci/step",
+        ".txt", ".json",
     ]);
     let named = texts.iter().filter(|file| file.path != "tests/checks/tidy/banned.rs").flat_map(|file| {
         let lines = file.text.lines().enumerate();

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::http::support::Site;
+use crate::http::test_clock::advance;
 
 fn start(site: &Site, body: Value) -> Value {
     let answer = site.post("/api/v1/bulk", body);
@@ -104,11 +105,12 @@ fn enqueue(site: &Site, kind: &str, jobs: usize) {
 /// to match its `age` filter.
 #[test]
 fn bulk_operation_ignores_jobs_that_match_its_filter_only_after_it_has_started() {
-    let site = Site::open();
+    let site = Site::with(&["--test"]);
     enqueue(&site, "old", 1_000);
-    std::thread::sleep(Duration::from_millis(2_100));
+    advance(&site, 2_100);
     enqueue(&site, "young", 1_000);
     let begun = start(&site, json!({"act": "delete", "filter": "age>2s", "pace": 400}));
+    advance(&site, 2_100);
     let over = wait_for_end(&site, &begun["id"]);
     assert_eq!(
         (&over["matched"], &over["done"], &over["skipped"]),

@@ -20,7 +20,7 @@ fn clock(site: &Site) -> u64 {
     site.get("/api/v1/test/clock")["now_ms"].as_u64().expect("a time")
 }
 
-fn advance(site: &Site, ms: u64) -> u64 {
+pub(crate) fn advance(site: &Site, ms: u64) -> u64 {
     let answer = site.post("/api/v1/test/advance", json!({"ms": ms}));
     assert_eq!(answer.status, 200, "{}", answer.body);
     answer.json()["now_ms"].as_u64().expect("a time")

@@ -3,14 +3,11 @@
 
 use windlass_simulation::routing::{Situations, run};
 
-use crate::from_environment;
+use crate::seeds;
 
 #[test]
 fn every_invariant_holds_on_every_seed() {
-    let seeds = match from_environment("WINDLASS_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..from_environment("WINDLASS_SEEDS").unwrap_or(1_000),
-    };
+    let seeds = seeds(100, 1_000);
     let mut reached = Situations::new();
     for seed in seeds.clone() {
         let situations = run(seed).unwrap_or_else(|violation| panic!("WINDLASS_SEED={seed}: {violation:?}"));

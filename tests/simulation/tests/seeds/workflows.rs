@@ -3,7 +3,7 @@
 
 use windlass_simulation::workflows::{Situations, run};
 
-use crate::from_environment;
+use crate::{from_environment, seeds};
 
 /// The maximum number of failed seeds that are reported.
 const FAILURES_MAX: usize = 20;
@@ -11,7 +11,7 @@ const FAILURES_MAX: usize = 20;
 #[test]
 fn every_invariant_holds_on_every_seed() {
     let only = from_environment("WINDLASS_SEED");
-    let seeds = only.map_or(0..from_environment("WINDLASS_SEEDS").unwrap_or(400), |seed| seed..seed + 1);
+    let seeds = seeds(40, 400);
     let (mut reached, mut failures) = (Situations::new(), Vec::new());
     for seed in seeds.clone() {
         match run(seed, only.is_some()) {
