@@ -8,7 +8,7 @@ verify:
     .ci/run
     .ci/run --extended
 
-# Runs one step of CI; the top of .ci/run lists them.
+# Runs one step of CI; `.ci/run --help` lists them.
 step name:
     .ci/run {{name}}
 
@@ -39,7 +39,7 @@ site:
 
 # Measures rates and latencies on this machine.
 bench *args:
-    cargo run --release -p windlass-scheduler -- bench {{args}}
+    cargo run --profile dist -p windlass-scheduler -- bench {{args}}
 
 # Runs an hour of mixed load with faults and writes a report to target/soak; `just soak 5` takes five minutes. Full disks need root.
 soak minutes="60" *args:
@@ -64,7 +64,7 @@ rabbitmq *args:
 budget *args:
     tests/checks/budget/check {{args}}
 
-# Checks that programs written against a release still compile. The default is the last release.
+# Checks that programs written against a release still compile. The default is each one in tests/releases.
 semver release="":
     .ci/semver {{release}}
 

@@ -19,7 +19,7 @@ env:
 jobs:
   verify:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: ${{ matrix.steps == '' && 90 || 180 }}
     strategy:
       fail-fast: false
       matrix:
@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The step `semver` needs the commit of the last release.
+          # The step `semver` needs the commits of the releases.
           fetch-depth: 0
       - run: |
           version=$(sed -n 's/^rust=//p' .ci/run)
