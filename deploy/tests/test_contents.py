@@ -62,8 +62,7 @@ class Contents(EmptyProject):
 
     def test_checksums_cover_every_file(self):
         done = self.run_command("sh", "-c", 'cd "$0" && sha256sum --check SHA256SUMS', DIST, PATH=os.environ["PATH"])
-        # Cargo builds the profile `dist` in the default folder too, but none of its files has a version.
-        files = sorted(path.name for path in DIST.glob("*[0-9].[0-9]*"))
+        files = sorted(path.name for path in DIST.iterdir() if path.name != "SHA256SUMS")
         self.assertEqual(done.stdout.splitlines(), [f"{name}: OK" for name in files])
 
     def test_auditwheel_confirms_the_platform_tag(self):
