@@ -7,7 +7,7 @@ mod cancel;
 mod faktory;
 mod http;
 mod isolation;
-mod native;
+pub(crate) mod native;
 mod quotas;
 mod revocation;
 mod rotation;

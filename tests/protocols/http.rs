@@ -19,7 +19,7 @@ mod report_batches;
 mod reports;
 mod schedules;
 mod statuses;
-mod support;
+pub(crate) mod support;
 mod test_clock;
 mod trace_context;
 mod undeclared;

@@ -7,3 +7,4 @@ mod http;
 mod namespaces;
 mod native;
 mod ports;
+mod released;

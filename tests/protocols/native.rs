@@ -26,7 +26,7 @@ fn bytes_of<T: bincode::Encode>(frame: &T) -> Vec<u8> {
     out.to_vec()
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
         write!(text, "{byte:02x}").expect("writing to a string");
         text
