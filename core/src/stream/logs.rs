@@ -26,7 +26,7 @@ struct Log {
 }
 
 /// A subscription, as far as it matters to the bindings of its queue.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Subscriber {
     stream: StreamNo,
     tag: u64,
@@ -34,6 +34,25 @@ struct Subscriber {
     selection: Option<Selection>,
     /// Whether the queue drops its oldest jobs at a length limit.
     drops_oldest: bool,
+    /// The number of the subscription, and the offset at which it starts.
+    no: u64,
+    start: u64,
+    /// The offset that the subscription must reach before a binding may deliver messages. `None` until the
+    /// first message for a binding.
+    lag_end: Option<u64>,
+}
+
+impl Subscriber {
+    /// Returns whether a message through a binding would overtake older ones. If so, the `count` messages
+    /// that are appended next become part of the lag.
+    fn extend_lag(&mut self, log: &Log, count: usize) -> bool {
+        let stored = log.positions.get(&Reader::Feed(self.no)).map_or(0, |position| position.offset);
+        let is_behind = stored.max(self.start) < *self.lag_end.get_or_insert(log.head.offset);
+        if is_behind {
+            self.lag_end = Some(log.head.offset + count as u64);
+        }
+        is_behind
+    }
 }
 
 /// The state of all streams of a namespace.
@@ -73,20 +92,24 @@ impl Appended {
     }
 
     /// Decides whether the binding or the subscription of a queue delivers each message. The subscription
-    /// does if the stream already has the message, or if a copy could push other messages out of the queue.
+    /// does if the stream already has the message, or if a copy could overtake other messages or push them
+    /// out of the queue.
     fn choose_deliveries(
         &mut self,
-        feeds: &BTreeMap<QueueName, Subscriber>,
-        (stream, run): (StreamNo, &mut Run),
-        (is_repeated, now): (bool, Timestamp),
+        feeds: &mut BTreeMap<QueueName, Subscriber>,
+        (stream, log): (StreamNo, &Log),
+        run: &mut Run,
+        is_repeated: bool,
+        now: Timestamp,
     ) {
+        let count = run.messages.len();
         for (index, beside) in &run.bound {
             let (message, mut tags) = (&mut run.messages[*index], Vec::new());
             for (place, queue) in beside.queues.iter().enumerate() {
-                let Some(feed) = feeds.get(queue).filter(|feed| feed.stream == stream) else { continue };
+                let Some(feed) = feeds.get_mut(queue).filter(|feed| feed.stream == stream) else { continue };
                 if place < beside.copies
-                    && (is_repeated || feed.drops_oldest)
                     && feed.selection.as_ref().is_some_and(|it| it.will_match(message, now))
+                    && (is_repeated || feed.drops_oldest || feed.extend_lag(log, count))
                 {
                     self.left_to_feeds.entry(queue.clone()).or_default().insert(beside.message);
                 } else {
@@ -164,6 +187,9 @@ impl Logs {
                 tag: bound::tag(queue, feed.no),
                 selection: Some(Selection::new(&feed.topics, feed.filter.clone())),
                 drops_oldest: table.queue(queue).is_some_and(|it| it.settings.ready_max().is_some()),
+                no: feed.no,
+                start: feed.start,
+                lag_end: None,
             };
             (queue.clone(), subscriber)
         };
@@ -177,7 +203,7 @@ impl Logs {
             self.feeds.remove(&refused);
         }
         let tag = bound::tag(queue, table.last_stream_no() + 1);
-        self.feeds.insert(queue.clone(), Subscriber { stream, tag, selection: None, drops_oldest: false });
+        self.feeds.insert(queue.clone(), Subscriber { stream, tag, ..Subscriber::default() });
         self.logs.get(&stream).map_or(0, |log| log.head.offset)
     }
 
@@ -223,7 +249,7 @@ impl Logs {
             let before = log.head.offset;
             for mut run in runs {
                 let is_repeated = run.request.is_some_and(|id| !self.recent.begin((stream, id), now));
-                appended.choose_deliveries(&self.feeds, (stream, &mut run), (is_repeated, now));
+                appended.choose_deliveries(&mut self.feeds, (stream, log), &mut run, is_repeated, now);
                 if is_repeated {
                     appended.count_repeated(&run);
                     continue;

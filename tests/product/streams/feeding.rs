@@ -234,3 +234,20 @@ fn blocked_subscription_is_not_empty_and_keeps_its_missed_count_after_a_move() {
     site.ok("PUT /subscriptions/default", &json!({"stream": "log", "from": "first", "restart": true}));
     assert_eq!(site.get("/streams/log")["consumers"][0]["missed"], 4);
 }
+
+#[test]
+fn message_through_a_binding_does_not_overtake_a_replay() {
+    let site = site();
+    (0..2).for_each(|half| drop(publish(&site, "a", half * 5_100..(half + 1) * 5_100)));
+    subscribe(&site);
+    until_lag(&site, 200);
+    site.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": "default", "routing_key": "a"}));
+    publish(&site, "a", [10_200]);
+    let mut numbers = Vec::new();
+    while numbers.len() <= 10_200 {
+        let jobs = site.fetch(json!({"count": 1_000, "wait_ms": 30_000, "lease_ms": 600_000}));
+        assert!(!jobs.is_empty(), "only {} messages have arrived", numbers.len());
+        numbers.extend(jobs.iter().map(|job| job.payload()["n"].as_u64().expect("a number")));
+    }
+    assert!(numbers.into_iter().eq(0..=10_200));
+}
