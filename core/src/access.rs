@@ -17,6 +17,8 @@
 
 mod operation;
 mod record;
+pub(crate) mod table;
+mod target;
 mod token_text;
 
 use std::fmt;
@@ -25,8 +27,10 @@ use std::str::FromStr;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-pub use operation::{Operation, Target};
+pub use operation::Flag;
 pub use record::{AccessTokenRecord, AuditRecord, decode_audit, decode_token, encode_audit, encode_token};
+pub use table::Operation;
+pub use target::Target;
 pub use token_text::{AccessTokenId, AccessTokenText, without_secrets};
 
 use crate::id::{InvalidName, QueueName};

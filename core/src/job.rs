@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use group::{GROUP, validate_group};
+pub(crate) use membership::Stepping;
 pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
 pub use membership::{Membership, ON_CANCEL, OnCancel, STEPS, WORKFLOW, signals_awaited_in, steps_in};
 pub use needs::{NEEDS, needs_in, validate_labels};

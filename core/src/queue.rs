@@ -23,120 +23,48 @@
 //! Reads from the store see only durable writes. When a job leaves memory, the module `unflushed` therefore
 //! tracks the job until its commit is durable, so that a stale read never overrides a newer change.
 
-mod abilities;
 mod admin;
 mod admission;
-mod attempts;
-mod cancel;
-mod chunks;
 mod command;
-mod commits;
 pub mod driver;
 mod effect;
 mod ended;
-mod ended_kinds;
-mod enqueue;
-mod events;
-mod fetch;
 pub mod fetcher;
-mod finished;
 mod groups;
-mod history;
-mod id_filter;
 mod id_map;
-mod ids;
 pub mod invariants;
-mod kept;
-mod lease_batches;
-mod leases;
-mod length;
 mod lifecycle;
-mod limiter;
-mod load;
-mod lost_workers;
 mod machine;
-mod parking;
-mod purge;
 pub mod read;
-mod read_ids;
-mod ready;
-mod record;
-mod recover;
-mod removal;
-mod replace;
 mod reply;
-mod report;
-mod rerun;
-mod set_aside;
+mod running;
 mod settings;
-mod shortage;
-mod signals;
-mod size;
 mod snapshot;
-mod split;
-mod stats;
-mod step_records;
 mod steps;
-mod suspects;
-mod timers;
-mod unflushed;
-mod unique;
-mod update;
+mod storage;
+#[cfg(test)]
+mod tests;
 mod waiting;
-mod wake_ups;
-mod window;
-mod workflow_ends;
 
-pub use abilities::Kinds;
+pub use admission::ids::{Horizon, Memory, Most};
+pub use admission::length::{Length, OVER_LENGTH};
+pub use admission::shortage::Shortage;
+pub use admission::size::recount;
+pub use admission::unique::KeyHolder;
 pub use admission::{DeclaredRules, Origin, Rules};
-pub use chunks::ChunkShape;
 pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
-pub use history::RetentionPreview;
-pub use ids::{Horizon, Memory, Most};
-pub use lease_batches::LeaseRecords;
-pub use length::{Length, OVER_LENGTH};
+pub use ended::history::RetentionPreview;
 pub use lifecycle::{DELETED_PREFIX, deleted_key};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};
-pub use purge::PurgeStep;
-pub use record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
-pub use recover::Recovery;
-pub use shortage::Shortage;
-pub use size::recount;
+pub use running::abilities::Kinds;
+pub use running::lease_batches::LeaseRecords;
+pub use running::suspects::Suspects;
 pub use snapshot::preview;
-pub use suspects::Suspects;
-pub use unique::KeyHolder;
-
-#[cfg(test)]
-mod admission_test;
-#[cfg(test)]
-mod bounds_test;
-#[cfg(test)]
-mod duplicates_test;
-#[cfg(test)]
-mod expiry_test;
-#[cfg(test)]
-mod group_edge_cases_test;
-#[cfg(test)]
-mod groups_test;
-#[cfg(test)]
-mod history_test;
-#[cfg(test)]
-mod leases_test;
-#[cfg(test)]
-mod length_limits_test;
-#[cfg(test)]
-mod length_test;
-#[cfg(test)]
-mod needs_test;
-#[cfg(test)]
-mod quota_test;
-#[cfg(test)]
-mod rules_test;
-#[cfg(test)]
-mod split_test;
-#[cfg(test)]
-mod unique_test;
+pub use storage::chunks::ChunkShape;
+pub use storage::record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
+pub use storage::recover::Recovery;
+pub use waiting::purge::PurgeStep;
 
 #[doc(hidden)]
 pub use crate::renamed::queue::*;

@@ -7,9 +7,11 @@
 mod backup;
 pub mod body;
 mod bulk;
+pub mod calls;
 mod cluster;
 mod declarations;
 mod deletion;
+mod errors;
 mod firings;
 mod full_view;
 mod http_workers;
@@ -30,6 +32,7 @@ mod read;
 mod request;
 mod retention;
 mod series;
+mod setting_sources;
 mod settings;
 mod status;
 mod steps;
@@ -51,6 +54,7 @@ pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
 pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use deletion::{Deletion, DeletionCount};
+pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, RetryAdvice};
 pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use full_view::FullView;
 pub use http_workers::{
@@ -76,6 +80,8 @@ pub use retention::{Retention, RetentionChange, RetentionView};
 pub use series::{
     Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
 };
+pub(crate) use setting_sources::DeclaredSettings;
+pub use setting_sources::{SettingSource, SourcedSetting};
 pub use settings::{QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView};
 pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
@@ -101,7 +107,6 @@ pub use crate::failure::FailureId;
 
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
-use crate::names::named_enum;
 
 /// Selects a page of jobs by queue, state and kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
@@ -256,6 +261,8 @@ pub enum Response {
     /// The form in which protocol 5 carries namespaces and streams. The client library unwraps it.
     #[serde(skip)]
     FullView(FullView),
+    /// The result of a call.
+    Output(calls::CallOutput),
 }
 
 /// The result of enqueueing one job.
@@ -288,84 +295,6 @@ pub struct JobPage {
     pub next: Option<String>,
     /// The number of jobs that were scanned, including those that the filter excluded.
     pub scanned: u64,
-}
-
-named_enum! {
-    /// The kind of an error. The codes are stable across versions.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Deserialize)]
-    pub enum ErrorCode {
-        /// The request is invalid; repeating it does not help.
-        Invalid = "invalid",
-        /// A frame, batch or payload is over a limit.
-        TooLarge = "too_large",
-        /// The job, queue, schedule or other object does not exist.
-        NotFound = "not_found",
-        /// The current state of the job or other object does not allow the request.
-        Conflict = "conflict",
-        /// The lease token does not belong to a current lease.
-        StaleLease = "stale_lease",
-        /// The server is overloaded. Try again later.
-        Busy = "busy",
-        /// The disk is full or the database is unreachable. New work is refused until that changes.
-        StoreFull = "store_full",
-        /// The store has stopped writing; see the server's log.
-        StoreFailed = "store_failed",
-        /// The server is starting or stopping, or is not the owner.
-        Unavailable = "unavailable",
-        /// The request timed out.
-        Timeout = "timeout",
-        /// The access token is missing or does not allow the request.
-        Denied = "denied",
-        /// This version does not support the request.
-        Unsupported = "unsupported",
-        /// A bug in the server.
-        Internal = "internal",
-    }
-}
-
-impl ErrorCode {
-    /// Whether the same request may succeed later.
-    #[must_use]
-    pub fn is_retryable(self) -> bool {
-        matches!(self, ErrorCode::Busy | ErrorCode::StoreFull | ErrorCode::Unavailable | ErrorCode::Timeout)
-    }
-}
-
-/// An error response.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct ApiError {
-    /// The kind of the error.
-    pub code: ErrorCode,
-    /// A human-readable message that says what happened and what to do.
-    pub message: String,
-    /// The number of milliseconds to wait before a retry. `None` if retrying will not help.
-    pub retry_after_ms: Option<u64>,
-}
-
-const OUTAGE_SUFFIX: &str = " during the outage";
-
-impl ApiError {
-    /// Creates an error. If the code is retryable, the error suggests a retry after 250 ms.
-    #[must_use]
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
-        ApiError { code, message: message.into(), retry_after_ms: code.is_retryable().then_some(250) }
-    }
-
-    /// Marks a `StoreFull` error as caused by an unavailable database. The mark is a part of the message,
-    /// because older clients know no other code for it.
-    #[must_use]
-    pub fn during_outage(mut self) -> ApiError {
-        self.message.push_str(OUTAGE_SUFFIX);
-        self
-    }
-
-    /// Returns whether new work was refused because the database is unavailable, and not because of a quota
-    /// or a disk.
-    #[must_use]
-    pub fn is_outage(&self) -> bool {
-        self.code == ErrorCode::StoreFull && self.message.ends_with(OUTAGE_SUFFIX)
-    }
 }
 
 /// Number of jobs by state.

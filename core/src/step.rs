@@ -15,7 +15,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use crate::id::{InvalidName, JobId};
-use crate::job::{JobState, Payload, steps_in};
+use crate::job::{JobState, Payload, Stepping};
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
@@ -196,6 +196,8 @@ impl StepCommand {
 /// The answer to [`StepAction::Append`] if the job already had a single signal with the next name. The series
 /// now counts that signal, and the command must be sent again.
 pub const SERIES_ADVANCED: u64 = 2;
+/// The answer to [`StepAction::AwaitRoom`] if the job is not running, and so cannot be made to wait.
+pub const NOT_RUNNING: u64 = 0;
 
 /// Returns the outcome of a wait for the first of several signals.
 #[must_use]
@@ -230,7 +232,8 @@ impl JobView {
     pub fn awaited(&self, now: Timestamp) -> Option<&str> {
         // In an ordered group, a suspended job keeps its place among the ready jobs.
         let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
-        steps_in(&self.headers).filter(|name| waits && !name.is_empty())
+        let Stepping::Suspended(name) = Stepping::of(&self.headers)? else { return None };
+        waits.then_some(name)
     }
 
     /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.

@@ -12,9 +12,10 @@ use bincode::error::{DecodeError, EncodeError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use message::{
-    ClientFrame, Delivery, Hello, LeaseRef, NodeAt, Nodes, Outcome, PROTOCOL, PROTOCOL_CREDIT_AFTER_QUIET,
-    PROTOCOL_EXPIRY, PROTOCOL_JOB_OF, PROTOCOL_LABELS, PROTOCOL_NODES, PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES,
-    Report, ReportResult, ServerFrame, Subscription, Token, Verdict, Welcome, WorkerHello,
+    ClientFrame, Delivery, Hello, LeaseRef, NodeAt, Nodes, Outcome, PROTOCOL, PROTOCOL_CALLS,
+    PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_EXPIRY, PROTOCOL_JOB_OF, PROTOCOL_LABELS, PROTOCOL_NODES,
+    PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES, Report, ReportResult, ServerFrame, Subscription, Token, Verdict,
+    Welcome, WorkerHello,
 };
 
 use crate::limits;

@@ -11,6 +11,7 @@ pub(crate) mod jobs;
 pub(crate) mod messages;
 pub(crate) mod metrics;
 pub(crate) mod namespaces;
+pub(crate) mod operations;
 pub(crate) mod outboxes;
 mod page_body;
 pub(crate) mod queues;
@@ -44,10 +45,11 @@ use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::json::without_lone_surrogates;
-use windlass_core::requests::{ApiError, ErrorCode, Request, body};
+use windlass_core::requests::{ApiError, ErrorCode, Request, RetryAdvice, body};
 
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -173,7 +175,8 @@ async fn read_up_to(
         Err(_) => {
             let detail = format!("the body did not arrive within {} s", BODY_TIME_MAX.as_secs());
             let title = "The request timed out";
-            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "slow_body", title, detail));
+            return Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "slow_body", title, detail)
+                .with_retry(RetryAdvice::Soon));
         }
     }
     let repaired = match without_lone_surrogates(&bytes) {
@@ -281,7 +284,8 @@ fn json(status: StatusCode, body: &impl Serialize) -> HttpResponse {
 
 /// Executes a request and returns its response unchanged.
 async fn forward(dashboard: &Dashboard, request: Request) -> HttpResult {
-    let response = dashboard.call(request).await?;
+    let operation = Operation::of(&request);
+    let response = dashboard.call(request).await.map_err(|error| Problem::of(error, operation))?;
     Ok(json(StatusCode::OK, &response))
 }
 

@@ -6,9 +6,10 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpResponse, ResponseError};
 use serde::Serialize;
 use utoipa::ToSchema;
+use windlass_core::access::Operation;
 use windlass_core::id::InvalidName;
 use windlass_core::requests::body::BodyError;
-use windlass_core::requests::{ApiError, ErrorCode, QueueFull};
+use windlass_core::requests::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, QueueFull, RetryAdvice};
 
 use crate::i18n::Lang;
 use crate::ui::Value;
@@ -30,13 +31,13 @@ pub(crate) struct Problem {
     retry_after_ms: Option<u64>,
     allow: Option<Box<str>>,
     full: Option<Box<QueueFull>>,
-    is_outage: bool,
+    meaning: Box<ErrorMeaning>,
 }
 
 /// Builds an API error response. A standby uses this when it responds in place of the owner.
 #[must_use]
 pub fn refusal(error: ApiError) -> HttpResponse {
-    Problem::from(error).error_response()
+    Problem::not_sent(error).error_response()
 }
 
 /// Builds the response of a standby that has forwarded a request to an owner that did not respond.
@@ -56,6 +57,10 @@ pub(crate) struct ProblemBody<'a> {
     #[schema(minimum = 400, maximum = 599)]
     status: u16,
     code: &'a str,
+    /// The cause, which is stable too. It is the same as `code`, unless more is known.
+    reason: &'a str,
+    effect: ErrorEffect,
+    retry: RetryAdvice,
     detail: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -92,8 +97,42 @@ impl Problem {
             retry_after_ms: None,
             allow: None,
             full: None,
-            is_outage: false,
+            meaning: Box::new(ErrorMeaning {
+                reason: code,
+                effect: ErrorEffect::None,
+                retry: RetryAdvice::Never,
+            }),
         }
+    }
+
+    /// Converts the error of an operation.
+    pub(crate) fn of(error: ApiError, operation: Operation) -> Problem {
+        Problem { meaning: Box::new(error.meaning_for(operation)), ..error.into() }
+    }
+
+    /// Converts the error for a request that has reached no owner.
+    pub(crate) fn not_sent(error: ApiError) -> Problem {
+        Problem::from(error).with_effect(ErrorEffect::None)
+    }
+
+    pub(crate) fn with_effect(mut self, effect: ErrorEffect) -> Problem {
+        self.meaning.effect = effect;
+        self
+    }
+
+    /// Marks an error that follows a part of the request, if that part `has_stored` something.
+    pub(crate) fn after_part(self, has_stored: bool) -> Problem {
+        if has_stored { self.with_effect(ErrorEffect::Unknown) } else { self }
+    }
+
+    pub(crate) fn with_reason(mut self, reason: &'static str) -> Problem {
+        self.meaning.reason = reason;
+        self
+    }
+
+    pub(crate) fn with_retry(mut self, retry: RetryAdvice) -> Problem {
+        self.meaning.retry = retry;
+        self
     }
 
     /// Creates the error for a request that cannot be parsed, for example because of invalid JSON, an invalid
@@ -110,6 +149,8 @@ impl Problem {
     pub(crate) fn no_response(what: &str) -> Problem {
         let detail = format!("{what}; the request may have been executed");
         Problem::new(StatusCode::BAD_GATEWAY, "no_response", "The owner did not respond", detail)
+            .with_effect(ErrorEffect::Unknown)
+            .with_retry(RetryAdvice::AfterOutage)
     }
 
     pub(crate) fn not_found(detail: impl Into<String>) -> Problem {
@@ -146,7 +187,7 @@ impl Problem {
         let title = "The method is not allowed";
         let mut problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", title, detail);
         problem.allow = Some(allow.into());
-        problem
+        problem.with_reason("unknown_route")
     }
 }
 
@@ -174,10 +215,10 @@ fn describe(code: ErrorCode) -> (StatusCode, &'static str) {
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
         let (status, title) = describe(error.code);
-        let (full, is_outage) = (QueueFull::of(&error).map(Box::new), error.is_outage());
+        let (full, meaning) = (QueueFull::of(&error).map(Box::new), Box::new(error.meaning()));
         let (code, title) =
             if full.is_some() { ("queue_full", "The queue is full") } else { (error.code.name(), title) };
-        let mut problem = Problem { full, is_outage, ..Problem::new(status, code, title, error.message) };
+        let mut problem = Problem { full, meaning, ..Problem::new(status, code, title, error.message) };
         problem.retry_after_ms = error.retry_after_ms.or_else(|| error.code.is_retryable().then_some(1_000));
         problem
     }
@@ -224,12 +265,15 @@ impl ResponseError for Problem {
             title: self.title,
             status: self.status.as_u16(),
             code: self.code,
+            reason: self.meaning.reason,
+            effect: self.meaning.effect,
+            retry: self.meaning.retry,
             detail: &self.detail,
             retry_after_ms: self.retry_after_ms,
             queue: self.full.as_ref().map(|full| &*full.queue),
             limit: self.full.as_ref().map(|full| full.limit.name()),
             max: self.full.as_ref().map(|full| full.max),
-            outage: self.is_outage,
+            outage: self.meaning.reason == "database_unavailable",
         };
         response.body(serde_json::to_vec(&body).expect("strings and numbers always serialise"))
     }

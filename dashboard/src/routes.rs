@@ -5,7 +5,7 @@ use actix_web::http::Method;
 use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 
-use windlass_core::access::Need;
+use windlass_core::access::{Need, Operation};
 use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_core::requests::{
     AccessTokenSpec, AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
@@ -15,8 +15,9 @@ use windlass_core::requests::{
     RetentionChange, RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, IncarnationPage, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange,
-    StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
+    BatchAdded, IncarnationPage, NodeResults, PublishedMany, Request, SignalSent, StepPage, StepView,
+    StreamChange, StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
+    calls,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -102,37 +103,47 @@ macro_rules! gate {
     };
 }
 
+impl Route {
+    const fn new(verb: RouteMethod, gate: Gate, path: &'static str, to: fn() -> actix_web::Route) -> Route {
+        Route { verb, gate, path, doc: None, to }
+    }
+
+    const fn doc(self, doc: OperationDoc) -> Route {
+        Route { doc: Some(doc), ..self }
+    }
+}
+
+/// Defines a route with a handler of its own.
 macro_rules! route {
-    ($verb:ident $gate:ident $path:literal => $($handler:ident)::+) => {
-        Route {
-            verb: RouteMethod::$verb,
-            gate: gate!($gate),
-            path: $path,
-            doc: None,
-            to: || handler::to($($handler)::+),
-        }
+    ($verb:ident $gate:ident $path:literal => $handler:path $(, $doc:expr)?) => {
+        Route::new(RouteMethod::$verb, gate!($gate), $path, || handler::to($handler))$(.doc($doc))?
     };
-    ($verb:ident $gate:ident $path:literal => $($handler:ident)::+, $doc:expr) => {
-        Route {
-            verb: RouteMethod::$verb,
-            gate: gate!($gate),
-            path: $path,
-            doc: Some($doc),
-            to: || handler::to($($handler)::+),
-        }
+}
+
+/// Defines the route of a request whose fields are the path segments with the same names.
+macro_rules! request {
+    ($verb:ident $path:literal => $name:ident $({ $($field:ident),+ })?, $doc:expr) => {
+        Route::new(RouteMethod::$verb, Gate::Needs(Operation::$name.need()), $path, || {
+            api::operations::request(|_req| Ok(Request::$name $({ $($field: api::path(_req, stringify!($field))?),+ })?))
+        })
+        .doc($doc)
+    };
+}
+
+/// Defines the route of a call. Its arguments are the path segments and the members of the body.
+macro_rules! call {
+    ($verb:ident $path:literal => $name:ident, $doc:expr) => {
+        Route::new(RouteMethod::$verb, Gate::Needs(Operation::$name.need()), $path, || {
+            api::operations::call(Operation::$name)
+        })
+        .doc($doc.returns::<<calls::$name as calls::Callable>::Output>())
     };
 }
 
 /// Defines a route that shows its errors as HTML pages.
 macro_rules! page {
-    ($verb:ident $gate:ident $path:literal => $($handler:ident)::+) => {
-        Route {
-            verb: RouteMethod::$verb,
-            gate: gate!($gate),
-            path: $path,
-            doc: None,
-            to: || pages::to($($handler)::+),
-        }
+    ($verb:ident $gate:ident $path:literal => $handler:path) => {
+        Route::new(RouteMethod::$verb, gate!($gate), $path, || pages::to($handler))
     };
 }
 
@@ -156,13 +167,13 @@ pub const ROUTES: &[Route] = &[
     route!(Post Enqueue "/api/v1/publish" => messages::publish_many,
         doc("messages", "route.publish_many").query(query::MESSAGE).body::<NewMessages>()
             .returns::<PublishedMany>().status(&[201]).errors(&[404, 409])),
-    route!(Get Read "/api/v1/streams" => streams::list,
+    request!(Get "/api/v1/streams" => ListStreams,
         doc("streams", "route.streams").returns_list::<StreamView>()),
-    route!(Get Replay "/api/v1/streams/{stream}" => streams::get,
+    request!(Get "/api/v1/streams/{stream}" => GetStream { stream },
         doc("streams", "route.stream").returns::<StreamView>().errors(&[404])),
     route!(Put Enqueue "/api/v1/streams/{stream}" => streams::put,
         doc("streams", "route.stream_put").body::<StreamChange>().returns::<StreamView>().errors(&[409])),
-    route!(Delete Steer "/api/v1/streams/{stream}" => streams::delete,
+    request!(Delete "/api/v1/streams/{stream}" => DeleteStream { stream },
         doc("streams", "route.stream_delete").returns::<Count>().errors(&[404])),
     route!(Get Replay "/api/v1/streams/{stream}/messages" => streams::read,
         doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<IncarnationPage>()
@@ -180,12 +191,12 @@ pub const ROUTES: &[Route] = &[
             .errors(&[404, 409])),
     route!(Get Read "/api/v1/route" => messages::route,
         doc("messages", "route.route").query(query::ROUTE).returns_list::<BindingView>().errors(&[404, 422])),
-    route!(Get Read "/api/v1/exchanges" => messages::exchanges,
+    request!(Get "/api/v1/exchanges" => ListExchanges,
         doc("messages", "route.exchanges").returns_list::<ExchangeView>()),
     route!(Put Enqueue "/api/v1/exchanges/{exchange}" => messages::put_exchange,
         doc("messages", "route.exchange_put").body::<messages::NewExchange>().returns::<Count>()
             .errors(&[409])),
-    route!(Delete Steer "/api/v1/exchanges/{exchange}" => messages::delete_exchange,
+    request!(Delete "/api/v1/exchanges/{exchange}" => DeleteExchange { exchange },
         doc("messages", "route.exchange_delete").returns::<Count>().errors(&[404, 422])),
     route!(Post Enqueue "/api/v1/exchanges/{exchange}/bindings" => messages::bind,
         doc("messages", "route.bind").body::<messages::NewBinding>().returns::<Count>().errors(&[404, 409])),
@@ -260,27 +271,27 @@ pub const ROUTES: &[Route] = &[
         doc("steps", "route.step_reset").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
     route!(Delete Steer "/api/v1/jobs/{id}/signals/{name}" => steps::reset_signal,
         doc("steps", "route.signal_reset").query(query::ONE_JOB).returns::<Count>().errors(&[404, 409, 422])),
-    route!(Get Read "/api/v1/workflow-counts" => workflows::counts,
+    request!(Get "/api/v1/workflow-counts" => CountWorkflows,
         doc("workflows", "route.workflow_counts").returns::<WorkflowCounts>()),
     route!(Post Enqueue "/api/v1/workflows" => workflows::start,
         doc("workflows", "route.workflow_start").body::<NewWorkflow>().returns::<WorkflowStarted>()
             .status(&[200, 201]).errors(&[404, 409])),
     route!(Get Read "/api/v1/workflows" => workflows::list,
         doc("workflows", "route.workflows").query(query::WORKFLOWS).returns::<WorkflowPage>().errors(&[422])),
-    route!(Get Look "/api/v1/workflows/{workflow}" => workflows::get,
+    request!(Get "/api/v1/workflows/{workflow}" => GetWorkflow { workflow },
         doc("workflows", "route.workflow").returns::<WorkflowView>().errors(&[404, 422])),
-    route!(Delete Steer "/api/v1/workflows/{workflow}" => workflows::delete,
+    request!(Delete "/api/v1/workflows/{workflow}" => DeleteWorkflow { workflow },
         doc("workflows", "route.workflow_delete").returns::<Count>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/workflows/{workflow}/size" => workflows::size,
         doc("workflows", "route.workflow_size").returns::<workflows::WorkflowSize>().errors(&[404, 422])),
     route!(Get Look "/api/v1/workflows/{workflow}/wait" => workflows::wait,
         doc("workflows", "route.workflow_wait").query(query::WAIT_WORKFLOW).returns::<WorkflowView>()
             .errors(&[404, 422, 504])),
-    route!(Post Steer "/api/v1/workflows/{workflow}/cancel" => workflows::cancel,
+    request!(Post "/api/v1/workflows/{workflow}/cancel" => CancelWorkflow { workflow },
         doc("workflows", "route.workflow_cancel").returns::<WorkflowView>().errors(&[404, 409, 422])),
-    route!(Post Steer "/api/v1/workflows/{workflow}/terminate" => workflows::terminate,
+    request!(Post "/api/v1/workflows/{workflow}/terminate" => TerminateWorkflow { workflow },
         doc("workflows", "route.workflow_terminate").returns::<WorkflowView>().errors(&[404, 409, 422])),
-    route!(Post Steer "/api/v1/workflows/{workflow}/retry" => workflows::retry,
+    request!(Post "/api/v1/workflows/{workflow}/retry" => RetryWorkflow { workflow },
         doc("workflows", "route.workflow_retry").returns::<Count>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/workflows/{workflow}/nodes/{node}/results" => workflows::results,
         doc("workflows", "route.node_results").query(query::RESULTS).returns::<NodeResults>()
@@ -296,7 +307,7 @@ pub const ROUTES: &[Route] = &[
         doc("workflows", "route.batch_close").returns::<Count>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/bulk" => api::bulk::start,
         doc("bulk", "route.bulk_start").body::<BulkSpec>().returns::<BulkView>().status(&[202])),
-    route!(Get Read "/api/v1/bulk" => api::bulk::list,
+    request!(Get "/api/v1/bulk" => ListBulks,
         doc("bulk", "route.bulk_list").returns_list::<BulkView>()),
     route!(Get Read "/api/v1/bulk/{bulk}" => api::bulk::get,
         doc("bulk", "route.bulk_get").returns::<BulkView>().errors(&[404])),
@@ -304,45 +315,45 @@ pub const ROUTES: &[Route] = &[
         doc("bulk", "route.bulk_cancel").returns::<BulkView>().errors(&[404, 409])),
     route!(Get Read "/api/v1/queues" => queues::list,
         doc("queues", "route.queues").returns_list::<SizedQueue>()),
-    route!(Get Read "/api/v1/queues/{queue}" => queues::get,
+    request!(Get "/api/v1/queues/{queue}" => GetQueue { queue },
         doc("queues", "route.queue").returns::<QueueStatus>().errors(&[404])),
-    route!(Post Steer "/api/v1/queues/{queue}/pause" => queues::pause,
+    request!(Post "/api/v1/queues/{queue}/pause" => PauseQueue { queue },
         doc("queues", "route.pause").returns::<Count>().errors(&[404])),
-    route!(Post Steer "/api/v1/queues/{queue}/resume" => queues::resume,
+    request!(Post "/api/v1/queues/{queue}/resume" => ResumeQueue { queue },
         doc("queues", "route.resume").returns::<Count>().errors(&[404])),
     route!(Delete Steer "/api/v1/queues/{queue}" => queues::delete,
         doc("queues", "route.queue_delete").query(query::DELETE_QUEUE).returns::<Count>()
             .errors(&[404, 409])),
-    route!(Get Read "/api/v1/queues/{queue}/settings" => settings::get,
+    request!(Get "/api/v1/queues/{queue}/settings" => GetQueueSettings { queue },
         doc("queues", "route.settings").returns::<SettingsView>().errors(&[404])),
     route!(Patch Steer "/api/v1/queues/{queue}/settings" => settings::patch,
         doc("queues", "route.settings_patch").body::<SettingsChange>().returns::<SettingsView>()),
-    route!(Get Read "/api/v1/queue-defaults" => settings::defaults,
+    request!(Get "/api/v1/queue-defaults" => GetQueueDefaults,
         doc("queues", "route.defaults").returns::<QueueDefaults>()),
     route!(Patch Steer "/api/v1/queue-defaults" => settings::patch_defaults,
         doc("queues", "route.defaults_patch").body::<QueueDefaultsChange>().returns::<QueueDefaults>()),
-    route!(Get Read "/api/v1/usage" => settings::usage,
+    request!(Get "/api/v1/usage" => GetUsage,
         doc("queues", "route.usage").returns::<Usage>()),
-    route!(Get Read "/api/v1/queues/{queue}/retention" => queues::retention,
+    request!(Get "/api/v1/queues/{queue}/retention" => GetRetention { queue },
         doc("queues", "route.retention").returns::<RetentionView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/retention" => queues::put_retention,
         doc("queues", "route.retention_put").body::<RetentionChange>().returns::<RetentionView>()
             .errors(&[404])),
-    route!(Get Read "/api/v1/queues/{queue}/limits" => queues::limits,
+    request!(Get "/api/v1/queues/{queue}/limits" => GetQueueLimits { queue },
         doc("queues", "route.limits").returns::<QueueLimitsView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/limits" => queues::put_limits,
         doc("queues", "route.limits_put").body::<QueueLimits>().returns::<QueueLimitsView>()),
-    route!(Get Read "/api/v1/queues/{queue}/length" => queues::length,
+    request!(Get "/api/v1/queues/{queue}/length" => GetQueueLength { queue },
         doc("queues", "route.length").returns::<LengthView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/length" => queues::put_length,
         doc("queues", "route.length_put").body::<LengthLimits>().returns::<LengthView>()),
     route!(Post Steer "/api/v1/queues/{queue}/purge" => queues::purge,
         doc("queues", "route.purge").optional_body::<queues::Purge>().returns::<Count>().errors(&[404])),
-    route!(Get Read "/api/v1/queues/{queue}/events" => queues::events,
+    request!(Get "/api/v1/queues/{queue}/events" => GetQueueEvents { queue },
         doc("queues", "route.queue_events").returns::<QueueEvents>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/events" => queues::put_events,
         doc("queues", "route.queue_events_put").body::<QueueEvents>().returns::<QueueEvents>()),
-    route!(Get Read "/api/v1/queues/{queue}/groups" => queues::groups,
+    request!(Get "/api/v1/queues/{queue}/groups" => ListGroups { queue },
         doc("queues", "route.groups").returns::<GroupsView>().errors(&[404])),
     route!(Put Steer "/api/v1/queues/{queue}/groups" => queues::put_groups,
         doc("queues", "route.groups_put").body::<queues::LimitsOfGroups>().returns::<GroupsView>()),
@@ -354,38 +365,40 @@ pub const ROUTES: &[Route] = &[
         doc("queues", "route.dead_retry").query(query::RETRY_DEAD).returns::<Count>().errors(&[404])),
     route!(Post Steer "/api/v1/queues/{queue}/dead/delete" => queues::delete_dead,
         doc("queues", "route.dead_delete").query(query::DEAD_JOBS).returns::<Count>().errors(&[404])),
-    route!(Get Read "/api/v1/workers" => queues::workers,
+    call!(Post "/api/v1/queues/{queue}/dead-letters/return" => ReturnDeadLetters,
+        doc("queues", "route.letters_return").optional_body::<calls::ReturnDeadLetters>().errors(&[404])),
+    request!(Get "/api/v1/workers" => ListWorkers,
         doc("workers", "route.workers").returns_list::<WorkerView>()),
     route!(Delete Work "/api/v1/workers/{worker}" => work::leave,
         doc("work", "route.leave").returns::<Count>().errors(&[404])),
     route!(Post Work "/api/v1/workers/{worker}/lost" => work::lose,
         doc("work", "route.worker_lost").body::<work::LostBody>().returns::<Count>().errors(&[404])),
-    route!(Get Read "/api/v1/connections" => insights::connections,
+    request!(Get "/api/v1/connections" => ListConnections,
         doc("workers", "route.connections").returns_list::<ConnectionView>()),
-    route!(Get Read "/api/v1/alerts" => insights::alerts,
+    request!(Get "/api/v1/alerts" => ListAlerts,
         doc("overview", "route.alerts").returns_list::<Alert>()),
     route!(Get Read "/api/v1/series" => insights::series,
         doc("overview", "route.series").query(query::SERIES).returns::<SeriesView>().errors(&[422])),
     route!(Post Enqueue "/api/v1/annotations" => insights::annotate,
         doc("overview", "route.annotate").body::<insights::NewAnnotation>().returns::<Count>().status(&[201])),
-    route!(Get Read "/api/v1/overview" => queues::overview,
+    request!(Get "/api/v1/overview" => GetOverview,
         doc("overview", "route.overview").returns::<Overview>()),
-    route!(Get Read "/api/v1/outboxes" => api::outboxes::list,
+    request!(Get "/api/v1/outboxes" => ListOutboxes,
         doc("overview", "route.outboxes").returns_list::<OutboxView>()),
-    route!(Get Enqueue "/api/v1/outboxes/databases" => api::outboxes::databases,
+    request!(Get "/api/v1/outboxes/databases" => ListOutboxDatabases,
         doc("overview", "route.outbox_databases").returns_list::<String>()),
-    route!(Get Read "/api/v1/cluster" => api::cluster::get,
+    request!(Get "/api/v1/cluster" => GetCluster,
         doc("cluster", "route.cluster").returns::<ClusterView>()),
     route!(Post Steer "/api/v1/nodes/{name}/drain" => api::cluster::drain,
         doc("cluster", "route.node_drain").query(query::DRAIN).returns::<Count>()
             .errors(&[404, 409, 422, 504])),
-    route!(Get Read "/api/v1/maintenance" => api::cluster::maintenance,
+    request!(Get "/api/v1/maintenance" => ListMaintenance,
         doc("cluster", "route.maintenance").returns_list::<String>()),
     route!(Put Steer "/api/v1/maintenance/{name}" => api::cluster::begin_maintenance,
         doc("cluster", "route.maintenance_begin").returns::<Count>().errors(&[404, 409])),
     route!(Delete Steer "/api/v1/maintenance/{name}" => api::cluster::end_maintenance,
         doc("cluster", "route.maintenance_end").returns::<Count>().errors(&[404, 409])),
-    route!(Get Read "/api/v1/namespaces" => api::namespaces::list,
+    request!(Get "/api/v1/namespaces" => ListNamespaces,
         doc("namespaces", "route.namespaces").returns_list::<NamespaceView>()),
     route!(Get Read "/api/v1/namespaces/{namespace}" => api::namespaces::get,
         doc("namespaces", "route.namespace").returns::<NamespaceView>().errors(&[404])),
@@ -395,35 +408,35 @@ pub const ROUTES: &[Route] = &[
     route!(Delete Manage "/api/v1/namespaces/{namespace}" => api::namespaces::delete,
         doc("namespaces", "route.namespace_delete").query(query::DELETE_NAMESPACE).returns::<Count>()
             .errors(&[404, 409, 422])),
-    route!(Get Read "/api/v1/schedules" => api::schedules::list,
+    request!(Get "/api/v1/schedules" => ListSchedules,
         doc("schedules", "route.schedules").returns_list::<Schedule>()),
     route!(Post Steer "/api/v1/schedules" => api::schedules::put,
         doc("schedules", "route.schedule_put").body::<ScheduleBody<'_>>().returns::<Schedule>()
             .errors(&[404, 409])),
-    route!(Get Read "/api/v1/schedules/{name}" => api::schedules::get,
+    request!(Get "/api/v1/schedules/{name}" => GetSchedule { name },
         doc("schedules", "route.schedule").returns::<Schedule>().errors(&[404])),
     route!(Put Steer "/api/v1/schedules/{name}" => api::schedules::put,
         doc("schedules", "route.schedule_put_named").body::<ScheduleBody<'_>>().returns::<Schedule>()
             .errors(&[404, 409])),
-    route!(Delete Steer "/api/v1/schedules/{name}" => api::schedules::delete,
+    request!(Delete "/api/v1/schedules/{name}" => DeleteSchedule { name },
         doc("schedules", "route.schedule_delete").returns::<Count>().errors(&[404])),
-    route!(Post Steer "/api/v1/schedules/{name}/pause" => api::schedules::pause,
+    request!(Post "/api/v1/schedules/{name}/pause" => PauseSchedule { name },
         doc("schedules", "route.schedule_pause").returns::<Schedule>().errors(&[404])),
-    route!(Post Steer "/api/v1/schedules/{name}/resume" => api::schedules::resume,
+    request!(Post "/api/v1/schedules/{name}/resume" => ResumeSchedule { name },
         doc("schedules", "route.schedule_resume").returns::<Schedule>().errors(&[404])),
     route!(Post Steer "/api/v1/schedules/{name}/trigger" => api::schedules::trigger,
         doc("schedules", "route.schedule_trigger").optional_body::<TriggerBody>().returns::<Taken>()
             .status(&[201, 200]).errors(&[404, 409, 422])),
-    route!(Get Read "/api/v1/schedules/{name}/firings" => api::schedules::firings,
+    request!(Get "/api/v1/schedules/{name}/firings" => ListFirings { name },
         doc("schedules", "route.schedule_firings").returns::<FiringList>().errors(&[404])),
-    route!(Get Manage "/api/v1/tokens" => api::tokens::list,
+    request!(Get "/api/v1/tokens" => ListTokens,
         doc("access", "route.tokens").returns_list::<AccessTokenView>()),
     route!(Post Manage "/api/v1/tokens" => api::tokens::create,
         doc("access", "route.token_create").body::<AccessTokenSpec>().returns::<CreatedAccessToken>()
             .status(&[201]).errors(&[409])),
     route!(Delete Manage "/api/v1/tokens/{token}" => api::tokens::revoke,
         doc("access", "route.token_revoke").returns::<AccessTokenView>().errors(&[404, 409])),
-    route!(Get Manage "/api/v1/cluster/tokens" => api::tokens::list_for_cluster,
+    request!(Get "/api/v1/cluster/tokens" => ListClusterTokens,
         doc("access", "route.cluster_tokens").returns_list::<AccessTokenView>()),
     route!(Post Manage "/api/v1/cluster/tokens" => api::tokens::create_for_cluster,
         doc("access", "route.cluster_token_create").body::<AccessTokenSpec>().returns::<CreatedAccessToken>()
@@ -496,6 +509,7 @@ pub const ROUTES: &[Route] = &[
     route!(Get Read "/api/bindings" => api::rabbitmq_objects::bindings),
     route!(Get Read "/api/bindings/{vhost}" => api::rabbitmq_objects::bindings),
     route!(Get Read "/api/vhosts/{vhost}" => api::rabbitmq_objects::one_virtual_host),
+    route!(Put Known "/api/vhosts/{vhost}" => api::rabbitmq_objects::put_virtual_host),
     route!(Get Read "/api/vhosts/{vhost}/connections" => api::rabbitmq_objects::connections),
     route!(Get Read "/api/connections" => api::rabbitmq_objects::connections),
     route!(Get Read "/api/consumers" => api::rabbitmq_objects::consumers),
@@ -569,5 +583,5 @@ pub(crate) async fn unknown(req: &HttpRequest) -> HttpResponse {
     let dashboard = sign_in::for_unknown_url(req).await;
     let path = format!("{}{}", dashboard.inner.base, req.path());
     let detail = format!("there is nothing at {path}; /docs/api lists the routes");
-    pages::failure(&dashboard, req, Problem::not_found(detail))
+    pages::failure(&dashboard, req, Problem::not_found(detail).with_reason("unknown_route"))
 }

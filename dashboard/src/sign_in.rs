@@ -71,12 +71,13 @@ pub(crate) async fn authorize(
     if let Ok(caller) = &known {
         req.extensions_mut().insert(Arc::clone(caller));
     }
+    let creates_namespace = req.method() == Method::PUT && path == "/api/vhosts/{vhost}";
     let refused = match (route.map(|route| route.gate), known) {
         // Unsupported methods are refused without authentication.
         (None | Some(Gate::Open), _) => None,
         // The token could not be checked, so the client must retry instead of giving up.
         (Some(Gate::Needs(_)), Err(error)) if error.code == ErrorCode::Unavailable => {
-            Some(pages::failure(&dashboard, req.request(), error.into()))
+            Some(pages::failure(&dashboard, req.request(), Problem::not_sent(error)))
         }
         (Some(Gate::Needs(_)), Err(error)) => {
             let shown = has_authorization_header(req.request());
@@ -86,7 +87,7 @@ pub(crate) async fn authorize(
             let delayed = if shown { dashboard.sessions().slow_down().await } else { Ok(()) };
             Some(delayed.map_or_else(|busy| busy.error_response(), |()| ask_to_sign_in(req.request(), error)))
         }
-        (Some(Gate::Needs(_)), Ok(_)) if !dashboard.inner.exists => {
+        (Some(Gate::Needs(_)), Ok(_)) if !dashboard.inner.exists && !creates_namespace => {
             let problem = Problem::unknown_namespace(no_namespace(&dashboard.inner.namespace).message);
             Some(pages::failure(&caller_of(req.request()), req.request(), problem))
         }

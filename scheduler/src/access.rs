@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use litemap::LiteMap;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
-    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Principal, TOKEN_ENDED, decode_token,
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Principal, decode_token,
 };
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -266,7 +266,7 @@ impl Access {
     ) -> Result<T, ApiError> {
         tokio::select! {
             biased;
-            () = self.leave(caller) => Err(token_ended_error()),
+            () = self.leave(caller) => Err(ApiError::token_ended()),
             answer = answer => answer,
         }
     }
@@ -296,11 +296,6 @@ fn caller(record: &AccessTokenRecord) -> Caller {
         grant: record.grant(),
         expires_at: record.expires_at,
     }
-}
-
-/// The error for a session whose token is no longer valid.
-pub(crate) fn token_ended_error() -> ApiError {
-    ApiError::new(ErrorCode::Denied, TOKEN_ENDED)
 }
 
 /// The error for a token that is missing, or is not valid in `namespace`. It does not reveal whether the

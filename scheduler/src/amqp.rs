@@ -14,7 +14,8 @@
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
 //!   `execute`, `publish`, `transaction`, `consume`, `deliver`, `settle`, `direct_reply`, `events`,
 //!   `hung`, `reservations` and `channel` are parts of the session.
-//! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange.
+//! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange, and
+//!   `returns` sends them back.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
 //!   delivered messages until their connection closes.
 
@@ -45,6 +46,7 @@ mod progress;
 mod publish;
 mod purge;
 mod reservations;
+mod returns;
 mod rights;
 mod service;
 mod session;
@@ -56,7 +58,8 @@ mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
 pub(crate) use dead_letter::forward_dead_letters;
-pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS};
+pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags};
+pub(crate) use returns::return_dead_letters;
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};

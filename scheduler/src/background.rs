@@ -13,7 +13,6 @@ use windlass_core::requests::{ApiError, ErrorCode};
 
 use crate::listener::LogLimiter;
 use crate::mutex::lock;
-use crate::panic_guard::PanicGuards;
 use crate::task;
 
 /// The pause after the first error. It doubles with each further error, up to [`PAUSE_MAX`].
@@ -38,25 +37,11 @@ impl Next {
 /// A cheap handle to the background tasks of a namespace.
 #[derive(Clone, Default)]
 pub(crate) struct Background {
-    guards: PanicGuards,
     /// The tasks whose last step has failed, by name: since when they fail, and the last error.
     failing: Arc<Mutex<BTreeMap<String, (Instant, String)>>>,
 }
 
 impl Background {
-    pub(crate) fn new(guards: PanicGuards) -> Background {
-        Background { guards, failing: Arc::default() }
-    }
-
-    /// Runs work that handles its own errors. `name` continues the words "the task to".
-    pub(crate) fn spawn(&self, name: &str, work: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
-        let guard = self.guards.hold(format!("the task to {name}"));
-        task::spawn_local(async move {
-            let _guard = guard;
-            work.await;
-        })
-    }
-
     /// Repeats `step` until it returns [`Next::Never`] or the arbiter stops. `name` continues the word
     /// "cannot".
     pub(crate) fn repeat(
@@ -65,7 +50,7 @@ impl Background {
         mut step: impl AsyncFnMut() -> Result<Next, ApiError> + 'static,
     ) -> JoinHandle<()> {
         let (failing, task) = (Arc::clone(&self.failing), name.to_owned());
-        self.spawn(name, async move {
+        task::guarded(name, async move {
             let (warnings, mut pause) = (LogLimiter::default(), PAUSE_MIN);
             loop {
                 let next = match step().await {
@@ -133,10 +118,10 @@ mod tests {
     #[test]
     fn panic_in_a_task_ends_the_namespace() {
         actix_rt::System::new().block_on(async {
-            let guards = PanicGuards::default();
-            let task = Background::new(guards.clone()).repeat("panic", async || panic!("on purpose"));
+            assert!(task::panicked().now_or_never().is_none());
+            let task = Background::default().repeat("panic", async || panic!("on purpose"));
             assert!(task.await.is_err());
-            assert!(guards.cut().now_or_never().is_some());
+            assert!(task::panicked().now_or_never().is_some());
         });
     }
 }

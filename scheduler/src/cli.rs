@@ -15,6 +15,7 @@ mod bulk;
 mod check;
 mod cluster;
 mod connect;
+mod dead_letters;
 mod deletion;
 mod demo;
 mod dev;

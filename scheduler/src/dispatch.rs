@@ -42,7 +42,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio_util::task::TaskTracker;
-use windlass_core::access::{Caller, Operation, Principal};
+use windlass_core::access::{Caller, Flag, Operation, Principal};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
@@ -55,7 +55,7 @@ pub use history::History;
 pub use request_limits::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT, RequestLimits};
 
 use crate::access::rights::refused;
-use crate::access::{Access, Audit, token_ended_error};
+use crate::access::{Access, Audit};
 use crate::clock::Clock;
 use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, Leadership};
@@ -170,7 +170,7 @@ impl Dispatcher {
             let allowed = if parts.access.is_live(&caller) {
                 parts.access.check_current(&caller).and_then(|()| check_work(&caller, &request))
             } else {
-                Err(token_ended_error())
+                Err(ApiError::token_ended())
             };
             allowed.inspect_err(|error| {
                 if error.code == ErrorCode::Denied {
@@ -262,17 +262,7 @@ impl DispatcherParts {
         let target = if operation.is_audited() { describe(&request) } else { String::new() };
         let annotation = series::annotation_for(&request);
         let result = match self.check(caller, &request).await {
-            // Waiting for a job can take minutes, so the request fails as soon as the caller loses access.
-            Ok(())
-                if matches!(
-                    operation,
-                    Operation::WaitJob
-                        | Operation::WaitJobs
-                        | Operation::WaitWorkflow
-                        | Operation::ReadStream
-                        | Operation::ReadIncarnation
-                ) =>
-            {
+            Ok(()) if operation.has(Flag::Waits) => {
                 self.access.hold(caller, self.execute(caller, request)).await
             }
             Ok(()) => self.execute(caller, request).await,

@@ -102,7 +102,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
         })?
         .run();
     let handle = server.handle();
-    task::spawn_local(async move {
+    task::guarded("serve HTTP", async move {
         if let Err(error) = server.await {
             tracing::error!(%error, "the HTTP server failed");
         }

@@ -36,7 +36,7 @@ pub(crate) use changes::Changed;
 pub use error::RoutingRecoverError;
 use outbox_status::OutboxStatuses;
 use publish::Transfers;
-pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient};
+pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient, with_permits};
 use streams::Streams;
 pub(crate) use streams::{ConnectedReader, Found, Lane, MemoryWait, PageMemory, StreamCursor};
 use tokio::sync::watch;
@@ -187,8 +187,7 @@ impl Router {
             Arc::clone(&streams),
             (clock.clone(), rng.clone()),
         ));
-        let background = registry.background().clone();
-        background.spawn("hand over messages", Arc::clone(&transfers).retry());
+        crate::task::guarded("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
         let inner = Inner {
             registry,

@@ -21,13 +21,15 @@ use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
     WorkflowStarted, WorkflowState, WorkflowView,
 };
+use windlass_core::routing::QueueSettings;
+use windlass_core::step::NOT_RUNNING;
 use windlass_core::step::{StepAction, StepCommand};
 use windlass_core::store::{ReadError, Room, Store};
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, read};
 
 use crate::mutex::lock;
-use crate::queue::{QueueRegistry, next_request, stale_lease, store_full, unreadable};
+use crate::queue::{Permit, QueueRegistry, next_request, stale_lease, store_full, unreadable};
 use crate::routing::Router;
 use crate::routing::workflow_inbox::WorkflowInbox;
 
@@ -105,8 +107,9 @@ impl Workflows {
         let room = spec.parent.as_ref().map_or(Room::Ample, |_| Room::Exhausted);
         let mut checked = self.check_queues(lengths(jobs), room).await;
         if checked.is_ok() {
-            checked = self.check_groups(spec).await;
+            checked = self.check_groups(spec).await.and(checked);
         }
+        // The permits stay in `checked` until the queues have the jobs.
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if a queue is full.
             let Some(name) = &spec.name else { return Err(error) };
@@ -188,7 +191,10 @@ impl Workflows {
         };
         let mut checked = self.check_queues(lengths, room).await;
         if let Some(parent) = parent.filter(|_| checked.is_ok()) {
-            checked = self.await_room(parent, jobs.iter().map(|(_, job)| job.weight() as u64).sum()).await;
+            checked = self
+                .await_room(parent, jobs.iter().map(|(_, job)| job.weight() as u64).sum())
+                .await
+                .and(checked);
         }
         if let Err(error) = checked {
             // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
@@ -216,7 +222,7 @@ impl Workflows {
         if let Some(queue) = self.registry().find(&parent.queue) {
             let step = step_command(parent.step.clone(), StepAction::AwaitRoom { bytes })?;
             let command = |reply| Command::Step { reply, id: parent.job, known: None, step };
-            if queue.request::<u64>(command).await? > 0 {
+            if queue.request::<u64>(command).await? != NOT_RUNNING {
                 return Ok(());
             }
         }
@@ -226,24 +232,27 @@ impl Workflows {
     /// Checks that the queues can be part of a workflow, and have room for the jobs that are enqueued at
     /// once. Accepted work needs less than ample `room`, and ignores length limits. The children of a job
     /// need none, because their parent is made to wait by its queue.
-    async fn check_queues(&self, lengths: BTreeMap<QueueName, Length>, room: Room) -> Result<(), ApiError> {
+    async fn check_queues(
+        &self,
+        lengths: BTreeMap<QueueName, Length>,
+        room: Room,
+    ) -> Result<Vec<Permit>, ApiError> {
         if !self.router.room().admits(room) {
             return Err(store_full(self.registry().writer()));
         }
+        let mut permits = Vec::new();
         for (name, length) in lengths {
             self.check_lasting(&name)?;
             self.registry().check_name(&name).map_err(|error| {
                 ApiError::new(error.code, format!("queue {:?}: {}", name.as_str(), error.message))
             })?;
             if length.jobs > 0 {
-                let queues = self.registry().open(&[name]).await?;
-                queues
-                    .iter()
-                    .filter(|_| room == Room::Ample)
-                    .try_for_each(|queue| queue.check_length(Length::default, length))?;
+                for queue in self.registry().open(&[name]).await?.iter().filter(|_| room == Room::Ample) {
+                    permits.extend(self.registry().reserve(queue, &QueueSettings::default(), length)?);
+                }
             }
         }
-        Ok(())
+        Ok(permits)
     }
 
     fn check_lasting(&self, queue: &QueueName) -> Result<(), ApiError> {

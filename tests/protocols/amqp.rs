@@ -6,6 +6,7 @@
 //! --ignored killed`.
 
 mod consumers;
+mod frameworks;
 mod messages;
 mod migration;
 mod obstacles;

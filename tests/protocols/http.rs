@@ -1,6 +1,7 @@
 //! Tests the HTTP API of a real server: HTTP workers, idempotency keys, filters and bulk operations.
 
 mod bulk;
+mod calls;
 mod clients;
 mod copies;
 mod curl_worker;
@@ -18,6 +19,7 @@ mod pages;
 mod report_batches;
 mod reports;
 mod schedules;
+mod settings;
 mod statuses;
 pub(crate) mod support;
 mod test_clock;

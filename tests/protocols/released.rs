@@ -18,7 +18,8 @@ const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/protocols/released.tx
 fn remove_texts(value: &mut Value) {
     match value {
         Value::Object(members) => {
-            members.retain(|name, it| !(it.is_string() && ["description", "summary"].contains(&name.as_str())));
+            members
+                .retain(|name, it| !(it.is_string() && ["description", "summary"].contains(&name.as_str())));
             members.values_mut().for_each(remove_texts);
         }
         Value::Array(items) => items.iter_mut().for_each(remove_texts),
@@ -36,7 +37,7 @@ fn openapi_lines() -> Vec<String> {
     remove_texts(&mut document);
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {
-            let id = operation["operationId"].as_str().unwrap();
+            let id = operation["operationId"].as_str().expect("an id");
             lines.push(format!("openapi {id} {method} {path} {}", operation["requestBody"]));
             let parameters = operation["parameters"].as_array().into_iter().flatten();
             lines.extend(parameters.map(|parameter| format!("openapi {id} {parameter}")));
@@ -49,7 +50,8 @@ fn openapi_lines() -> Vec<String> {
             lines.push(format!("schema {name} {schema}"));
         }
         for (member, shape) in members(&schema["properties"]) {
-            let is_required = schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == member));
+            let is_required =
+                schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == member));
             lines.push(format!("schema {name}.{member}{} {shape}", if is_required { "" } else { "?" }));
         }
     }

@@ -35,6 +35,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
+use windlass_core::requests::calls::Callable;
 use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
 use windlass_core::wire::Token;
 
@@ -308,6 +309,14 @@ impl Client {
             None => answer = answer.for_generated(id),
         }
         Ok(answer)
+    }
+
+    /// Sends one of the [calls](windlass_core::requests::calls), and returns its result.
+    ///
+    /// # Errors
+    /// Fails like [`call`](Client::call). A server before 0.1.3 does not support this.
+    pub async fn invoke<C: Callable>(&self, call: C) -> Result<C::Output, Error> {
+        self.call(call.into_request()).await?.output().ok_or(Error::UnexpectedAnswer("call"))
     }
 
     /// Sends any request and returns the server's response. Use it for requests that have no method of their

@@ -300,11 +300,11 @@ pub use workflow::Workflow;
 pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::requests::{
-    ApiError, DiskSpace, Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, GroupLimits, GroupsView,
-    JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits, LengthView, Overview, Published,
-    QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response, Retention, RetentionChange,
-    RetentionSettings, RetentionView, ScheduleView, SettingsChange, SettingsView, SkipReason, StartRate,
-    Usage, WorkerView,
+    ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, FiringLine, FiringList,
+    FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
+    LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
+    Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,
+    SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, calls,
 };
 pub use windlass_core::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,

@@ -94,6 +94,21 @@ pub fn steps_in(headers: &[(String, String)]) -> Option<&str> {
     headers.iter().find(|(name, _)| name == STEPS).map(|(_, value)| value.as_str())
 }
 
+/// The state of a job that has steps or signals. It is stored in the header [`STEPS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stepping<'a> {
+    Active,
+    /// The job's last run has ended at the wait with this name.
+    Suspended(&'a str),
+}
+
+impl Stepping<'_> {
+    pub(crate) fn of(headers: &[(String, String)]) -> Option<Stepping<'_>> {
+        steps_in(headers)
+            .map(|name| if name.is_empty() { Stepping::Active } else { Stepping::Suspended(name) })
+    }
+}
+
 impl Job {
     /// Returns the job's place in its workflow, if it has one.
     #[must_use]
@@ -116,15 +131,15 @@ impl Job {
 }
 
 impl JobOptions {
-    /// Sets the header [`STEPS`]. `awaited` is empty unless the job is suspended.
-    pub(crate) fn set_steps(&mut self, awaited: &str) {
+    pub(crate) fn set_steps(&mut self, state: Stepping<'_>) {
+        let awaited = if let Stepping::Suspended(name) = state { name } else { "" };
         self.headers.retain(|(name, _)| name != STEPS && name != AWAITS);
         self.headers.push((STEPS.to_owned(), awaited.to_owned()));
     }
 
     /// Marks the job as suspended at the wait `name`, which the first of `signals` ends.
     pub(crate) fn set_awaited(&mut self, name: &str, signals: &[String]) {
-        self.set_steps(name);
+        self.set_steps(Stepping::Suspended(name));
         if !signals.is_empty() {
             self.headers.push((AWAITS.to_owned(), Value::from(signals).to_string()));
         }

@@ -4,19 +4,18 @@ use std::sync::Arc;
 
 use super::command::{Known, Stored};
 use super::effect::{QueueOutput, Refusal, Reply};
-use super::finished::state_of;
+use super::ended::finished::state_of;
 use super::machine::{EffectsBuilder, Queue};
-use super::window::WaitingJob;
+use super::waiting::window::WaitingJob;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState};
-use crate::limits;
 use crate::store::keys::{End, JobPosition};
 use crate::time::Now;
 use crate::unique::UniqueKey;
 use crate::wire::Verdict;
 
 /// A job that is not running and has been removed from the queue's windows and counters.
-pub(super) struct RemovedJob {
+pub(crate) struct RemovedJob {
     /// The position of the job's record. `None` for a finished job that exists only in memory.
     pub(super) place: Option<JobPosition>,
     pub(super) job: Arc<Job>,
@@ -27,7 +26,7 @@ pub(super) const HELD_MS_MIN: u64 = 60_000;
 
 /// Whether a manual retry keeps or resets the job's attempt count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Attempts {
+pub(crate) enum Attempts {
     Keep,
     /// The next attempt is attempt 1. The history of earlier attempts stays.
     Reset,
@@ -199,31 +198,6 @@ impl Queue {
         fx.reply(reply, Reply::Done(count));
     }
 
-    pub(super) fn watch(
-        &mut self,
-        reply: RequestId,
-        id: JobId,
-        known: Known,
-        fx: &mut EffectsBuilder,
-    ) -> Result<(), Refusal> {
-        // The store may still show a job that has just succeeded in its chunk, which counts as stale.
-        let has_result = known.is_some() && self.ended.finished.has_result(&id);
-        let state = self.state_in_store(&id, known.as_deref());
-        let state = if has_result { state.unwrap_or(JobState::Succeeded) } else { state? };
-        if state.is_final() {
-            let finished = &self.ended.finished;
-            let result = || finished.result(&id).filter(|_| state == JobState::Succeeded);
-            let remembered = finished.get(&id).cloned().or_else(result);
-            let job = remembered.or_else(|| self.find_stored(&id, known).map(|(_, job)| job));
-            let Some(job) = job else { return Err(Refusal::NoJob(id)) };
-            fx.reply(reply, Reply::Job(Box::new(self.show(&job, state))));
-        } else if !self.watchers.add(id, reply) {
-            return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
-        }
-        self.ended.finished.is_awaited = true;
-        Ok(())
-    }
-
     /// Returns the state of a job. If the job is not in memory, the state comes from `known`, the record that
     /// the caller read from the store.
     pub(super) fn state_in_store(&self, id: &JobId, known: Option<&Stored>) -> Result<JobState, Refusal> {
@@ -239,7 +213,7 @@ impl Queue {
                 .take_waiting(id)
                 .map(|entry| RemovedJob { place: Some(entry.place), job: entry.job });
         }
-        if let Some(job) = self.ended.finished.remove(id) {
+        if let Some(job) = self.ended.take(id) {
             return Some(RemovedJob { place: None, job });
         }
         let (place, job) = self.find_stored(id, known)?;

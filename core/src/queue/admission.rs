@@ -4,8 +4,18 @@
 //! or a low disk stops new work. Progress goes on until the allowance beyond a quota or a low disk is used up
 //! too. Outcomes and deletions are not admitted here, and always pass.
 
+pub(super) mod enqueue;
+pub(super) mod id_filter;
+pub(super) mod ids;
+pub(super) mod length;
+pub(super) mod replace;
+pub(super) mod rerun;
+pub(super) mod shortage;
+pub(super) mod size;
+pub(super) mod unique;
+
+use self::length::Length;
 use super::command::Command;
-use super::length::Length;
 use crate::job::{DEAD_LETTER, JobSpec, amqp};
 use crate::requests::{LengthLimits, StepState};
 use crate::step::StepAction;
@@ -148,9 +158,11 @@ pub struct DeclaredRules {
 
 /// The limits and conditions under which a queue admits jobs.
 #[derive(Debug, Default)]
-pub(super) struct Admission {
+pub(crate) struct Admission {
     pub(super) limits: LengthLimits,
     pub(super) declared: DeclaredRules,
+    /// The admitted messages that are still on their way to the queue.
+    pub(super) reserved: Length,
 }
 
 impl Admission {

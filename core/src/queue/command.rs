@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::{Horizon, Length, PurgeStep, Ticket};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
-use crate::queue::{Horizon, Length, PurgeStep, Ticket};
 use crate::requests::{
     GroupLimits, JobUpdate, LengthLimits, QueueDefaults, QueueEvents, QueueLimits, RetentionChange,
     SettingsChange,

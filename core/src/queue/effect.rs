@@ -198,7 +198,8 @@ pub enum Reply {
     },
     /// The job as it is after the command.
     Job(Box<JobView>),
-    /// The command succeeded and affected this many items.
+    /// The command succeeded and affected this many items. [`Command::Step`](super::Command::Step) can also
+    /// answer with one of the constants in [`crate::step`].
     Done(u64),
     /// The command was refused, and nothing has changed.
     Refused(Refusal),

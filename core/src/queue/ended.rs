@@ -1,21 +1,38 @@
 //! Owns the ended jobs of a queue, which are in three places: in memory only (`finished`), in the store for
 //! their own retention (`kept`), and in the store for the queue's retention or as dead jobs (`history`).
 
-use super::effect::Ticket;
-use super::finished::{FinishedJobs, state_of};
-use super::history::History;
-use super::kept::KeptJobs;
-use crate::job::{Job, record_bytes};
-use crate::store::keys::JobPosition;
+pub(super) mod ended_kinds;
+pub(super) mod events;
+pub(super) mod finished;
+pub(super) mod history;
+pub(super) mod kept;
+pub(super) mod removal;
+pub(super) mod workflow_ends;
+
+use std::sync::Arc;
+
+use self::finished::{FinishedJobs, state_of};
+use self::history::History;
+use self::kept::KeptJobs;
+use self::removal::end_of;
+use super::command::Known;
+use super::effect::{LoadFrom, Refusal, Reply, Ticket};
+use super::machine::{EffectsBuilder, Queue};
+use super::storage::read_ids;
+use crate::id::{JobId, RequestId};
+use crate::job::{BadRecord, Job, JobState, decode_job, record_bytes};
+use crate::limits;
+use crate::requests::{JobView, Retention, StateCounts};
+use crate::store::keys::{End, JobPosition};
 use crate::time::Timestamp;
 
 /// The ended jobs of a queue. A stored job is counted only through [`add`](EndedJobs::add) and
 /// [`remove`](EndedJobs::remove).
 #[derive(Debug)]
-pub(super) struct EndedJobs {
-    pub(super) finished: FinishedJobs,
-    pub(super) kept: KeptJobs,
-    pub(super) history: History,
+pub(crate) struct EndedJobs {
+    finished: FinishedJobs,
+    kept: KeptJobs,
+    history: History,
     last_dead: u64,
 }
 
@@ -45,6 +62,68 @@ impl EndedJobs {
         }
     }
 
+    /// Counts the `record` of a job that recovery has found at `place`.
+    pub(super) fn recover(
+        &mut self,
+        place: JobPosition,
+        record: &[u8],
+        step_bytes: u64,
+    ) -> Result<(), BadRecord> {
+        match (place.as_history(), place) {
+            (Some((state, _)), _) => self.history.recover(state, (record.len(), step_bytes)),
+            (None, JobPosition::Kept { until, .. }) => {
+                self.kept.add(state_of(&decode_job(record)?), until, record.len());
+            }
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Makes the size limit of the retention include steps. Recovery calls this before it finds any job.
+    pub(super) fn count_steps(&mut self) {
+        self.history.set_counts_steps(true);
+    }
+
+    /// Schedules the first scan of the recovered jobs.
+    pub(super) fn finish_recovery(&mut self, now: Timestamp) {
+        self.history.restart(now);
+    }
+
+    /// Notes that a signal of a dead job now has `new` bytes instead of `old`.
+    pub(super) fn resize_signal(&mut self, old: u64, new: u64) {
+        self.history.count_signal(old, new);
+    }
+
+    /// Returns a finished job that is only in memory, and still has all its details.
+    pub(super) fn find(&self, id: &JobId) -> Option<&Arc<Job>> {
+        self.finished.get(id)
+    }
+
+    /// Like [`find`](EndedJobs::find), and removes the job.
+    pub(super) fn take(&mut self, id: &JobId) -> Option<Arc<Job>> {
+        self.finished.remove(id)
+    }
+
+    /// Drops the older results, and returns the ids of the other jobs that are only in memory.
+    pub(super) fn begin_purge(&mut self) -> impl Iterator<Item = JobId> {
+        self.finished.clear_unlisted();
+        self.finished.iter().map(|job| job.id)
+    }
+
+    /// Returns the number of jobs in each final state.
+    pub(super) fn counts(&self) -> StateCounts {
+        let mut counts = self.finished.counts().clone();
+        for (state, kept) in self.kept.by_state() {
+            *counts.entry(*state).or_default() += kept;
+        }
+        for state in Retention::STATES {
+            if self.history.jobs(state) > 0 || matches!(state, JobState::Succeeded | JobState::Dead) {
+                *counts.entry(state).or_default() += self.history.jobs(state);
+            }
+        }
+        counts
+    }
+
     /// Returns the number of stored jobs, including the dead ones.
     pub(super) fn stored(&self) -> u64 {
         self.history.count() + self.kept.count()
@@ -55,13 +134,106 @@ impl EndedJobs {
         self.history.record_bytes() + self.kept.bytes()
     }
 
-    /// Returns the sequence number of the last job that has died since the server started.
-    pub(super) fn last_dead(&self) -> u64 {
-        self.last_dead
-    }
-
     /// Returns when to look for stored jobs whose retention has ended.
     pub(super) fn next_scan(&self, durable: Ticket) -> Option<Timestamp> {
         self.history.next_scan(durable).into_iter().chain(self.kept.next_scan()).min()
+    }
+
+    /// Returns the load of a scan that is due, and marks that scan as in flight.
+    pub(super) fn begin_scan(&mut self, now: Timestamp, durable: Ticket, limit: usize) -> Option<LoadFrom> {
+        if self.kept.begin_scan(now) {
+            return Some(LoadFrom::Kept { until: now, limit });
+        }
+        self.history.next_scan(durable).is_some_and(|at| at <= now).then(|| self.history.begin_scan(now))
+    }
+}
+
+impl Queue {
+    /// Moves a job that has just finished to the place for its retention, or else to the list in memory.
+    #[inline]
+    pub(super) fn place_finished(
+        &mut self,
+        now: Timestamp,
+        from: JobPosition,
+        job: &Arc<Job>,
+        fx: &mut EffectsBuilder,
+    ) {
+        let state = state_of(job);
+        self.ended.finished.forget_result(&job.id);
+        match self.keep_finished(now, job, state, fx) {
+            Some(place) => {
+                self.remove_record(from, fx);
+                self.write_at(place, job, fx);
+                self.ids.add_stored(&job.id);
+                self.unflushed.put(self.commits.current(), place, job.clone());
+                fx.report_steps(job, false);
+            }
+            None => {
+                self.erase(from, job, end_of(state), fx);
+                self.ended.finished.push(job.clone());
+            }
+        }
+    }
+
+    /// Replies with a job once it has ended.
+    pub(super) fn watch(
+        &mut self,
+        reply: RequestId,
+        id: JobId,
+        known: Known,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let view = self.view(&id).or_else(|| self.view_of(known.as_deref()?));
+        // The store has only the outcome of an unlisted job, or still shows the job in its chunk.
+        let may_be_unlisted = view
+            .as_ref()
+            .map_or(known.is_some(), |job| job.state == JobState::Succeeded && !job.has_details());
+        let unlisted = may_be_unlisted.then(|| self.ended.finished.unlisted(&id)).flatten();
+        let job =
+            unlisted.map(|job| self.show(&job, JobState::Succeeded)).or(view).ok_or(Refusal::NoJob(id))?;
+        if job.state.is_final() {
+            fx.reply(reply, Reply::Job(Box::new(job)));
+        } else if !self.watchers.add(id, reply) {
+            return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
+        }
+        Ok(())
+    }
+
+    /// Returns the state of a job that has succeeded and is no longer listed. The store may not show its end
+    /// yet.
+    #[must_use]
+    pub fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
+        self.ended.finished.unlisted(id)?;
+        Some(self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded))
+    }
+
+    /// Returns views of the finished jobs in memory, newest first.
+    pub fn finished(&self) -> impl Iterator<Item = JobView> {
+        self.ended.finished.iter().map(|job| self.show(job, state_of(job)))
+    }
+
+    /// Returns the size of the finished jobs in memory, in bytes.
+    #[must_use]
+    pub fn finished_bytes(&self) -> usize {
+        self.ended.finished.bytes()
+    }
+
+    /// Drops the oldest finished jobs from memory until at most `bytes` are left. Their ids are still checked
+    /// for duplicates.
+    pub fn trim_finished(&mut self, bytes: usize) {
+        self.ended.finished.trim_to(bytes);
+    }
+
+    /// Returns the number of dead jobs.
+    #[must_use]
+    pub fn dead_count(&self) -> u64 {
+        self.ended.history.jobs(JobState::Dead)
+    }
+
+    /// Returns the sequence number of the last job that has died since the server started. It never
+    /// decreases.
+    #[must_use]
+    pub fn last_dead(&self) -> u64 {
+        self.ended.last_dead
     }
 }

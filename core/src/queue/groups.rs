@@ -40,10 +40,10 @@ use self::rules::Rules;
 pub(super) use self::rules::StartState;
 use self::table::GroupTable;
 use self::turns::{Clock, RUN_MS_MAX, RateBound, Turn};
-use super::abilities::Abilities;
 use super::effect::Ticket;
 use super::machine::Window;
-use super::window::WaitingJob;
+use super::running::abilities::Abilities;
+use super::waiting::window::WaitingJob;
 use crate::job::Job;
 use crate::limits;
 use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
@@ -66,7 +66,7 @@ fn changed<T: Copy + PartialEq>(before: Option<T>, now: Option<T>, moves: bool) 
 
 /// The next job of a group.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct NextOfGroup {
+pub(crate) struct NextOfGroup {
     pub(super) place: JobPosition,
     pub(super) priority: i8,
     turn: u64,
@@ -74,7 +74,7 @@ pub(super) struct NextOfGroup {
 
 /// A queue's job groups that have ready or running jobs.
 #[derive(Debug, Default)]
-pub(super) struct Groups {
+pub(crate) struct Groups {
     bound: Window,
     now: Now,
     rules: Rules,
@@ -510,7 +510,7 @@ impl Groups {
         self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(BTreeMap::values))
     }
 
-    /// See [`Ready::find_startable`](super::ready::Ready::find_startable).
+    /// See [`Ready::find_startable`](super::waiting::ready::Ready::find_startable).
     pub(super) fn find_startable(
         &self,
         worker: &Abilities,

@@ -13,14 +13,14 @@ use crate::id::JobId;
 use crate::retry::mix;
 
 /// A map from job ids to `V`.
-pub(super) type IdMap<V> = KeyMap<JobId, V>;
+pub(crate) type IdMap<V> = KeyMap<JobId, V>;
 
 /// A map from any kind of id to `V`.
-pub(super) type KeyMap<K, V> = HashMap<K, V, IdHash>;
+pub(crate) type KeyMap<K, V> = HashMap<K, V, IdHash>;
 
 /// Builds hashers from two secret keys.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct IdHash(u64, u64);
+pub(crate) struct IdHash(u64, u64);
 
 impl IdHash {
     pub(super) fn new(seed: u64) -> IdHash {
@@ -37,7 +37,7 @@ impl BuildHasher for IdHash {
 }
 
 /// Mixes each half of an id with a key, multiplies the halves and folds the product, like the wyhash family.
-pub(super) struct IdHasher {
+pub(crate) struct IdHasher {
     keys: IdHash,
     hash: u64,
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use super::admission::size::JobBytes;
 use super::machine::{JobSlot, Queue};
-use super::size::JobBytes;
-use super::window::WaitingJob;
+use super::waiting::window::WaitingJob;
 use crate::store::keys::JobPosition;
 
 /// Checks that a queue's internal state is consistent.

@@ -8,7 +8,7 @@
 
 use super::effect::{Effects, QueueOutput};
 use super::machine::{EffectsBuilder, Queue, QueueConfig};
-use super::record::QueueRecord;
+use super::storage::record::QueueRecord;
 use crate::id::QueueName;
 use crate::limits;
 use crate::store::Write;

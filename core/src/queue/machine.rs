@@ -1,36 +1,36 @@
 //! Defines the state of a queue and its entry point, [`Queue::apply`], which turns one command into effects.
 
 use super::admin::Attempts::{Keep, Reset};
+use super::admission::ids::{Ids, Memory, Most};
+use super::admission::length::{Drops, Length};
+use super::admission::rerun::Reruns;
+use super::admission::shortage::{Deliverable, ShortageState};
+use super::admission::unique::KeyHolders;
 use super::admission::{Admission, Origin};
-use super::chunks::{ChunkShape, Chunks, RemovedFromChunk};
 use super::command::Command;
-use super::commits::CommitProgress;
 use super::effect::{Effects, QueueOutput, Refusal, Release, Reply, Ticket};
 use super::ended::EndedJobs;
-use super::finished::ResultWaiters;
+use super::ended::finished::ResultWaiters;
 use super::id_map::{IdHash, IdMap};
-use super::ids::{Ids, Memory, Most};
-use super::lease_batches::LeaseBatches;
-use super::leases::{Lease, LeaseNo, Leases};
-use super::length::{Drops, Length};
-use super::limiter::Limiter;
-use super::parking::Parking;
-use super::ready::Ready;
-use super::record::QueueRecord;
-use super::rerun::Reruns;
-use super::shortage::{Deliverable, ShortageState};
-use super::split::{BatchSize, SPLIT_BYTES};
-use super::stats::AttemptStats;
-use super::step_records::Steps;
-use super::suspects::Suspects;
-use super::timers::Timers;
-use super::unflushed::Unflushed;
-use super::unique::KeyHolders;
-use super::wake_ups::WaitingWorkers;
+use super::running::lease_batches::LeaseBatches;
+use super::running::leases::{Lease, LeaseNo, Leases};
+use super::running::limiter::Limiter;
+use super::running::stats::AttemptStats;
+use super::running::suspects::Suspects;
+use super::running::wake_ups::WaitingWorkers;
+use super::steps::step_records::Steps;
+use super::storage::chunks::{ChunkShape, Chunks, RemovedFromChunk};
+use super::storage::commits::CommitProgress;
+use super::storage::record::QueueRecord;
+use super::storage::split::{BatchSize, SPLIT_BYTES};
+use super::storage::unflushed::Unflushed;
+use super::waiting::parking::Parking;
+use super::waiting::ready::Ready;
+use super::waiting::timers::Timers;
 use crate::id::{JobId, QueueName, RequestId};
 use crate::job::{Job, JobSpec, encode_job};
 use crate::limits;
-use crate::requests::{QueueDefaults, QueueEvents};
+use crate::requests::{DeclaredSettings, QueueDefaults, QueueEvents};
 use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::store::{Epoch, Write};
 use crate::time::{Mono, Now, Timestamp};
@@ -130,7 +130,7 @@ pub struct Totals {
 
 /// The location of a job in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobSlot {
+pub(crate) enum JobSlot {
     /// In the ready window.
     Ready(JobPosition, i8),
     /// In the timer window.
@@ -152,7 +152,7 @@ pub struct Queue {
     /// The number of leases granted in this epoch, which is the second half of each token.
     pub(super) deliveries: u64,
     pub(super) commits: CommitProgress,
-    /// Size at which a command's batch is [split](super::split), in bytes. Tests lower it.
+    /// Size at which a command's batch is [split](super::storage::split), in bytes. Tests lower it.
     pub(super) split_bytes: usize,
     /// The offsets at which the writes of the last command were split into batches.
     pub(super) batch_ends: Vec<usize>,
@@ -187,6 +187,7 @@ pub struct Queue {
     pub(super) shortage: ShortageState,
     /// The settings that the queue begins with.
     pub(super) defaults: QueueDefaults,
+    pub(super) declared_settings: DeclaredSettings,
     pub(super) totals: Totals,
     pub(super) stats: AttemptStats,
     pub(super) waiting_workers: WaitingWorkers,
@@ -197,7 +198,7 @@ pub(super) const WITH_BATCH: Release = Release::Durable(Ticket::MAX);
 
 /// Collects the effects of the current command.
 #[derive(Debug, Default)]
-pub(super) struct EffectsBuilder {
+pub(crate) struct EffectsBuilder {
     pub(super) writes: Vec<Write>,
     pub(super) outs: Vec<(Release, QueueOutput)>,
     /// Whether the command adds new work.
@@ -276,6 +277,7 @@ impl Queue {
             admission: Admission::default(),
             shortage: ShortageState::default(),
             defaults: QueueDefaults::default(),
+            declared_settings: DeclaredSettings::default(),
             totals: Totals::default(),
             stats: AttemptStats::default(),
             waiting_workers: WaitingWorkers::default(),

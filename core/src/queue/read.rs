@@ -8,13 +8,13 @@ use bytes::Bytes;
 
 use super::command::{IdTrace, Known, Lookup, Stored};
 use super::effect::{Effects, LaneStart, LoadFrom};
-use super::history;
-pub use super::history::read::newest_in_history;
-use super::lease_batches::LeaseRecords;
+use super::ended::history;
+pub use super::ended::history::read::newest_in_history;
 use super::machine::{Queue, QueueConfig};
-use super::read_ids;
-use super::record::QueueRecord;
-use super::recover::Recovery;
+use super::running::lease_batches::LeaseRecords;
+use super::storage::read_ids;
+use super::storage::record::QueueRecord;
+use super::storage::recover::Recovery;
 use crate::id::{JobId, QueueName};
 use crate::job::{BadRecord, Chunk, DeletedBitmap, decode_job};
 use crate::limits;
@@ -101,7 +101,7 @@ pub fn by_id(store: &(impl Reads + ?Sized), queue: QueueNo, lookup: &Lookup) -> 
         RecordBody::Record(record) => decode_job(record),
         RecordBody::InChunk(chunk, index) => chunk.job(*index),
         RecordBody::Ended(End::Deleted) => return Ok(None),
-        RecordBody::Ended(how) => Ok(super::ended_kinds::read_into(
+        RecordBody::Ended(how) => Ok(super::ended::ended_kinds::read_into(
             store,
             (queue, found.0.place),
             read_ids::of(lookup.id, Some(*how)),

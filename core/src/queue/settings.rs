@@ -65,8 +65,8 @@ impl Queue {
     #[must_use]
     pub fn settings(&self) -> SettingsView {
         let (QueueLimits { at_once, rate }, length) = (self.limiter.limits(), self.admission.limits);
-        let stored = self.ended.history.retention();
-        SettingsView {
+        let stored = self.retention().retention;
+        let view = SettingsView {
             paused: self.record.paused_at.is_some(),
             at_once,
             rate,
@@ -75,8 +75,9 @@ impl Queue {
             group_by: self.ready.groups.group_by.clone(),
             events: self.events.states.clone(),
             retention: RetentionSettings { finished_max: self.record.finished_max, stored },
-            declared: None,
-        }
+            ..SettingsView::default()
+        };
+        SettingsView { sources: self.declared_settings.sources(&view, self.defaults), ..view }
     }
 
     /// Applies a valid change in one commit.
@@ -84,10 +85,15 @@ impl Queue {
         &mut self,
         now: Now,
         reply: RequestId,
-        change: SettingsChange,
+        mut change: SettingsChange,
         fx: &mut EffectsBuilder,
     ) {
         let no = self.record.no;
+        if change.as_declaration {
+            let current = self.settings().sources;
+            change = self.declared_settings.declare(&change, &current);
+            fx.put_setting(keys::declared_settings_key(no), &self.declared_settings);
+        }
         if let Some(paused) = change.paused.map(Option::unwrap_or_default)
             && paused != self.record.paused_at.is_some()
         {

@@ -1,17 +1,17 @@
 //! Builds the read-only views of a queue and its jobs that the dashboard, API, metrics and tests use.
 
 use super::admin::state_of_stored;
+use super::admission::enqueue::accepted;
 use super::command::Stored;
-use super::enqueue::accepted;
-use super::finished::state_of;
-use super::leases::Lease;
+use super::ended::finished::state_of;
 use super::machine::{JobSlot, Queue};
-use super::signals::awaited;
-use super::unflushed::UnflushedState;
+use super::running::leases::Lease;
+use super::steps::signals::awaited;
+use super::storage::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{Job, JobSpec, JobState, OnCancel, amqp};
-use crate::requests::{AttemptView, JobView, QueueView, Retention, WorkerJob};
+use crate::requests::{AttemptView, JobView, QueueView, WorkerJob};
 use crate::step::suspended_at;
 use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now, Timestamp};
@@ -21,15 +21,7 @@ impl Queue {
     /// Returns the counts and settings of the queue. The caller fills in the rates and the number of workers.
     #[must_use]
     pub fn snapshot(&self, now: Now) -> QueueView {
-        let mut counts = self.ended.finished.counts().clone();
-        counts.entry(JobState::Succeeded).or_default();
-        for (state, kept) in self.ended.kept.by_state() {
-            *counts.entry(*state).or_default() += kept;
-        }
-        counts.insert(JobState::Dead, 0);
-        for state in Retention::STATES.into_iter().filter(|state| self.ended.history.jobs(*state) > 0) {
-            *counts.entry(state).or_default() += self.ended.history.jobs(state);
-        }
+        let mut counts = self.ended.counts();
         let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
         counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
         counts.insert(JobState::Running, self.leases.count() as u64);
@@ -85,7 +77,7 @@ impl Queue {
             Some(JobSlot::Timer(place)) => self.timers.get(*place).map(|entry| stored(*place, &entry.job)),
             None => match self.unflushed_state(id) {
                 Some(UnflushedState::At(place, job)) => Some(stored(place, job)),
-                _ => self.ended.finished.get(id).map(|job| (&**job, state_of(job))),
+                _ => self.ended.find(id).map(|job| (&**job, state_of(job))),
             },
         }
     }
@@ -158,7 +150,7 @@ impl Queue {
     #[must_use]
     pub fn is_reading_jobs(&self, now: Now) -> bool {
         if self.record.paused_at.is_some()
-            || self.deliverable() != super::shortage::Deliverable::All
+            || self.deliverable() != super::admission::shortage::Deliverable::All
             || self.limiter.room(now.mono, self.leases.count()) == 0
         {
             return false;
@@ -173,11 +165,6 @@ impl Queue {
     #[must_use]
     pub fn is_loading(&self) -> bool {
         self.loads > 0
-    }
-
-    /// Returns views of the finished jobs in memory, newest first.
-    pub fn finished(&self) -> impl Iterator<Item = JobView> {
-        self.ended.finished.iter().map(|job| self.show(job, state_of(job)))
     }
 
     pub(super) fn running_view(&self, lease: &Lease) -> JobView {
@@ -199,19 +186,6 @@ impl Queue {
             token: Some(lease.token),
         });
         view
-    }
-
-    /// Returns the number of dead jobs.
-    #[must_use]
-    pub fn dead_count(&self) -> u64 {
-        self.ended.history.jobs(JobState::Dead)
-    }
-
-    /// Returns the sequence number of the last job that has died since the server started. It never
-    /// decreases.
-    #[must_use]
-    pub fn last_dead(&self) -> u64 {
-        self.ended.last_dead()
     }
 
     /// Returns the number of ready jobs, in memory and in the store.

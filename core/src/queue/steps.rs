@@ -1,20 +1,25 @@
 //! Saves the steps of running jobs, and suspends jobs.
 //!
-//! Waits and [signals](super::signals) are commands of the same queue, so they never overlap and no wake-up
+//! Waits and [signals](self::signals) are commands of the same queue, so they never overlap and no wake-up
 //! is lost. A suspended job is an ordinary delayed job whose start time is the deadline.
+
+pub(super) mod signals;
+pub(super) mod step_records;
 
 use std::sync::Arc;
 
+use self::step_records::Records;
+use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
-use super::shortage::{Deliverable, Shortage};
-use super::step_records::Records;
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, steps_in};
+use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, Stepping};
 use crate::limits;
 use crate::requests::{Forgotten, StepKind, StepState};
-use crate::step::{SAVED_AFTER_CANCELLATION, StepAction, StepCommand, StepRecord, StoredSteps, first_signal};
+use crate::step::{
+    NOT_RUNNING, SAVED_AFTER_CANCELLATION, StepAction, StepCommand, StepRecord, StoredSteps, first_signal,
+};
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
@@ -49,7 +54,7 @@ impl Queue {
                 let records = self.begin_step((id, token), stored, fx)?;
                 self.wait(now, (&records, name), &signals, timeout_ms, fx)
             }
-            StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(0),
+            StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
             StepAction::AwaitRoom { bytes } => {
                 self.delay_without_room(now, id, bytes, fx).unwrap_or(Reply::Done(1))
             }
@@ -105,7 +110,7 @@ impl Queue {
             self.change_running(&id, fx, |job| {
                 let options = job.options.get_or_insert_default();
                 options.headers.retain(|(name, _)| name != EARLY_SIGNALS);
-                options.set_steps("");
+                options.set_steps(Stepping::Active);
             });
         }
         let mut at = records.owner.enqueued_at;
@@ -173,7 +178,7 @@ impl Queue {
             fx.writes.push(Feature::Compensation.marker());
             self.change_running(&id, fx, |job| {
                 let options = job.options.get_or_insert_default();
-                options.set_steps("");
+                options.set_steps(Stepping::Active);
                 options.set_on_cancel(OnCancel::Wake);
             });
         }
@@ -247,9 +252,11 @@ impl Queue {
 
     /// Gives a running job the header which says that it has steps and is not suspended.
     pub(super) fn mark_running(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        let awaited = self.lease_of(id).and_then(|lease| steps_in(&lease.job.options.as_ref()?.headers));
-        if awaited != Some("") {
-            self.change_running(id, fx, |job| job.options.get_or_insert_default().set_steps(""));
+        let state = self.lease_of(id).and_then(|lease| Stepping::of(&lease.job.options.as_ref()?.headers));
+        if state != Some(Stepping::Active) {
+            self.change_running(id, fx, |job| {
+                job.options.get_or_insert_default().set_steps(Stepping::Active);
+            });
         }
     }
 

@@ -1,12 +1,21 @@
 //! Places waiting jobs in a window in memory or leaves them in the store, and evicts jobs from full windows.
 
+pub(super) mod load;
+pub(super) mod parking;
+pub(super) mod purge;
+pub(super) mod ready;
+pub(super) mod set_aside;
+pub(super) mod timers;
+pub(super) mod update;
+pub(super) mod window;
+
 use std::sync::Arc;
 
+use self::window::{WaitingJob, seq_of};
+use super::admission::size::JobBytes;
 use super::command::Known;
 use super::machine::{EffectsBuilder, JobSlot, Queue, Window};
-use super::size::JobBytes;
-use super::unflushed::UnflushedState;
-use super::window::{WaitingJob, seq_of};
+use super::storage::unflushed::UnflushedState;
 use crate::id::JobId;
 use crate::job::Job;
 use crate::store::keys::{ChunkKey, JobPosition};

@@ -764,6 +764,9 @@ pub enum Request {
     },
     /// List the names of the databases whose outboxes feed the namespace. Answer: [`Response::Names`].
     ListOutboxDatabases,
+    /// Execute a [call](super::calls). New operations are calls, so this is the last variant. Answer:
+    /// [`Response::Output`].
+    Call(Box<super::calls::Call>),
 }
 
 impl Request {

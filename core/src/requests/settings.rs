@@ -69,6 +69,8 @@ pub struct SettingsView {
     /// be changed through this document.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub declared: Option<crate::routing::QueueSettings>,
+    /// Each setting with its source. Servers before 0.1.3 send none.
+    pub sources: Vec<super::SourcedSetting>,
 }
 encode_as_json!(SettingsView);
 
@@ -122,6 +124,14 @@ pub struct SettingsChange {
     #[serde(deserialize_with = "read_only", skip_serializing)]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub(crate) declared: Option<()>,
+    /// Ignored, so that a client can send back the settings that it has read.
+    #[serde(skip_serializing)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<Object>>))]
+    pub(crate) sources: Option<Vec<serde_json::Value>>,
+    /// Whether an application declares these values, as at each of its starts. A setting that an operator has
+    /// changed then stays as it is. Servers before 0.1.3 refuse this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub as_declaration: bool,
 }
 
 /// Like [`present`], but refuses a list, which serde would read as the members in their order.

@@ -90,7 +90,7 @@ pub use groups::{
     kind_rate_key,
 };
 pub use history::kept_range;
-pub(crate) use history::{counts_steps_key, is_retention_key, retention_key};
+pub(crate) use history::{counts_steps_key, declared_settings_key, is_retention_key, retention_key};
 
 #[doc(hidden)]
 pub use crate::renamed::store_keys::*;

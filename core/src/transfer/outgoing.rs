@@ -227,6 +227,11 @@ impl<T> Outgoing<T> {
         self.queues.get(queue).map(|to| to.length).unwrap_or_default()
     }
 
+    /// Returns the caller's handle for a queue that receives messages.
+    pub fn recipient_mut(&mut self, queue: &QueueName) -> Option<&mut T> {
+        self.queues.get_mut(queue).map(|to| &mut to.recipient)
+    }
+
     /// Estimates the memory in bytes that the batch uses until the queues have received the messages.
     #[must_use]
     pub fn bytes(&self) -> usize {

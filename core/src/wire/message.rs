@@ -11,7 +11,9 @@ use crate::store::Epoch;
 use crate::time::Timestamp;
 
 /// The protocol version that this crate speaks.
-pub const PROTOCOL: u16 = 5;
+pub const PROTOCOL: u16 = 6;
+/// The first protocol version with [`Request::Call`].
+pub const PROTOCOL_CALLS: u16 = 6;
 /// The first protocol version in which the server sends clients the addresses of the cluster's nodes, in
 /// [`ServerFrame::Nodes`] and [`ServerFrame::Moved`].
 pub const PROTOCOL_NODES: u16 = 2;

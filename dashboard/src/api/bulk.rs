@@ -18,10 +18,6 @@ pub(crate) async fn start(request: JsonRequest<BulkSpec, BODY_BYTES_MAX>) -> Htt
     Ok(json(StatusCode::ACCEPTED, &view))
 }
 
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListBulks).await
-}
-
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     forward(&dashboard, Request::GetBulk { id: number(&req)? }).await
 }

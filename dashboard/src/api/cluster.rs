@@ -1,4 +1,4 @@
-//! Handles `/api/v1/cluster` and `/api/v1/nodes`.
+//! Handles `/api/v1/nodes` and `/api/v1/maintenance`.
 
 use actix_web::HttpRequest;
 use serde::Deserialize;
@@ -15,19 +15,11 @@ struct Hold {
     hold_ms: Option<u64>,
 }
 
-pub(crate) async fn get(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::GetCluster).await
-}
-
 pub(crate) async fn drain(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let Hold { hold_ms } = query(&req)?;
     let node = Some(path(&req, "name")?);
     let hold_ms = hold_ms.unwrap_or(limits::DRAIN_HOLD_MS_DEFAULT);
     forward(&dashboard, Request::DrainNode { node, hold_ms }).await
-}
-
-pub(crate) async fn maintenance(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListMaintenance).await
 }
 
 pub(crate) async fn begin_maintenance(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

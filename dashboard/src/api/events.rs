@@ -87,7 +87,8 @@ pub(crate) async fn take(dashboard: Dashboard, req: HttpRequest, payload: web::P
         for job in specs {
             let routing_key = key.clone().unwrap_or_else(|| job.kind.clone());
             let message = Publish { exchange: exchange.clone(), routing_key, job, must_route: false };
-            jobs.push(Taken::from(&messages::send(&dashboard, message).await?));
+            let sent = messages::send(&dashboard, message).await;
+            jobs.push(Taken::from(&sent.map_err(|problem| problem.after_part(!jobs.is_empty()))?));
         }
         return Ok(json(StatusCode::CREATED, &TakenAll { jobs }));
     }

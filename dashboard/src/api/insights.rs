@@ -1,5 +1,4 @@
-//! Handles the routes that explain what is going on: failures, searches, history, annotations, alerts and
-//! connections.
+//! Handles the routes that explain what is going on: failures, searches, history and annotations.
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
@@ -49,12 +48,4 @@ pub(crate) struct NewAnnotation {
 pub(crate) async fn annotate(request: JsonRequest<NewAnnotation, ANNOTATION_BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: NewAnnotation { text }, .. } = request;
     Ok(json(StatusCode::CREATED, &dashboard.call(Request::AddAnnotation { text }).await?))
-}
-
-pub(crate) async fn alerts(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListAlerts).await
-}
-
-pub(crate) async fn connections(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListConnections).await
 }

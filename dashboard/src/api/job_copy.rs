@@ -77,7 +77,7 @@ pub(crate) async fn execute(
         match dashboard.call(JobAct::Delete.on(original.id, Some(original.queue))).await {
             Err(mut error) if error.code != ErrorCode::NotFound => {
                 error.message = JobCopyRequest::not_deleted(entry, &error);
-                return Err(error.into());
+                return Err(Problem::from(error).after_part(true));
             }
             _ => {}
         }

@@ -240,7 +240,9 @@ async fn take(
     for (index, id, kind) in chosen {
         match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
             Ok(known) => taken[index].other_kind = known.kind_other_than(&kind).map(str::to_owned),
-            Err(error) if error.code != ErrorCode::NotFound => return Err(error.into()),
+            Err(error) if error.code != ErrorCode::NotFound => {
+                return Err(Problem::from(error).after_part(has_new(&entries)));
+            }
             Err(_) => {}
         }
     }
@@ -268,8 +270,13 @@ async fn submit_once(
     }
     let entries = submit(dashboard, queue.clone(), jobs).await?;
     let repeated = sent.iter().zip(&entries).filter(|(job, entry)| entry.duplicate && entry.id == job.id);
-    compare_all(dashboard, &queue, repeated.map(|(job, _)| job)).await?;
+    let compared = compare_all(dashboard, &queue, repeated.map(|(job, _)| job)).await;
+    compared.map_err(|problem| problem.after_part(has_new(&entries)))?;
     Ok(entries)
+}
+
+fn has_new(entries: &[Enqueued]) -> bool {
+    entries.iter().any(|entry| !entry.duplicate)
 }
 
 /// Compares each job with the queue's job of the same id. Each comparison may read from the store, so a large

@@ -230,10 +230,6 @@ pub(crate) async fn add_topics(request: Settings<AddedTopics>) -> HttpResult {
     forward(&dashboard, Request::AddTopics(wanted)).await
 }
 
-pub(crate) async fn exchanges(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListExchanges).await
-}
-
 /// An exchange to create. Its type decides how it routes messages to queues.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -246,10 +242,6 @@ pub(crate) struct NewExchange {
 pub(crate) async fn put_exchange(request: Settings<NewExchange>) -> HttpResult {
     let JsonRequest { dashboard, req, body: NewExchange { kind } } = request;
     forward(&dashboard, Request::PutExchange { exchange: path(&req, "exchange")?, kind }).await
-}
-
-pub(crate) async fn delete_exchange(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::DeleteExchange { exchange: path(&req, "exchange")? }).await
 }
 
 /// A queue to bind, and the routing key of the binding.

@@ -24,13 +24,12 @@ fn name(req: &HttpRequest) -> Result<NamespaceName, Problem> {
     NamespaceName::new(&path::<String>(req, "namespace")?).map_err(|error| Problem::malformed(error.0))
 }
 
-async fn find(dashboard: &Dashboard, name: &NamespaceName) -> Result<Option<NamespaceView>, ApiError> {
+pub(super) async fn find(
+    dashboard: &Dashboard,
+    name: &NamespaceName,
+) -> Result<Option<NamespaceView>, ApiError> {
     let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
     Ok(all.into_iter().find(|view| view.name == *name))
-}
-
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListNamespaces).await
 }
 
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -1,18 +1,8 @@
-//! Handles `/api/v1/outboxes`.
+//! Lists the outboxes that a caller may see.
 
 use windlass_core::requests::{ApiError, OutboxView, Request};
 
-use super::forward;
 use crate::Dashboard;
-use crate::problem::HttpResult;
-
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListOutboxes).await
-}
-
-pub(crate) async fn databases(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListOutboxDatabases).await
-}
 
 /// Returns the outboxes for the overview and the metrics. A caller that is limited to some queues gets none,
 /// because an outbox has rows for all queues.

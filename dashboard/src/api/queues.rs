@@ -1,4 +1,4 @@
-//! Handles `/api/v1/queues`, `/api/v1/workers` and `/api/v1/overview`.
+//! Handles `/api/v1/queues`.
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
@@ -41,14 +41,6 @@ pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
     ))
 }
 
-pub(crate) async fn pause(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::PauseQueue { queue: path(&req, "queue")? }).await
-}
-
-pub(crate) async fn resume(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::ResumeQueue { queue: path(&req, "queue")? }).await
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Deletion {
@@ -76,14 +68,6 @@ pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Box<
     status.map_err(|error| if error.code == ErrorCode::NotFound { unknown() } else { error.into() })
 }
 
-pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetQueue { queue: path(&req, "queue")? }).await
-}
-
-pub(crate) async fn retention(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetRetention { queue: path(&req, "queue")? }).await
-}
-
 pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
     let queue = path(&req, "queue")?;
@@ -94,17 +78,9 @@ pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpRes
     forward(&dashboard, Request::ChangeRetention { queue, change: Box::new(body) }).await
 }
 
-pub(crate) async fn limits(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetQueueLimits { queue: path(&req, "queue")? }).await
-}
-
 pub(crate) async fn put_limits(request: Settings<QueueLimits>) -> HttpResult {
     let JsonRequest { dashboard, req, body: limits } = request;
     forward(&dashboard, Request::SetQueueLimits { queue: path(&req, "queue")?, limits }).await
-}
-
-pub(crate) async fn length(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetQueueLength { queue: path(&req, "queue")? }).await
 }
 
 pub(crate) async fn put_length(request: Settings<LengthLimits>) -> HttpResult {
@@ -124,10 +100,6 @@ pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::
     let bytes = read_body(&dashboard, &req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
     let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
     forward(&dashboard, Request::PurgeQueue { queue: path(&req, "queue")?, all }).await
-}
-
-pub(crate) async fn events(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetQueueEvents { queue: path(&req, "queue")? }).await
 }
 
 pub(crate) async fn put_events(request: Settings<QueueEvents>) -> HttpResult {
@@ -185,10 +157,6 @@ pub(crate) struct GroupBy {
     path: Option<String>,
 }
 
-pub(crate) async fn groups(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::ListGroups { queue: path(&req, "queue")? }).await
-}
-
 pub(crate) async fn put_groups(request: Settings<LimitsOfGroups>) -> HttpResult {
     let JsonRequest {
         dashboard,
@@ -230,12 +198,4 @@ pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpRe
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let of: OfKind = query(&req)?;
     forward(&dashboard, Request::DeleteDead { queue: path(&req, "queue")?, kind: of.kind }).await
-}
-
-pub(crate) async fn workers(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListWorkers).await
-}
-
-pub(crate) async fn overview(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::GetOverview).await
 }

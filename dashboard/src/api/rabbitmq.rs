@@ -1,4 +1,4 @@
-//! Serves the read-only part of RabbitMQ's management API that monitoring tools and autoscalers call.
+//! Serves the part of RabbitMQ's management API that monitoring tools and autoscalers call.
 //!
 //! These routes take the access token as the password of HTTP Basic authentication. A virtual host in their
 //! path selects the namespace.

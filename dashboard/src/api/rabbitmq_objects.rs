@@ -1,13 +1,16 @@
 //! Serves the lists of RabbitMQ's management API that monitoring tools count, apart from the
 //! [queues](super::rabbitmq).
 
-use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 use windlass_core::access::Role;
-use windlass_core::requests::{BindingView, ConnectionView, ExchangeView, Overview, Request, WorkerView};
+use windlass_core::requests::{
+    BindingView, ConnectionView, ErrorCode, ExchangeView, Overview, Request, WorkerView,
+};
 
-use super::rabbitmq::{host_name, own_overview, paged};
+use super::namespaces::find;
+use super::rabbitmq::{host_name, own_overview, paged, virtual_host};
 use super::{json, path, rabbitmq_hosts};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
@@ -25,6 +28,21 @@ async fn own_virtual_host(dashboard: &Dashboard) -> Result<Value, Problem> {
 
 pub(crate) async fn one_virtual_host(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     Ok(json(StatusCode::OK, &rabbitmq_hosts::items(&dashboard, &req, own_virtual_host).await?.first()))
+}
+
+/// Creates the namespace of a virtual host, unless it exists. Some clients do this at each start.
+pub(crate) async fn put_virtual_host(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    virtual_host(&dashboard, &req)?;
+    if !dashboard.inner.exists {
+        let name = dashboard.inner.namespace.clone();
+        match dashboard.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await {
+            Ok(_) => return Ok(HttpResponse::Created().finish()),
+            // Another instance of the application has just created it.
+            Err(error) if error.code == ErrorCode::Conflict && find(&dashboard, &name).await?.is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(HttpResponse::NoContent().finish())
 }
 
 pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

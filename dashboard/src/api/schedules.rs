@@ -13,36 +13,12 @@ use crate::problem::HttpResult;
 /// The maximum size of the body of a trigger, which holds one time.
 const TRIGGER_BODY_BYTES_MAX: usize = 1024;
 
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListSchedules).await
-}
-
 /// Creates or replaces a schedule. Its name is in the URL's path or in the body.
 pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = req.match_info().get("name").map(|_| path(&req, "name")).transpose()?;
     let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
     let spec = body::schedule(&body.bytes)?.into_spec(name, dashboard.now())?;
     forward(&dashboard, Request::PutSchedule(spec)).await
-}
-
-pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetSchedule { name: path(&req, "name")? }).await
-}
-
-pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::DeleteSchedule { name: path(&req, "name")? }).await
-}
-
-pub(crate) async fn pause(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::PauseSchedule { name: path(&req, "name")? }).await
-}
-
-pub(crate) async fn resume(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::ResumeSchedule { name: path(&req, "name")? }).await
-}
-
-pub(crate) async fn firings(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::ListFirings { name: path(&req, "name")? }).await
 }
 
 pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {

@@ -27,21 +27,9 @@ const BEFORE_FIRST: &str = "-1";
 /// The number of messages that an event stream reads at a time.
 const EVENT_PAGE: u32 = 1_000;
 
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListStreams).await
-}
-
-pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetStream { stream: path(&req, "stream")? }).await
-}
-
 pub(crate) async fn put(request: Settings<StreamChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
     forward(&dashboard, Request::put_stream(path(&req, "stream")?, body)).await
-}
-
-pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::DeleteStream { stream: path(&req, "stream")? }).await
 }
 
 /// The position of a consumer.

@@ -13,18 +13,10 @@ use crate::problem::HttpResult;
 /// The maximum size of a body. It leaves room for a name and 64 queue patterns, including escapes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListTokens).await
-}
-
 pub(crate) async fn create(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: spec, .. } = request;
     let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateToken(spec)).await?;
     Ok(json(StatusCode::CREATED, &made))
-}
-
-pub(crate) async fn list_for_cluster(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::ListClusterTokens).await
 }
 
 pub(crate) async fn create_for_cluster(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {

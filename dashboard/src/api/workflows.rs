@@ -54,7 +54,10 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
             trace_context::inherit(&req, job, now);
         }
     }
-    let started: WorkflowStarted = dashboard.ask(Request::start_workflow(spec, options)).await?;
+    // The parent is changed before the start, and checked again after it.
+    let has_parent = spec.parent.is_some();
+    let started = dashboard.ask(Request::start_workflow(spec, options)).await;
+    let started: WorkflowStarted = started.map_err(|error| Problem::from(error).after_part(has_parent))?;
     let mut response = json(if started.duplicate { StatusCode::OK } else { StatusCode::CREATED }, &started);
     if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/workflows/{}", started.id)) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -75,33 +78,9 @@ pub(crate) fn listing(name: Option<String>, query: WorkflowQuery) -> Request {
     }
 }
 
-pub(crate) async fn counts(dashboard: Dashboard) -> HttpResult {
-    forward(&dashboard, Request::CountWorkflows).await
-}
-
-pub(crate) async fn terminate(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::TerminateWorkflow { workflow: path(&req, "workflow")? }).await
-}
-
-pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetWorkflow { workflow: path(&req, "workflow")? }).await
-}
-
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
     forward(&dashboard, Request::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }).await
-}
-
-pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::CancelWorkflow { workflow: path(&req, "workflow")? }).await
-}
-
-pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::RetryWorkflow { workflow: path(&req, "workflow")? }).await
-}
-
-pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::DeleteWorkflow { workflow: path(&req, "workflow")? }).await
 }
 
 pub(crate) async fn size(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -165,7 +165,7 @@ async fn send(
         Some(connection) => connection,
         None => Connection::open(owner, client).await.map_err(|error| {
             let text = format!("the owner {node} of the namespace cannot be reached ({error}); try again");
-            ApiError::new(ErrorCode::Unavailable, text)
+            Problem::not_sent(ApiError::new(ErrorCode::Unavailable, text))
         })?,
     };
     let headers = request.headers_mut();

@@ -87,7 +87,7 @@ async fn serve(
             }
         }
         Decision::Unavailable(why) => {
-            failure(gateway, req.request(), &ApiError::new(ErrorCode::Unavailable, why).into())
+            failure(gateway, req.request(), &Problem::not_sent(ApiError::new(ErrorCode::Unavailable, why)))
         }
         Decision::Respond(response) => response,
     };

@@ -6,8 +6,8 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueEvents,
-    QueueLimitsView, QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView,
+    BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
+    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView,
 };
 
 use super::failures::{FailureTable, failed_jobs};
@@ -59,8 +59,8 @@ pub(crate) struct Page {
     groups_count: u64,
     /// The payload path that determines a job's group, or empty if there is none.
     group_by: String,
-    /// Name and value of each setting.
-    settings: Vec<(&'static str, String)>,
+    /// Name, value and source of each setting.
+    settings: Vec<[String; 3]>,
     retention: Vec<retention::Input>,
     bindings: Vec<BindingView>,
     bindings_left_out: usize,
@@ -142,13 +142,14 @@ pub(crate) async fn load(
     groups.truncate(ROWS_MAX);
     let routing: Box<QueueRoutingView> =
         dashboard.ask(Request::GetQueueRouting { queue: name.clone() }).await?;
-    let events: QueueEvents = dashboard.ask(Request::GetQueueEvents { queue: name.clone() }).await?;
+    let settings: Box<SettingsView> =
+        dashboard.ask(Request::GetQueueSettings { queue: name.clone() }).await?;
     let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
     let kept: Box<RetentionView> = dashboard.ask(Request::GetRetention { queue: name.clone() }).await?;
     Ok(Page {
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),
-        settings: queue_settings::rows(shell.lang, &kept, &routing, &events),
+        settings: queue_settings::rows(shell.lang, &kept, &settings),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
         ranges: range::picker(&shell, series.range_ms),

@@ -1,48 +1,53 @@
-//! Builds the settings table on a queue's page from its declaration, its events and its retention.
+//! Builds the settings table on a queue's page, with the source of each setting.
 
-use windlass_core::requests::{QueueEvents, QueueRoutingView, RetentionView};
+use serde_json::Value;
+use windlass_core::requests::{RetentionView, SettingSource, SettingsView, SourcedSetting};
 
 use crate::format::{bytes, duration, number};
 use crate::i18n::Lang;
 
-/// The name and value of each setting that the queue has.
-pub(super) fn rows(
-    lang: Lang,
-    kept: &RetentionView,
-    routing: &QueueRoutingView,
-    events: &QueueEvents,
-) -> Vec<(&'static str, String)> {
-    let has_length_limit = routing.max_length.is_some() || routing.max_length_bytes.is_some();
-    let yes = |is_set: bool| is_set.then(|| lang.t("settings.yes").to_owned());
-    let exchange = routing.dead_letter_exchange.as_deref().map(|name| match name {
-        "" => lang.t("settings.default_exchange").to_owned(),
-        name => name.to_owned(),
-    });
-    let states: Vec<&str> =
-        events.states.iter().map(|state| lang.t(&format!("state.{}", state.name()))).collect();
-    let time = |ms: Option<u64>| ms.map(|ms| duration(lang, ms));
-    let stored = format!("{} · {}", number(kept.jobs), bytes(kept.bytes));
-    let rows = [
-        ("settings.queue_type", routing.queue_type.clone()),
-        ("settings.message_ttl", routing.message_ttl_ms.map(|ms| duration(lang, ms))),
-        ("settings.max_length", routing.max_length.map(number)),
-        ("settings.max_bytes", routing.max_length_bytes.map(bytes)),
-        ("settings.overflow", has_length_limit.then(|| routing.overflow.clone())),
-        ("settings.delivery_limit", routing.delivery_limit.map(|limit| number(limit.into()))),
-        ("settings.dead_letter_exchange", exchange),
-        ("settings.dead_letter_key", routing.dead_letter_routing_key.clone()),
-        ("settings.expires", routing.expires_ms.map(|ms| duration(lang, ms))),
-        ("settings.exclusive", yes(routing.exclusive)),
-        ("settings.auto_delete", yes(routing.auto_delete)),
-        ("settings.single_consumer", yes(routing.single_active_consumer)),
-        ("settings.events", (!states.is_empty()).then(|| states.join(" · "))),
-        ("settings.finished", Some(number(kept.finished_max.into()))),
-        ("retention.succeeded", time(kept.retention.succeeded_ms)),
-        ("retention.cancelled", time(kept.retention.cancelled_ms)),
-        ("retention.expired", time(kept.retention.expired_ms)),
-        ("retention.dead", time(kept.retention.dead_ms)),
-        ("retention.max_bytes", kept.retention.max_bytes.map(bytes)),
-        ("retention.stored", (kept.jobs > 0).then_some(stored)),
-    ];
-    rows.into_iter().filter_map(|(key, value)| Some((lang.t(key), value?))).collect()
+/// Returns the name, value and source of each setting that the queue has.
+pub(super) fn rows(lang: Lang, kept: &RetentionView, settings: &SettingsView) -> Vec<[String; 3]> {
+    let has_value = |it: &SourcedSetting| it.value.is_number() || it.value.is_string();
+    let set = settings.sources.iter().filter(|it| it.source != SettingSource::Default || has_value(it));
+    let mut rows: Vec<_> = set.map(|setting| row(lang, setting)).collect();
+    if kept.jobs > 0 {
+        let stored = format!("{} · {}", number(kept.jobs), bytes(kept.bytes));
+        rows.push([lang.t("retention.stored").to_owned(), stored, String::new()]);
+    }
+    rows
+}
+
+fn row(lang: Lang, SourcedSetting { name, value, source, overridden, .. }: &SourcedSetting) -> [String; 3] {
+    let label = lang.find(&format!("settings.{name}")).or_else(|| lang.find(name.trim_end_matches("_ms")));
+    let mut source = lang.t(&format!("source.{}", source.name())).to_owned();
+    if let Some(declared) = overridden {
+        source += &lang.fill("source.overridden", &[("value", &text(lang, name, declared))]);
+    }
+    [label.unwrap_or(name).to_owned(), text(lang, name, value), source]
+}
+
+/// Formats a value. The end of the setting's name gives the unit of a number.
+fn text(lang: Lang, name: &str, value: &Value) -> String {
+    let is_time = ["_ms", "-ttl", "-expires", "-timeout"].iter().any(|end| name.ends_with(end));
+    match (value, value.as_u64()) {
+        (_, Some(ms)) if is_time => duration(lang, ms),
+        (_, Some(size)) if name.ends_with("bytes") => bytes(size),
+        (_, Some(count)) => number(count),
+        (Value::Bool(true), _) => lang.t("settings.yes").to_owned(),
+        (Value::String(text), _) if text.is_empty() && name.ends_with("exchange") => {
+            lang.t("settings.default_exchange").to_owned()
+        }
+        (Value::String(text), _) => text.clone(),
+        (Value::Array(states), _) if !states.is_empty() => {
+            let names =
+                states.iter().filter_map(Value::as_str).map(|state| lang.t(&format!("state.{state}")));
+            names.collect::<Vec<_>>().join(" · ")
+        }
+        (Value::Object(_), _) => {
+            let [starts, per] = ["starts", "per_ms"].map(|member| text(lang, member, &value[member]));
+            lang.fill("limits.rate", &[("starts", &starts), ("per", &per)])
+        }
+        _ => lang.t("settings.none").to_owned(),
+    }
 }

@@ -27,6 +27,7 @@ GET    /api/overview                         voa
 GET    /api/vhosts                           voa
 GET    /api/bindings/{vhost}                 voa
 GET    /api/vhosts/{vhost}                   voa
+PUT    /api/vhosts/{vhost}                   pwvoa
 GET    /api/vhosts/{vhost}/connections       voa
 GET    /api/nodes                            voa
 GET    /api/exchanges                        voa
@@ -191,6 +192,7 @@ POST   /api/v1/queues/{queue}/resume         oa
 DELETE /api/v1/queues/{queue}                oa
 POST   /api/v1/queues/{queue}/dead/retry     oa
 POST   /api/v1/queues/{queue}/dead/delete    oa
+POST   /api/v1/queues/{queue}/dead-letters/return oa
 POST   /api/v1/nodes/{name}/drain            oa
 GET    /api/v1/maintenance                   voa
 PUT    /api/v1/maintenance/{name}            oa

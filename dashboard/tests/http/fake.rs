@@ -30,7 +30,7 @@ use windlass_core::wire::ReportResult;
 use windlass_dashboard::{Backend, ResponseFuture, WorkResponseFuture};
 
 pub(crate) use super::made::now;
-use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, routing, token_view};
+use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, token_view};
 use super::made::{attempt, failed};
 
 /// The fake node. Cheap to clone; all clones are the same node.
@@ -350,7 +350,7 @@ impl World {
             Request::ListExchanges => Ok(Response::Exchanges(exchanges())),
             Request::SetQueueEvents { events, .. } => Ok(Response::QueueEvents(events)),
             Request::ListOutboxes => Ok(outboxes()),
-            Request::GetQueueRouting { .. } => Ok(routing()),
+            Request::GetQueueRouting { .. } => Ok(Response::QueueRouting(Box::default())),
             Request::GetQueueLength { .. } | Request::SetQueueLength { .. } => {
                 Ok(Response::QueueLength(LengthView::default()))
             }

@@ -41,9 +41,8 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             list => Ok(Response::Failures(Box::new(list))),
         },
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
-        Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => {
-            Ok(Response::QueueSettings(Box::default()))
-        }
+        Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => Ok(super::made::settings()),
+        Request::Call(_) => Ok(Response::of_call(windlass_core::requests::calls::ReturnedLetters::default())),
         Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } => {
             Ok(Response::QueueDefaults(Box::default()))
         }

@@ -10,8 +10,7 @@ use windlass_core::requests::{
     AccessTokenView, ApiError, AttemptView, BackupPart, BackupView, BindingView, BulkAct, BulkState,
     BulkView, ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched,
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView,
-    NodeState, OutboxView, QueueLimits, QueueLimitsView, QueueRoutingView, Request, Response, ShardView,
-    StartRate,
+    NodeState, OutboxView, QueueLimits, QueueLimitsView, Request, Response, ShardView, StartRate,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -301,15 +300,15 @@ fn groups_view() -> GroupsView {
 }
 
 /// The declaration of every queue of the fake node.
-pub(crate) fn routing() -> Response {
-    Response::QueueRouting(Box::new(QueueRoutingView {
-        message_ttl_ms: Some(60_000),
-        max_length: Some(5_000),
-        overflow: "reject-publish".to_owned(),
-        dead_letter_exchange: Some(String::new()),
-        dead_letter_routing_key: Some("<failed>".to_owned()),
-        ..QueueRoutingView::default()
-    }))
+pub(crate) fn settings() -> Response {
+    let sources = serde_json::json!({"sources": [
+        {"name": "x-message-ttl", "value": 60_000, "source": "policy", "overridden": 90_000},
+        {"name": "x-max-length", "value": 5_000, "source": "operator_policy"},
+        {"name": "x-overflow", "value": "reject-publish", "source": "declaration"},
+        {"name": "x-dead-letter-exchange", "value": "", "source": "declaration"},
+        {"name": "x-dead-letter-routing-key", "value": "<failed>", "source": "declaration"},
+    ]});
+    Response::QueueSettings(serde_json::from_value(sources).expect("valid settings"))
 }
 
 /// An outbox of the fake node whose database cannot be read.

@@ -62,6 +62,7 @@ fn body_of(operation: &str) -> Value {
         "length_put" => json!({"max_length": 5, "max_bytes": null}),
         "settings_patch" => json!({"at_once": 5, "max_bytes": null, "retention": {"dead_ms": 1_000}}),
         "defaults_patch" => json!({"retention": {"succeeded_ms": 1_000}}),
+        "letters_return" => json!({"filter": "kind:a", "limit": 5, "dry_run": true}),
         "purge" => json!({"all": true}),
         "retention_put" => json!({"finished_max": 5}),
         "token_create" => json!({"name": "t", "role": "worker", "queues": ["mail*"], "faktory": true}),

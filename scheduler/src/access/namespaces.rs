@@ -6,7 +6,7 @@ use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
 use windlass_core::text;
 
 use super::secret::matches;
-use super::{Access, ConfiguredTokens, invalid_token, token_ended_error};
+use super::{Access, ConfiguredTokens, invalid_token};
 use crate::namespaces::{Scope, SharedCatalog};
 
 impl Access {
@@ -83,7 +83,7 @@ impl Access {
         let can_be_outdated = self.scope().record.database.is_some() && self.has_cluster_token(caller);
         tokio::select! {
             biased;
-            () = self.leave(caller) => token_ended_error(),
+            () = self.leave(caller) => ApiError::token_ended(),
             () = self.scope().catalog.outdated(), if can_be_outdated => outdated(),
         }
     }

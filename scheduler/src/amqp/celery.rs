@@ -15,6 +15,7 @@ use windlass_core::queue::Command;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
 
+use super::field_table::FieldTable;
 use super::message::{Message, Properties};
 use super::session::AmqpSession;
 use super::state::AmqpState;
@@ -97,6 +98,11 @@ pub(super) fn events_in(body: &[u8]) -> Vec<Event> {
     }
 }
 
+/// Returns the id of a Celery task, or `None` if the headers belong to another message.
+pub(super) fn task_id(headers: &FieldTable) -> Option<&str> {
+    headers.text("task").and(headers.text("id"))
+}
+
 impl AmqpState {
     /// Remembers a delivered message if it is a Celery task. `properties` are its AMQP properties.
     pub(super) fn remember_task(
@@ -108,9 +114,7 @@ impl AmqpState {
     ) {
         let Some(tasks) = self.inner.celery_tasks.get() else { return };
         let headers = Properties::read(properties).unwrap_or_default().headers;
-        if let (Some(_), Some(id)) = (headers.text("task"), headers.text("id"))
-            && id.len() <= TASK_ID_BYTES_MAX
-        {
+        if let Some(id) = task_id(&headers).filter(|id| id.len() <= TASK_ID_BYTES_MAX) {
             let (id, queue, job) = (id.to_owned(), queue.clone(), Arc::clone(job));
             lock(tasks).insert(Task { id, queue, job, worker, started_at: self.now().wall });
         }

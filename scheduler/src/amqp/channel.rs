@@ -45,6 +45,8 @@ pub(super) struct Channel {
     pub(super) stream_prefetch: u16,
     /// The prefetch limit for all consumers of the channel together.
     pub(super) channel_prefetch: u16,
+    /// Whether that limit is shared only if the channel turns out to receive Celery tasks.
+    pub(super) may_be_celery: bool,
     pub(super) confirms: Option<Confirms>,
     pub(super) transaction: Option<Transaction>,
     /// The channel's consumer of direct replies, if it has one.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use windlass_core::queue::Command;
 
-use super::declare::ready;
+use super::declare::{CONSUMER_TIMEOUT, consumer_timeout_ms, ready};
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
@@ -91,13 +91,9 @@ impl AmqpSession {
             if let Some(worker) = queue.name().as_str().strip_suffix(".celery.pidbox") {
                 self.state.consumers().table().suggest_name(self.connection, worker);
             }
-            let (tag, rules) = (
-                Arc::<str>::from(&*tag),
-                DeliveryRules::of(
-                    &settings,
-                    self.state.router().with_table(|table| table.options(queue.name())),
-                ),
-            );
+            let declared = self.state.router().with_table(|table| table.options(queue.name()));
+            let (tag, mut rules) = (Arc::<str>::from(&*tag), DeliveryRules::of(&settings, declared));
+            rules.timeout_ms = consumer_timeout_ms(&request.arguments).or(rules.timeout_ms);
             self.channel(number)?.consumers.insert(Arc::clone(&tag), id);
             self.consumers.insert(id, Consumer { channel: number, tag, queue, no_ack, rules, deleted });
         }
@@ -119,6 +115,7 @@ impl AmqpSession {
                 ("x-priority", _) => {
                     return refuse("invalid arg 'x-priority': it must be an integer".to_owned());
                 }
+                (CONSUMER_TIMEOUT, _) => {}
                 _ if name.starts_with("x-stream-") => {
                     return refuse(format!(
                         "invalid arg '{name}': the queue is not a stream, so an acknowledged message \
@@ -205,17 +202,20 @@ impl AmqpSession {
         if bytes != 0 {
             return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "prefetch_size!=0"));
         }
-        // Treat the limit as channel-wide for Celery too. Celery raises its prefetch limit at run time, and
-        // only a channel-wide limit applies to consumers that already exist.
-        let is_shared = is_global || self.negotiated.shares_prefetch;
+        // Celery expects a channel-wide limit without asking for it, and raises it while its consumers run.
+        // Only the first delivery shows whether a client of py-amqp is Celery.
+        let is_shared = is_global || self.negotiated.is_py_amqp;
         let channel = self.channel(number)?;
         if !is_global {
             channel.stream_prefetch = prefetch;
         }
         if is_shared {
-            channel.channel_prefetch = prefetch;
+            (channel.channel_prefetch, channel.may_be_celery) = (prefetch, !is_global);
             let opened = channel.opened;
             self.state.consumers().table().set_channel_prefetch(self.connection, opened, prefetch);
+            if is_global {
+                self.state.consumers().table().share_prefetch(self.connection, opened, true);
+            }
             self.ended.channels.insert(opened);
         } else {
             channel.consumer_prefetch = prefetch;

@@ -37,7 +37,7 @@ pub(super) const TOO_LONG: &str = "maxlen";
 /// Maximum number of `x-death` entries. Properties have a size limit, and chains of delay queues can be long.
 const DEATHS_MAX: usize = 16;
 /// The header that lists the queues in which a message was dead-lettered.
-const DEATHS: &str = "x-death";
+pub(super) const DEATHS: &str = "x-death";
 const MARKS: [&str; 2] = ["x-first-death-", "x-last-death-"];
 /// The header of a dead letter that holds the job's last error. It is set only for jobs that were enqueued
 /// through another protocol.

@@ -142,12 +142,28 @@ pub(super) fn arguments_digest(arguments: &FieldTable) -> Option<u64> {
     (!pairs.is_empty()).then(|| Binding::digest(&pairs.concat()))
 }
 
+/// The flags of `queue.declare`.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueFlags {
+    pub(crate) durable: bool,
+    pub(crate) exclusive: bool,
+    pub(crate) auto_delete: bool,
+}
+
+/// The flags of `exchange.declare`.
+#[derive(Clone, Copy)]
+pub(super) struct ExchangeFlags {
+    pub(super) durable: bool,
+    pub(super) auto_delete: bool,
+    pub(super) internal: bool,
+}
+
 /// Parses the flags and arguments of `queue.declare` into queue settings.
 ///
 /// # Errors
 /// Returns `PRECONDITION_FAILED` if an argument has an invalid value.
 pub(super) fn settings_of(
-    (durable, exclusive, auto_delete): (bool, bool, bool),
+    QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
     arguments: &FieldTable,
 ) -> Result<QueueSettings, AmqpError> {
     let invalid = |name: &str, what: &str| {
@@ -287,7 +303,7 @@ pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
 /// back to another type.
 pub(super) fn exchange_record(
     type_name: &str,
-    (durable, auto_delete, internal): (bool, bool, bool),
+    ExchangeFlags { durable, auto_delete, internal }: ExchangeFlags,
     arguments: &FieldTable,
 ) -> Result<ExchangeRecord, AmqpError> {
     let is_delayed = type_name == "x-delayed-message";

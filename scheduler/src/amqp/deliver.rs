@@ -3,10 +3,13 @@
 use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use windlass_core::id::QueueName;
 use windlass_core::job::Job;
 use windlass_core::job::amqp::{HEADERS, fields};
 use windlass_core::routing::{DeclaredOptions, DelayedRetry};
+use windlass_core::time::Timestamp;
 
+use super::celery::task_id;
 use super::field_table::{FieldTable, FieldTableBuilder};
 use super::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
 use super::message::{DeliveredJob, Properties, due};
@@ -57,6 +60,11 @@ impl DeliveryRules {
     pub(super) fn is_over_limit(self, job: &Job) -> bool {
         self.limit.is_some_and(|limit| job.returns() > limit.into())
     }
+}
+
+/// Returns when a message in one of Dramatiq's delay queues is due.
+fn dramatiq_eta(body: &[u8]) -> Option<Timestamp> {
+    serde_json::from_slice::<serde_json::Value>(body).ok()?["options"]["eta"].as_u64().map(Timestamp)
 }
 
 pub(super) fn was_delivered(job: &Job) -> bool {
@@ -122,7 +130,7 @@ impl AmqpSession {
         while self.out.len() < DELIVERY_BUFFER_BYTES && !self.consumers.is_empty() {
             let Some(delivery) = self.state.consumers().table().next_delivery(self.connection) else { break };
             self.ended.frees_bytes = true;
-            needs_heartbeat |= self.put_delivery(delivery) && self.negotiated.shares_prefetch;
+            needs_heartbeat |= self.put_delivery(delivery) && self.negotiated.is_py_amqp;
         }
         self.deliver_streams();
         if needs_heartbeat {
@@ -141,7 +149,7 @@ impl AmqpSession {
         let Some(consumer) = self.consumers.get(&id) else { return false };
         let (number, no_ack, rules) = (consumer.channel, consumer.no_ack, consumer.rules);
         let delivered = DeliveredJob::new(&job, consumer.queue.name());
-        let postponement = self.postponement(&delivered.properties);
+        let postponement = self.postponement(consumer.queue.name(), &delivered);
         let Some(channel) = self.channels.get_mut(&number) else { return false };
         let message = Unacked::new(id, consumer.queue.clone(), (&job, token), rules);
         if rules.is_over_limit(&job) {
@@ -151,6 +159,13 @@ impl AmqpSession {
         if let Some(ms) = postponement {
             self.ended.push(message, Settlement::Postponed(ms));
             return false;
+        }
+        if channel.may_be_celery {
+            let is_celery =
+                Properties::read(&delivered.properties).is_ok_and(|it| task_id(&it.headers).is_some());
+            channel.may_be_celery = !is_celery;
+            self.state.consumers().table().share_prefetch(self.connection, channel.opened, is_celery);
+            self.ended.channels.insert(channel.opened);
         }
         channel.deliveries += 1;
         let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
@@ -164,15 +179,21 @@ impl AmqpSession {
         is_limited
     }
 
-    /// Returns the time until a Celery task is due, if it must wait on the server. Celery keeps such tasks
-    /// unacknowledged, and at the memory limit they would block the tasks that are due.
-    fn postponement(&self, properties: &Bytes) -> Option<u64> {
-        let is_celery = self.negotiated.shares_prefetch;
-        if !is_celery || !self.state.consumers().table().is_short_of_bytes(self.connection) {
+    /// Returns the time until a task is due, if it must wait on the server. Celery and Dramatiq keep such
+    /// tasks unacknowledged, and at the memory limit they would block the tasks that are due.
+    fn postponement(&self, queue: &QueueName, message: &DeliveredJob<'_>) -> Option<u64> {
+        let is_dramatiq = queue.as_str().ends_with(".DQ");
+        if !(is_dramatiq || self.negotiated.is_py_amqp)
+            || !self.state.consumers().table().is_short_of_bytes(self.connection)
+        {
             return None;
         }
-        let (now, headers) = (self.state.now().wall, Properties::read(properties).ok()?.headers);
-        Some(due(headers.text("eta")?, now)?.since_ms(now)).filter(|ms| *ms > 0)
+        let now = self.state.now().wall;
+        let eta = match is_dramatiq {
+            true => dramatiq_eta(message.body),
+            false => due(Properties::read(&message.properties).ok()?.headers.text("eta")?, now),
+        };
+        Some(eta?.since_ms(now)).filter(|ms| *ms > 0)
     }
 
     /// Tracks a message that was just added to the output buffer. It is tracked until the client acknowledges

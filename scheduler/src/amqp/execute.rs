@@ -9,8 +9,8 @@ use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, Rou
 use super::channel::Arriving;
 use super::consume::Consume;
 use super::declare::{
-    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, binding, consumer_timeout_ms, exchange_record,
-    queue_name, ready,
+    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, binding,
+    consumer_timeout_ms, exchange_record, queue_name, ready,
 };
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
@@ -110,7 +110,8 @@ impl AmqpSession {
                 if passive {
                     self.find_exchange(&exchange).map_err(|error| self.refusal(error))?;
                 } else {
-                    let mut record = exchange_record(&kind, (durable, auto_delete, internal), &arguments)?;
+                    let mut record =
+                        exchange_record(&kind, ExchangeFlags { durable, auto_delete, internal }, &arguments)?;
                     if let Some(policies) = self.state.policies() {
                         apply_policy(&mut record, &encode(&policies.for_exchange(&exchange)));
                     }
@@ -223,9 +224,9 @@ impl AmqpSession {
         let name =
             if is_generated { format!("{GENERATED}{:032x}", self.state.parts().chance.u128()) } else { name };
         if !passive {
-            let (name, flags) = (queue_name(&name)?, (durable, exclusive, auto_delete));
+            let (name, flags) = (queue_name(&name)?, QueueFlags { durable, exclusive, auto_delete });
             let target = format!("queue {name}");
-            let change = self.declaration(name.clone(), (flags, is_generated), &arguments)?;
+            let change = self.declaration(name.clone(), flags, is_generated, &arguments)?;
             let is_stream = matches!(change, Change::DeclareStream { .. });
             let known = if is_stream { &STREAM_ARGUMENTS[..] } else { &QUEUE_ARGUMENTS[..] };
             let wanted =
@@ -251,7 +252,8 @@ impl AmqpSession {
     fn declaration(
         &self,
         name: QueueName,
-        (flags, is_generated): ((bool, bool, bool), bool),
+        flags: QueueFlags,
+        is_generated: bool,
         arguments: &FieldTable,
     ) -> Result<Change, AmqpError> {
         let (is_new, is_quorum) = self.state.router().with_table(|table| {

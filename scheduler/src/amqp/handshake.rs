@@ -28,10 +28,6 @@ pub(super) const PROTOCOL: [u8; 8] = *b"AMQP\0\0\x09\x01";
 const HANDSHAKE_FRAME_BYTES_MAX: usize = 8 * 1024;
 /// Maximum stored length of a client property such as its name, in bytes.
 const CLIENT_TEXT_BYTES_MAX: usize = 256;
-/// The name of a client library that expects every prefetch limit to apply to the whole channel, although it
-/// does not set `global`. The library assumes this for any server whose product name is not RabbitMQ.
-const SHARES_PREFETCH: &str = "py-amqp";
-
 /// Optional capabilities that a client may announce.
 const CANCEL_NOTIFY: &str = "consumer_cancel_notify";
 const BLOCKED: &str = "connection.blocked";
@@ -45,8 +41,8 @@ pub(super) struct Negotiated {
     pub(super) frame_bytes_max: usize,
     /// The heartbeat interval in seconds, or 0 if heartbeats are disabled.
     pub(super) heartbeat_s: u16,
-    /// Whether all prefetch limits apply per channel instead of per consumer.
-    pub(super) shares_prefetch: bool,
+    /// Whether the client uses the library of Celery and kombu.
+    pub(super) is_py_amqp: bool,
     /// Whether the client accepts a `basic.cancel` when a consumer's queue is deleted.
     pub(super) supports_cancel_notify: bool,
     /// Whether the client accepts a `connection.blocked` when the store is out of space.
@@ -254,7 +250,7 @@ pub(super) async fn greet(
         user,
         frame_bytes_max,
         heartbeat_s,
-        shares_prefetch: client.text("product") == Some(SHARES_PREFETCH),
+        is_py_amqp: client.text("product") == Some("py-amqp"),
         supports_cancel_notify: has(CANCEL_NOTIFY),
         supports_blocked: has(BLOCKED),
     };

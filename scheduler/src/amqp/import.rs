@@ -14,7 +14,8 @@ use windlass_core::routing::{
 use windlass_core::time::Mono;
 
 use super::declare::{
-    ALTERNATE, binding, exchange_record, option_arguments, options_of, queue_name, settings_of,
+    ALTERNATE, ExchangeFlags, QueueFlags, binding, exchange_record, option_arguments, options_of, queue_name,
+    settings_of,
 };
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::FieldTable;
@@ -51,7 +52,7 @@ pub(super) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
 /// Returns the change that declares a queue or stream. The entries of `policy` override the arguments.
 pub(super) fn queue_change(
     name: QueueName,
-    flags: (bool, bool, bool),
+    flags: QueueFlags,
     (arguments, policy): (&FieldTable, &FieldTable),
 ) -> Result<Change, AmqpError> {
     let joined = table(&[&policy.0, &arguments.0]);
@@ -95,14 +96,15 @@ fn no_change(topology: &Topology) -> Change {
 fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpError> {
     Ok(match declaration {
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
-            let mut record =
-                exchange_record(kind, (*durable, *auto_delete, *internal), &table(&[arguments]))?;
+            let flags = ExchangeFlags { durable: *durable, auto_delete: *auto_delete, internal: *internal };
+            let mut record = exchange_record(kind, flags, &table(&[arguments]))?;
             apply_policy(&mut record, &table(&[policy]));
             Change::ImportExchange(name.clone(), record)
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
             let tables = (&table(&[arguments]), &table(&[policy]));
-            let mut change = queue_change(queue_name(name)?, (*durable, false, *auto_delete), tables)?;
+            let flags = QueueFlags { durable: *durable, exclusive: false, auto_delete: *auto_delete };
+            let mut change = queue_change(queue_name(name)?, flags, tables)?;
             if let Change::DeclareQueueWith(wanted) = &mut change {
                 wanted.is_import = true;
             }

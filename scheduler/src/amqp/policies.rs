@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use windlass_core::requests::ROUTING_KEY_BYTES_MAX;
 use windlass_core::routing::Topology;
 
-use super::declare::{options_of, settings_of};
+use super::declare::{QueueFlags, options_of, settings_of};
 use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
 use super::streams::{age_ms, stream_limits};
 
@@ -158,7 +158,10 @@ impl Policies {
     }
 
     /// Whether a queue with these flags is a quorum queue if it is declared without a type.
-    pub(crate) fn defaults_to_quorum(&self, (durable, exclusive, auto_delete): (bool, bool, bool)) -> bool {
+    pub(crate) fn defaults_to_quorum(
+        &self,
+        QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
+    ) -> bool {
         self.defaults_to_quorum && durable && !exclusive && !auto_delete
     }
 
@@ -251,6 +254,12 @@ impl Policies {
     }
 }
 
+/// Returns the definition of a queue's operator policy among the stored policies.
+pub(super) fn operator_policy(json: &str, name: &str, kind: &str) -> Option<Arguments> {
+    let policies = prepare(PolicyLists::parse(json).ok()?.operator_policies, &mut Vec::new()).ok()?;
+    find(&policies, name, kind).cloned()
+}
+
 fn prepare(mut policies: Vec<Policy>, notes: &mut Vec<String>) -> Result<Vec<Prepared>, String> {
     policies.sort_by_key(|policy| std::cmp::Reverse(policy.priority));
     let mut prepared = Vec::new();
@@ -300,7 +309,7 @@ fn check_values(definition: &Arguments) -> Result<(), String> {
     }
     // The exchange for a policy's dead-letter routing key can be an argument of the queue.
     let of_queue = table(&[&LIMITS[..], &DEFAULTS, &DELAYS].concat(), ("x-dead-letter-exchange", ""));
-    let durable = (true, false, false);
+    let durable = QueueFlags { durable: true, exclusive: false, auto_delete: false };
     settings_of(durable, &of_queue)
         .and(options_of(&of_queue))
         .and(stream_limits(durable, &table(&[MAX_AGE], ("x-queue-type", "stream"))))

@@ -1,11 +1,13 @@
-//! Applies changed policies to the queues, streams and exchanges that exist but are not in the imported file.
+//! Separates the arguments of existing queues, streams and exchanges from their policies, in order to apply
+//! changed policies and to show the source of each setting.
 
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Declaration, StreamLimits};
+use windlass_core::requests::{Declaration, SettingSource, SourcedSetting, StreamLimits};
 use windlass_core::routing::{DeclaredQueue, ExchangeRecord, OptionArguments, QueueSettings, Topology};
 
-use super::policies::{Arguments, Policies, PolicyLists, encode};
+use super::policies::{Arguments, Policies, PolicyLists, encode, operator_policy};
+use crate::routing::Router;
 
 /// The stored policies and those that replace them.
 struct Versions([Policies; 2]);
@@ -43,17 +45,58 @@ fn arguments_of_options(own: OptionArguments) -> Arguments {
     }))
 }
 
+fn type_and_arguments(queue: &DeclaredQueue, options: OptionArguments) -> (&'static str, Arguments) {
+    let mut own = arguments_of(queue.without_policy.as_deref().unwrap_or(&queue.settings));
+    own.extend(arguments_of_options(options));
+    (if queue.settings.is_quorum() { "quorum" } else { "classic" }, own)
+}
+
+/// Returns the arguments that apply to a declared queue, each with its source.
+pub(crate) fn sources_of(router: &Router, name: &QueueName) -> Vec<SourcedSetting> {
+    let (queue, options, policies) = router
+        .with_table(|table| (table.queue(name).cloned(), table.options(name), table.policies().cloned()));
+    let Some(queue) = queue else { return Vec::new() };
+    let (kind, own) = type_and_arguments(&queue, options.arguments);
+    let mut all = arguments_of(&queue.settings);
+    all.extend(present(&json!({
+        "x-dead-letter-strategy": options.keeps_dead_letters.then_some("at-least-once"),
+        "x-delayed-retry-type": options.delayed_retry.map(|retry| retry.returns),
+        "x-consumer-timeout": options.consumer_timeout_ms,
+    })));
+    let enforced = policies.and_then(|json| operator_policy(&json, name.as_str(), kind)).unwrap_or_default();
+    let describe = |(name, value): (String, Value)| {
+        let is_enforced = enforced.get(name.trim_start_matches("x-")) == Some(&value);
+        let other = if is_enforced { SettingSource::OperatorPolicy } else { SettingSource::Policy };
+        SourcedSetting::new(name.clone(), value, own.get(&name), other)
+    };
+    let mut sources: Vec<_> = all.into_iter().map(describe).collect();
+    let settings = &queue.settings;
+    let has_length = settings.max_length.or(settings.max_length_bytes).is_some();
+    for (name, value, source) in [
+        ("exclusive", json!(settings.exclusive), SettingSource::Declaration),
+        ("auto_delete", json!(settings.auto_delete), SettingSource::Declaration),
+        ("x-overflow", json!(has_length.then_some("drop-head")), SettingSource::Default),
+        ("x-delivery-limit", json!(settings.effective_delivery_limit()), SettingSource::Default),
+    ] {
+        if sources.iter().all(|known| known.name != name) {
+            sources.push(SourcedSetting::new(name.to_owned(), value, None, source));
+        }
+    }
+    sources.retain(|it| !it.value.is_null() && it.value != false);
+    sources
+}
+
 fn declaration(
     name: &QueueName,
-    settings: (bool, bool),
+    settings: &QueueSettings,
     arguments: &Arguments,
     policy: &Arguments,
 ) -> Declaration {
     let [arguments, policy] = [arguments, policy].map(|it| encode(it).0.to_vec());
     Declaration::Queue {
         name: name.to_string(),
-        durable: settings.0,
-        auto_delete: settings.1,
+        durable: settings.durable,
+        auto_delete: settings.auto_delete,
         arguments,
         policy,
     }
@@ -72,12 +115,10 @@ impl Versions {
         queue: &DeclaredQueue,
         options: OptionArguments,
     ) -> Option<Declaration> {
-        let kind = if queue.settings.is_quorum() { "quorum" } else { "classic" };
-        let mut own = arguments_of(queue.without_policy.as_deref().unwrap_or(&queue.settings));
-        own.extend(arguments_of_options(options));
+        let (kind, own) = type_and_arguments(queue, options);
         let mut policy = self.changed(|policies| policies.for_queue(name.as_str(), kind, &own))?;
         policy.insert("x-queue-type".to_owned(), kind.into());
-        Some(declaration(name, (queue.settings.durable, queue.settings.auto_delete), &own, &policy))
+        Some(declaration(name, &queue.settings, &own, &policy))
     }
 
     fn stream(&self, name: &QueueName, declared: StreamLimits) -> Option<Declaration> {
@@ -86,7 +127,7 @@ impl Versions {
             &json!({"x-queue-type": "stream", "x-max-age": age, "x-max-length-bytes": declared.max_bytes}),
         );
         let policy = self.changed(|policies| policies.for_queue(name.as_str(), "stream", &own))?;
-        Some(declaration(name, (true, false), &own, &policy))
+        Some(declaration(name, &QueueSettings { durable: true, ..QueueSettings::default() }, &own, &policy))
     }
 
     fn exchange(&self, name: &str, record: &ExchangeRecord) -> Option<Declaration> {

@@ -30,8 +30,10 @@ use super::transaction::Uncommitted;
 use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
-use crate::queue::QueueHandle;
-use crate::routing::{CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router, Targets};
+use crate::queue::{Permit, QueueHandle};
+use crate::routing::{
+    CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router, Targets, with_permits,
+};
 
 /// Size in bytes at which a batch of messages is sent to the queues.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -56,8 +58,8 @@ pub(super) enum Publisher {
     Transaction,
 }
 
-/// A message with its copies for queues, and its streams.
-type Addressed = (JobSpec, Vec<CopyFor>, Vec<StreamNo>);
+/// A message with its copies for queues, its streams, and its room in the queues.
+type Addressed = (JobSpec, Vec<CopyFor>, Vec<StreamNo>, Vec<Permit>);
 
 /// The result of a batch of publishes.
 pub(super) struct Stored {
@@ -76,6 +78,7 @@ struct OpenPublish {
 #[derive(Default)]
 struct Gathered {
     messages: Outgoing,
+    permits: Vec<Permit>,
     publishes: Vec<u64>,
     /// Whether one of the messages is not [progress](Routed::is_progress).
     has_new_work: bool,
@@ -168,7 +171,7 @@ impl Publishes {
     fn add(
         &mut self,
         publisher: Publisher,
-        (job, copies, streams): Addressed,
+        (job, copies, streams, permits): Addressed,
         refused_by: &[QueueName],
         is_progress: bool,
     ) {
@@ -186,6 +189,7 @@ impl Publishes {
             _ => &mut self.shared,
         };
         gathered.messages.add_partly_refused(job, (copies, refused_by), (&streams, None));
+        gathered.permits.extend(permits);
         gathered.publishes.push(self.count);
         gathered.has_new_work |= !is_progress;
         if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
@@ -193,16 +197,11 @@ impl Publishes {
         }
     }
 
-    /// Returns the number and size of the unsent messages for a queue.
-    fn gathered_for(&self, queue: &QueueName) -> Length {
-        self.gathered.get(queue).unwrap_or(&self.shared).messages.length_for(queue)
-    }
-
     /// Sends all pending batches to their queues.
     pub(super) fn flush(&mut self) {
         self.bytes = 0;
         let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
-        for Gathered { messages, publishes, has_new_work } in
+        for Gathered { messages, permits, publishes, has_new_work } in
             std::mem::take(&mut self.gathered).into_values().chain(shared)
         {
             let origin = match has_new_work {
@@ -226,7 +225,7 @@ impl Publishes {
             });
             // If a queue is busy or the disk is full, the router waits instead of refusing the messages,
             // because most clients would not notice a refusal.
-            self.router.publish((origin, &self.order), messages, Vec::new(), then);
+            self.router.publish((origin, &self.order), with_permits(messages, permits), Vec::new(), then);
         }
     }
 
@@ -283,6 +282,7 @@ pub(super) struct Routed {
     job: JobSpec,
     copies: Vec<CopyFor>,
     streams: Vec<StreamNo>,
+    permits: Vec<Permit>,
     /// The queues that refused the message because of their length limits.
     refused_by: Vec<QueueName>,
     /// The dead letters from the queues that refused the message.
@@ -297,6 +297,7 @@ impl Routed {
     pub(super) fn new(
         (message, mandatory): (Message, bool),
         (job, targets): (MessageJob, Targets),
+        permits: Vec<Permit>,
         now: Timestamp,
         is_progress: bool,
     ) -> Routed {
@@ -307,6 +308,7 @@ impl Routed {
             copies: targets.queues.into_iter().map(copy).collect(),
             job: job.job,
             streams: targets.streams,
+            permits,
             refused_by: Vec::new(),
             letters: Vec::new(),
             is_progress,
@@ -350,11 +352,13 @@ impl AmqpSession {
             let uncommitted = Uncommitted::new((message, mandatory), (job, &targets), now, is_progress);
             return self.add_to_transaction(number, uncommitted);
         }
-        let refuses = |to: &mut (QueueHandle, QueueSettings)| {
-            self.is_refused_by(to, || self.publishes.gathered_for(to.0.name()), Length::of(&job.job))
+        let mut permits = Vec::new();
+        let refuses = |(queue, settings): &mut (QueueHandle, QueueSettings)| {
+            let reserved = self.state.registry().reserve(queue, settings, Length::of(&job.job));
+            reserved.map(|permit| permits.extend(permit)).is_err()
         };
         let full: Vec<_> = targets.queues.extract_if(.., refuses).collect();
-        let mut routed = Routed::new((message, mandatory), (job, targets), now, is_progress);
+        let mut routed = Routed::new((message, mandatory), (job, targets), permits, now, is_progress);
         self.refuse_for_length(&mut routed, &full);
         let channel = self.channel(number)?;
         let opened = channel.opened;
@@ -370,17 +374,6 @@ impl AmqpSession {
         }
         self.send(number, routed, publisher);
         Ok(())
-    }
-
-    /// Returns whether a length limit refuses a `new` message. `unsent` counts the messages that precede it.
-    pub(super) fn is_refused_by(
-        &self,
-        (queue, settings): &(QueueHandle, QueueSettings),
-        unsent: impl Fn() -> Length,
-        new: Length,
-    ) -> bool {
-        settings.refuses(|| self.state.consumers().length_with(queue, unsent() + new))
-            || queue.check_length(unsent, new).is_err()
     }
 
     /// Validates a message and finds its queues.
@@ -465,7 +458,8 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, refused_by, letters, is_progress } = routed;
+        let Routed { message, mandatory, job, copies, streams, permits, refused_by, letters, is_progress } =
+            routed;
         let is_accepted = !copies.is_empty() || !streams.is_empty();
         let count = letters.len();
         for (nth, letter) in (1..).zip(letters) {
@@ -474,11 +468,11 @@ impl AmqpSession {
             let of_letter =
                 if is_last { publisher } else { Publisher::Unconfirmed { follows_delivery: false } };
             let skipped_by = [&refused_by[..], &letter.copied_to].concat();
-            let addressed = (letter.job, letter.copies, letter.streams);
+            let addressed = (letter.job, letter.copies, letter.streams, Vec::new());
             self.publishes.add(of_letter, addressed, &skipped_by, is_last && is_progress);
         }
         if is_accepted {
-            return self.publishes.add(publisher, (job, copies, streams), &refused_by, is_progress);
+            return self.publishes.add(publisher, (job, copies, streams, permits), &refused_by, is_progress);
         }
         if count > 0 {
             return;

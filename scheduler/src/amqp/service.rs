@@ -50,7 +50,7 @@ fn start_tasks(parts: &AmqpParts) -> Arc<ConnectionLimit> {
     let (owner, closing) = (parts.state.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (owner.parts().clock.clone(), owner.parts().lease_ms);
     forward_dead_letters(owner.router());
-    parts.state.registry().background().spawn("renew the leases of AMQP consumers", async move {
+    crate::task::guarded("renew the leases of AMQP consumers", async move {
         tokio::select! {
             biased;
             () = closing.cancelled() => {}

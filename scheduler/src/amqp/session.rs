@@ -471,7 +471,7 @@ mod tests {
             user: String::new(),
             frame_bytes_max: 4_096,
             heartbeat_s: 0,
-            shares_prefetch: false,
+            is_py_amqp: false,
             supports_cancel_notify: false,
             supports_blocked: false,
         };

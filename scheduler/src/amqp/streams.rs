@@ -14,7 +14,7 @@ use windlass_core::requests::{ApiError, ErrorCode, StreamLimits, StreamStart};
 use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
-use super::declare::{CONSUMER_TIMEOUT, refused};
+use super::declare::{CONSUMER_TIMEOUT, QueueFlags, refused};
 use super::deliver::DELIVERY_BUFFER_BYTES;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldValue};
@@ -93,7 +93,7 @@ pub(crate) fn age_ms(text: &str) -> Option<u64> {
 /// # Errors
 /// Returns `PRECONDITION_FAILED` for a flag or argument that a stream cannot have.
 pub(super) fn stream_limits(
-    (durable, exclusive, auto_delete): (bool, bool, bool),
+    QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
     arguments: &FieldTable,
 ) -> Result<Option<StreamLimits>, AmqpError> {
     if arguments.text("x-queue-type") != Some("stream") {

@@ -206,8 +206,8 @@ impl AmqpSession {
             return Ok(());
         }
         let unsent = self.commit.as_mut().map(|it| std::mem::take(&mut it.unsent)).unwrap_or_default();
-        let (now, count, mut lengths) = (self.state.now().wall, unsent.len() as u64, BTreeMap::new());
-        let all = unsent.into_iter().map(|(message, _)| self.admit(message, now, &mut lengths));
+        let (now, count) = (self.state.now().wall, unsent.len() as u64);
+        let all = unsent.into_iter().map(|(message, _)| self.admit(message, now));
         let all = all.collect::<Result<Vec<_>, _>>().map_err(|(reason, error)| {
             self.state.router().dropped().record(reason, count, &error.text);
             error
@@ -217,33 +217,24 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// Checks a message against its queues as they are now. `lengths` counts the commit's earlier messages.
-    fn admit(
-        &self,
-        uncommitted: Uncommitted,
-        now: Timestamp,
-        lengths: &mut BTreeMap<QueueName, Length>,
-    ) -> Result<Routed, (DropReason, AmqpError)> {
+    /// Checks a message against its queues as they are now.
+    fn admit(&self, uncommitted: Uncommitted, now: Timestamp) -> Result<Routed, (DropReason, AmqpError)> {
         let Uncommitted { message, is_returned, mut job, names, published_at, .. } = uncommitted;
         let (targets, new) = (self.state.router().targets_named(names), Length::of(&job.job));
         targets.check_size(&job.job).map_err(|error| (DropReason::TooLarge, refused(error)))?;
-        for to in &targets.queues {
-            let earlier = lengths.entry(to.0.name().clone()).or_default();
-            if self.is_refused_by(to, || *earlier, new) {
+        let mut permits = Vec::new();
+        for (queue, settings) in &targets.queues {
+            permits.extend(self.state.registry().reserve(queue, settings, new).map_err(|_| {
                 // Client programs match on the first three words, which are RabbitMQ's.
-                let name = to.0.name();
+                let name = queue.name();
                 let text =
                     format!("partial tx completion avoided: queue {name} is full, so nothing was committed");
-                return Err((
-                    DropReason::QueueFull,
-                    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text),
-                ));
-            }
-            *earlier = *earlier + new;
+                (DropReason::QueueFull, AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text))
+            })?);
         }
         job.begin_later(now.since_ms(published_at));
         // The commit is accepted as a whole, so a quota that it reaches must not block its later messages.
-        Ok(Routed::new((message, is_returned), (job, targets), now, true))
+        Ok(Routed::new((message, is_returned), (job, targets), permits, now, true))
     }
 
     /// Records that one message of the commit was stored or refused.

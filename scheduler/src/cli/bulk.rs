@@ -10,7 +10,7 @@ use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, Request};
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{self, Output};
-use super::value;
+use super::{dead_letters, value};
 
 /// Interval at which the progress of an operation is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,6 +26,8 @@ Examples:
       --reason 'mail server repaired' --pace 100
   # Count the jobs that would be deleted
   windlass bulk delete 'state:dead age>30d' --dry-run
+  # Send the messages in a dead-letter queue back
+  windlass bulk return mail.XQ
   # Show running and finished operations
   windlass bulk list")]
 pub(crate) enum Verb {
@@ -35,6 +37,8 @@ pub(crate) enum Verb {
     Cancel(ActArgs),
     /// Delete matching jobs and their history; running jobs are not deleted
     Delete(ActArgs),
+    /// Return the dead letters in a queue to the queues that they came from
+    Return(dead_letters::ReturnArgs),
     /// List bulk operations, newest first
     #[command(visible_alias = "ls")]
     List,
@@ -94,6 +98,7 @@ pub(crate) fn run(args: BulkArgs, out: Output) -> Result<(), CliError> {
             Verb::Delete(args) => {
                 act(&server, BulkAct::Delete, &args.filter.join(" "), args.options, out).await
             }
+            Verb::Return(args) => dead_letters::run(&server, args, out).await,
             Verb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
             Verb::Show(args) => show_one(&server, Request::GetBulk { id: args.id }, out).await,
             Verb::Stop(args) => show_one(&server, Request::CancelBulk { id: args.id }, out).await,

@@ -10,6 +10,7 @@ use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
 use windlass_core::access::AccessTokenText;
 use windlass_core::id::JobId;
 use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::calls::Callable;
 use windlass_core::requests::{ErrorCode, Request, Response};
 use windlass_core::text;
 use windlass_core::time::millis;
@@ -248,6 +249,12 @@ impl Server {
         T: TryFrom<Response, Error = Response>,
     {
         self.call(request).await?.try_into().map_err(|other| unexpected(&other))
+    }
+
+    /// Sends a call, and returns its result.
+    pub(crate) async fn invoke<C: Callable>(&self, call: C) -> Result<C::Output, CliError> {
+        let response = self.call(call.into_request()).await?;
+        response.output().ok_or_else(|| unexpected(&response))
     }
 
     /// Sends a request and prints the response, as JSON with `--json` and otherwise by calling `print`.

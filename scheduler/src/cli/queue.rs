@@ -51,7 +51,7 @@ pub(crate) enum Verb {
         #[arg(long, value_enum, default_value = "name")]
         sort: Order,
     },
-    /// Show whether a queue keeps up, and how long each kind of job waits and runs
+    /// Show whether a queue keeps up, its settings, and how long each kind of job waits and runs
     #[command(visible_alias = "show")]
     Get(StatusArgs),
     /// Stop delivering jobs from queues, even across restarts; running jobs continue

@@ -1,9 +1,12 @@
-//! `windlass queue get` shows whether a queue keeps up, and how long its jobs wait and run.
+//! `windlass queue get` shows whether a queue keeps up, its settings, and how long its jobs wait and run.
 
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
-use windlass_core::requests::{KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView};
+use windlass_core::requests::{
+    ErrorCode, KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource,
+    SettingsView, SourcedSetting,
+};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
@@ -25,11 +28,17 @@ pub(crate) struct StatusArgs {
 /// Runs `windlass queue get`.
 pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Result<(), CliError> {
     let status: Box<QueueStatus> = server.get(Request::GetQueue { queue: args.name.clone() }).await?;
+    let settings: Box<SettingsView> =
+        match server.get(Request::GetQueueSettings { queue: args.name.clone() }).await {
+            Err(error) if error.code == ErrorCode::Unsupported.name() => Box::default(),
+            settings => settings?,
+        };
     let query =
         SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
     let series: Box<SeriesView> = server.get(Request::GetSeries(Box::new(query))).await?;
     if out.json {
-        return out.json_value(&serde_json::json!({ "status": status, "series": series }));
+        let all = serde_json::json!({ "status": status, "series": series, "settings": settings.sources });
+        return out.json_value(&all);
     }
     out.table(&queue::HEADERS, vec![queue::row(&status.queue)])?;
     if let Some(ms) = status.empty_in_ms().filter(|ms| *ms > 0) {
@@ -40,12 +49,25 @@ pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Resul
     if let Some(why) = &status.waits_because {
         out.line(format!("the oldest job waits: {}", shown(why)))?;
     }
+    let set: Vec<_> =
+        settings.sources.iter().filter(|it| it.source != SettingSource::Default).map(setting_row).collect();
+    if !set.is_empty() {
+        out.line("")?;
+        out.table(&["SETTING", "VALUE", "SOURCE"], set)?;
+    }
     if series.kinds.is_empty() {
         return Ok(());
     }
     out.line("")?;
     let headers = ["KIND", "DONE", "FAILED", "WAIT P50", "WAIT P95", "RUN P50", "RUN P95", "RUN P99"];
     out.table(&headers, series.kinds.iter().map(row).collect())
+}
+
+fn setting_row(SourcedSetting { name, value, source, overridden, .. }: &SourcedSetting) -> Vec<TableCell> {
+    let declared = overridden.as_ref().map(|value| format!(" (declared: {value})")).unwrap_or_default();
+    [name.clone(), value.to_string(), source.name().replace('_', " ") + &declared]
+        .map(|text| cell(&text).into())
+        .into()
 }
 
 fn row(KindSeries { kind, total }: &KindSeries) -> Vec<TableCell> {

@@ -90,7 +90,7 @@ pub(super) async fn start(
     let addr = config.listen;
     let (membership, watch) = watch::channel(Membership::default());
     let (facts, mut own_facts) = watch::channel(config.facts.clone());
-    task::spawn_local(async move {
+    task::guarded("gossip", async move {
         loop {
             follow(&handle, &membership, &mut own_facts, &clock, &stop).await;
             if stop.is_cancelled() {

@@ -25,7 +25,7 @@ pub struct NodeLoad {
 /// Publishes heartbeats until this node leaves the gossip or `load` returns `None`. Must be called on the
 /// node's actix arbiter.
 pub fn keep_heartbeat(cluster: Cluster, clock: Clock, load: impl AsyncFn() -> Option<NodeLoad> + 'static) {
-    task::spawn_local(async move {
+    task::guarded("publish heartbeats", async move {
         let mut beats = tokio::time::interval(HEARTBEAT_INTERVAL);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {

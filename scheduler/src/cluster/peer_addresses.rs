@@ -27,7 +27,7 @@ impl PeerAddresses {
     pub(crate) fn keep(cluster: Cluster, me: NodeName) -> PeerAddresses {
         let (nonce, mut nonces) = watch::channel(None);
         let (publish, others) = watch::channel(Vec::new());
-        task::spawn_local(async move {
+        task::guarded("authenticate other nodes", async move {
             let mut authenticated = AuthenticatedNodes::default();
             let mut tick = tokio::time::interval(POLL_INTERVAL);
             loop {

@@ -139,7 +139,7 @@ impl ShardWatch {
             let Some(database) = databases.get(name) else { continue };
             let poller = Poller::new(Arc::clone(&shared), name, database.clone());
             let orders = shared.orders.clone();
-            task::spawn_local(async move {
+            task::guarded("watch the owners", async move {
                 tokio::select! {
                     biased;
                     () = orders.closed() => {}

@@ -12,7 +12,6 @@ use windlass_core::requests::{
 use windlass_core::wire::ClientFrame;
 
 use crate::access::rights::{check_queues, denied};
-use crate::access::token_ended_error;
 use crate::dispatch::DispatcherParts;
 use crate::schedules::{may_see, no_schedule};
 
@@ -57,7 +56,7 @@ impl DispatcherParts {
     /// returns `NotFound`, as if the schedule did not exist.
     pub(crate) async fn check(&self, caller: &Caller, request: &Request) -> Result<(), ApiError> {
         if !self.access.is_live(caller) {
-            return Err(token_ended_error());
+            return Err(ApiError::token_ended());
         }
         let operation = Operation::of(request).for_role(caller.grant.role);
         // Check the role before any lookup, so that the error cannot reveal whether the target exists.
@@ -114,6 +113,10 @@ impl DispatcherParts {
 /// Describes the target of a request for the log and the audit log.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
+        Request::Call(call) => {
+            let (target, details) = (describe_target(Target::of(request)), call.arguments().details());
+            if details.is_empty() { target } else { format!("{target}: {}", details.trim()) }
+        }
         Request::StartBulk(spec) => {
             let count = if spec.dry_run { "only counted: " } else { "" };
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
@@ -254,6 +257,6 @@ pub(crate) fn count(response: &Response) -> u64 {
         // The count is zero here, because the bulk operation has only just started. A second audit entry
         // records the final count when the operation ends.
         Response::Bulk(bulk) => bulk.done,
-        _ => 1,
+        other => other.output::<serde_json::Value>().and_then(|it| it["count"].as_u64()).unwrap_or(1),
     }
 }

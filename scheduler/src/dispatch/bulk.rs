@@ -84,7 +84,7 @@ impl BulkOperations {
     /// Returns `Invalid` if the filter or the pace is invalid, and `Busy` if too many operations are running.
     pub fn start(&self, caller: &Caller, spec: BulkSpec) -> Result<Response, ApiError> {
         let invalid = |text: String| ApiError::new(ErrorCode::Invalid, text);
-        let filter = Filter::parse(&spec.filter).map_err(|e| invalid(format!("the filter: {e}")))?;
+        let filter = Filter::parse(&spec.filter)?;
         if filter.clone().without_as_of().is_empty() {
             let text = "a bulk operation needs a filter, such as state:dead; use state!=held for all jobs";
             return Err(invalid(text.to_owned()));
@@ -220,6 +220,7 @@ struct BulkRun {
 
 impl BulkRun {
     async fn drive(self, pace: Option<u32>, dry_run: bool, token_revoked: impl Future<Output = ()>) {
+        let _guard = self.bulks.registry.writer().lifelines().hold("a bulk operation");
         let work = async {
             self.count().await?;
             if !dry_run {

@@ -6,6 +6,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending};
+use windlass_core::requests::calls::Call;
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
     Response, ScheduleView, SettingsChange, WorkflowOptions,
@@ -19,6 +20,7 @@ use super::authorization::describe;
 use super::jobs::Wanted;
 use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
+use crate::amqp::return_dead_letters;
 use crate::queue::{Act, next_request};
 
 type Reply = Result<Response, ApiError>;
@@ -30,6 +32,7 @@ impl DispatcherParts {
         let grant = &caller.grant;
         match request {
             Request::Enqueue { queue, jobs } => self.enqueue(&queue, jobs).await,
+            Request::Call(call) => Box::pin(self.execute_call(caller, *call)).await,
             Request::ListJobs(query) => self.query_jobs(grant, &query).await,
             Request::SearchJobs(search) => self.search_jobs(grant, &search).await,
             Request::GetJob { id } => self.one_job(grant, id, None, JobAct::Get).await,
@@ -257,6 +260,18 @@ impl DispatcherParts {
         }
     }
 
+    async fn execute_call(&self, caller: &Caller, call: Call) -> Reply {
+        match call {
+            Call::ReturnDeadLetters(wanted) => {
+                let (from, is_stopping) = (self.queue(&wanted.queue)?, || self.changes.is_closed());
+                let returning = return_dead_letters(&self.router, &caller.grant, &from, wanted, is_stopping);
+                returning.await.map(Response::of_call)
+            }
+            Call::Unknown(call) => Err(call.error),
+            _ => Err(wrong_response()),
+        }
+    }
+
     async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
         accept_jobs(&mut jobs, &self.clock)?;
         // A late reply would otherwise create a permanent queue that nobody reads.
@@ -326,9 +341,7 @@ impl DispatcherParts {
     }
 
     async fn search_jobs(&self, grant: &Grant, search: &JobSearch) -> Reply {
-        let filter = Filter::parse(&search.filter)
-            .map_err(|e| ApiError::new(ErrorCode::Invalid, format!("the filter: {e}")))?
-            .within(&grant.queues);
+        let filter = Filter::parse(&search.filter)?.within(&grant.queues);
         self.list_jobs(&filter, search.cursor.as_deref(), search.limit).await
     }
 

@@ -76,7 +76,7 @@ impl History {
     ) {
         let history = self.clone();
         self.series.note(clock.now().wall, None, "the server was started".to_owned());
-        task::spawn_local(async move {
+        task::guarded("sample the queues", async move {
             let mut ticks = tokio::time::interval(Duration::from_millis(STEP_MS));
             // After a stall, one sample covers the whole gap. Catching up with extra samples would distort
             // the chart.
@@ -90,7 +90,10 @@ impl History {
                     (has_series.then(|| queue.name().clone()), stats)
                 });
                 if history.series.add_second(now, active.collect()) {
-                    task::spawn_local(history.clone().write_series(registry.clone(), now.wall));
+                    task::guarded(
+                        "write the series",
+                        history.clone().write_series(registry.clone(), now.wall),
+                    );
                 }
             }
         });

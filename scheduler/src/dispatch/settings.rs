@@ -8,6 +8,7 @@ use windlass_core::requests::{
 };
 
 use super::DispatcherParts;
+use crate::amqp::policy_changes::sources_of;
 use crate::queue::{QueueHandle, no_queue};
 
 type Reply = Result<Response, ApiError>;
@@ -42,6 +43,7 @@ impl DispatcherParts {
     pub(super) async fn settings_of(&self, queue: &QueueHandle) -> Reply {
         let mut settings = queue.read(|queue, _| Box::new(queue.settings())).await?;
         settings.declared = self.router.settings_of(queue.name());
+        settings.sources.extend(sources_of(&self.router, queue.name()));
         Ok(Response::QueueSettings(settings))
     }
 

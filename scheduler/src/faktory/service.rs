@@ -76,7 +76,7 @@ pub fn open(listener: impl Listen, parts: FaktoryParts) -> Listener {
     // the server is draining.
     let (owner, closing) = (parts.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (parts.shared.parts().clock.clone(), parts.shared.parts().lease_ms);
-    task::spawn_local(async move {
+    task::guarded("renew the leases of Faktory workers", async move {
         tokio::select! {
             biased;
             () = closing.cancelled() => {}

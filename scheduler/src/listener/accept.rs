@@ -154,7 +154,7 @@ impl Listener {
         let opened = Listener { stop: CancellationToken::new(), sessions: TaskTracker::new(), phases };
         let (stop, accepting) = (opened.stop.clone(), accept(opened.sessions.clone()));
         let closing = opened.phases.closing.clone();
-        task::spawn_local(async move {
+        task::guarded("accept connections", async move {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {}

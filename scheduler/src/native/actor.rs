@@ -21,7 +21,6 @@ use super::fan_in::{ReplyTo, ReportFanIn};
 use super::reader::Frames;
 use super::worker_session::WorkerSession;
 use crate::access::rights::{check_queues, refused};
-use crate::access::token_ended_error;
 use crate::dispatch::accept_jobs;
 use crate::dispatch::authorization::check_frame;
 use crate::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
@@ -68,7 +67,7 @@ impl StreamHandler<Frames> for SessionActor {
         };
         self.link.record_activity(self.parts.clock.now().mono);
         if !self.parts.access.is_live(&self.caller) {
-            return self.refuse(token_ended_error());
+            return self.refuse(ApiError::token_ended());
         }
         let leaves = frames.iter().any(|frame| matches!(frame, ClientFrame::Goodbye));
         self.reading = (!leaves).then_some(reading);

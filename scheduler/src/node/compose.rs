@@ -166,7 +166,7 @@ impl LocalNode {
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
-        task::spawn_local(clock.clone().keep_pace());
+        task::guarded("check the clock", clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
         let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;

@@ -56,7 +56,7 @@ pub(super) async fn run(
     let writer = StoreWriter::bounded(store::open(&config.store)?, config.memory.waiting_bytes())?;
     let served = async {
         let table = load_table(&config, &ports, &writer).await?;
-        task::spawn_local(config.clock.clone().keep_pace_silently());
+        task::guarded("check the clock", config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
         let host = Rc::new(Host::new((config, outboxes, common), (ports, shares), table, joined, None));
         serve(&host, &writer, ready, orders).await

@@ -35,11 +35,12 @@ impl Node {
     /// Like [`Node::start`], with further settings.
     pub(crate) fn start_with(config: NodeConfig, extras: NodeExtras) -> Result<RunningNode, StartError> {
         config.validate()?;
-        let (orders, ordered) = watch::channel(NodeOrder::Run);
+        let orders = watch::Sender::new(NodeOrder::Run);
+        let sender = orders.clone();
         let (ended_sender, ended) = watch::channel(false);
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("windlass-node".to_owned()).spawn(move || {
-            run(config, extras, ready, ordered);
+            run(config, extras, ready, sender);
             ended_sender.send_replace(true);
         })?;
         let silent =

@@ -63,7 +63,7 @@ pub(super) fn start(
         table.catalog.close();
     }
     let keeper = Keeper { storage, table, access };
-    AbortOnDropHandle::new(task::spawn_local(async move {
+    AbortOnDropHandle::new(task::guarded("store the catalog", async move {
         // A slow deletion must not delay other changes, such as the revocation of a token.
         tokio::join!(keeper.store_edits(edits), keeper.complete_steps(&editor));
     }))

@@ -159,7 +159,7 @@ impl SharedNode {
         }
         prepared?;
         let first_claim_at = first_claim_at(databases.main(), &clock).await;
-        task::spawn_local(clock.clone().keep_pace());
+        task::guarded("check the clock", clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
         let cluster = gossip(&config, name.as_str(), own_facts(&presence)).await?;
         let peers = PeerAddresses::keep(cluster.clone(), name.clone());
@@ -174,7 +174,7 @@ impl SharedNode {
             clock: clock.clone(),
         });
         table.watch.get_or_init(|| watch.clone());
-        task::spawn_local(table.clone().keep_reporting(watch.clone(), outboxes.names()));
+        task::guarded("report the namespaces", table.clone().keep_reporting(watch.clone(), outboxes.names()));
         let (owners, seats, drains) = OwnerHistory::new();
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);

@@ -36,7 +36,7 @@ impl Ports {
     pub(super) fn bind(config: &NodeConfig) -> Result<Ports, StartError> {
         let tls = config.tls.as_ref().map(Tls::load).transpose()?;
         if let Some(tls) = &tls {
-            task::spawn_local(Arc::clone(&tls.identity).follow());
+            task::guarded("reload the certificate", Arc::clone(&tls.identity).follow());
         }
         let http = bind("HTTP", config.http)?;
         let native = bind("the native port", config.native)?;

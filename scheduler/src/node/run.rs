@@ -11,6 +11,7 @@ use super::{NodeConfig, StartError, embedded, leadership};
 use crate::dispatch::Dispatcher;
 use crate::outbox::Outboxes;
 use crate::store::{DatabaseUrl, Engine};
+use crate::task;
 
 /// Number of threads for blocking reads from the store. More threads would only wait for the disk.
 const BLOCKING_THREADS: usize = 8;
@@ -91,10 +92,15 @@ pub(super) fn run(
     config: NodeConfig,
     extras: NodeExtras,
     ready: StartedSender,
-    orders: watch::Receiver<NodeOrder>,
+    sender: watch::Sender<NodeOrder>,
 ) {
     let system = actix_rt::System::with_tokio_rt(current_thread);
     let result = system.block_on(async {
+        let orders = sender.subscribe();
+        task::spawn_local(async move {
+            task::panicked().await;
+            sender.send_replace(NodeOrder::Kill);
+        });
         match config.store.engine {
             Engine::Postgres => leadership::run(config, extras, &ready, orders).await,
             Engine::Sled | Engine::Memory => embedded::run(config, extras, &ready, orders).await,

@@ -313,6 +313,7 @@ async fn serve(node: &LocalNode, mut orders: watch::Receiver<NodeOrder>) {
             biased;
             order = NodeOrder::next(&mut orders) => order,
             () = node.api.writer.lifelines().cut() => NodeOrder::Kill,
+            () = crate::task::panicked() => NodeOrder::Kill,
         }
     };
     // The enclosing task is polled whenever any actor has work. `on_own_wake` avoids polling the shutdown

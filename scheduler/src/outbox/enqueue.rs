@@ -18,7 +18,8 @@ use windlass_core::time::{Timestamp, millis};
 
 use super::table::{OutboxRow, REASON_BYTES_MAX, RowKey};
 use super::waiting::{Queues, Waiting};
-use crate::routing::{Outgoing, Router};
+use crate::queue::Permit;
+use crate::routing::{Outgoing, Router, with_permits};
 
 /// The rows of a page that need not be read again. The other rows wait.
 #[derive(Default)]
@@ -55,6 +56,7 @@ struct Step {
     jobs: BTreeMap<QueueName, Vec<Entry>>,
     messages: Vec<Entry>,
     outgoing: Outgoing,
+    permits: Vec<Permit>,
 }
 
 struct Page<'a> {
@@ -125,17 +127,21 @@ impl Page<'_> {
                 self.later.push(entry);
             } else if !entry.is_message {
                 step.jobs.entry(entry.queues[0].clone()).or_default().push(entry);
-            } else if let Err(error) = self.router.add_to_batch(&mut step.outgoing, &entry.job) {
-                self.settle(vec![entry], Err(error));
             } else {
-                step.messages.push(entry);
+                match self.router.add_to_batch(&mut step.outgoing, &entry.job) {
+                    Ok(permits) => {
+                        step.permits.extend(permits);
+                        step.messages.push(entry);
+                    }
+                    Err(error) => self.settle(vec![entry], Err(error)),
+                }
             }
         }
         step
     }
 
     async fn send(&mut self, step: Step) {
-        let Step { jobs, messages, outgoing, .. } = step;
+        let Step { jobs, messages, outgoing, permits, .. } = step;
         let router = self.router;
         let enqueued = join_all(jobs.iter().map(|(queue, entries)| {
             let jobs = entries.iter().map(|entry| entry.job.clone()).collect();
@@ -145,7 +151,7 @@ impl Page<'_> {
             if outgoing.is_empty() {
                 Ok(())
             } else {
-                router.publish_and_wait(Origin::Message, outgoing, Vec::new()).await
+                router.publish_and_wait(Origin::Message, with_permits(outgoing, permits), Vec::new()).await
             }
         };
         let (enqueued, published) = join(enqueued, published).await;

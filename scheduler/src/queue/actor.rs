@@ -222,7 +222,11 @@ impl QueueActor {
         }
         self.driver.set_room(self.lack_of_room());
         let now = self.clock.now();
-        while let Some(output) = self.driver.poll(now) {
+        loop {
+            if !self.driver.queue().length_limits().is_empty() {
+                self.driver.set_reserved(self.gauges.reserved());
+            }
+            let Some(output) = self.driver.poll(now) else { break };
             let is_submit = matches!(output, Output::Submit(..));
             self.execute(output, ctx);
             // Waiting messages enter one batch at a time, and each may have used up the room.

@@ -149,7 +149,7 @@ impl QueueActor {
         self.driver.begin_anew(self.clock.now(), no, &progress);
         tracing::info!(queue = %self.driver.queue().name(), no = old, "queue deleted");
         // Remove the old keys in a separate task, because the registry may now stop this actor at any time.
-        self.notices.background.spawn("remove the keys of a deleted queue", sweep(self.writer.clone(), old));
+        crate::task::guarded("remove the keys of a deleted queue", sweep(self.writer.clone(), old));
     }
 }
 

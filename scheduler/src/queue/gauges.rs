@@ -13,17 +13,28 @@ use crate::mutex::lock;
 /// The state of a queue after the last message that its actor has handled.
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
-    /// `None` while the queue has no length limits.
-    view: Mutex<Option<LengthView>>,
+    pub(super) length: Mutex<LengthGauge>,
     refused: AtomicU64,
     stored_bytes: AtomicU64,
     unrouted_letters: AtomicU64,
     shortage: Mutex<Option<Shortage>>,
 }
 
+#[derive(Debug, Default)]
+pub(super) struct LengthGauge {
+    /// `None` while an operator has set no length limits.
+    pub(super) view: Option<LengthView>,
+    /// The sum of the queue's [permits](super::Permit).
+    pub(super) reserved: Length,
+}
+
 impl Gauges {
+    pub(super) fn reserved(&self) -> Length {
+        lock(&self.length).reserved
+    }
+
     pub(super) fn set(&self, view: Option<LengthView>) {
-        *lock(&self.view) = view;
+        lock(&self.length).view = view;
     }
 
     /// Sets the size of the queue in bytes, and returns the previous size.
@@ -74,23 +85,7 @@ impl QueueHandle {
 
     /// Returns the last known usage of the queue's length limits, or `None` if it has no such limits.
     pub(crate) fn limited_length(&self) -> Option<LengthView> {
-        let view = *lock(&self.0.gauges.view);
+        let view = lock(&self.0.gauges.length).view;
         view.map(|view| self.0.gauges.with_refusals(view))
-    }
-
-    /// Checks a message against the queue's length limits. `unsent` returns the messages that the publisher
-    /// has already collected for this queue. Messages that are on their way to the queue are not counted, so
-    /// concurrent publishers can exceed a limit.
-    ///
-    /// # Errors
-    /// See [`LengthLimits::check`](windlass_core::requests::LengthLimits::check).
-    pub(crate) fn check_length(
-        &self,
-        unsent: impl FnOnce() -> Length,
-        message: Length,
-    ) -> Result<(), ApiError> {
-        let Some(view) = self.limited_length() else { return Ok(()) };
-        let checked = view.limits().check(self.name(), view.waiting() + unsent(), message);
-        checked.inspect_err(|error| self.0.gauges.count_refusal(error))
     }
 }

@@ -137,7 +137,7 @@ impl Actor for QueueRegistryActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         let (writer, unswept) = (self.parts.writer.clone(), std::mem::take(&mut self.unswept));
-        self.notices.background.spawn("remove the keys of deleted queues", async move {
+        crate::task::guarded("remove the keys of deleted queues", async move {
             for no in unswept {
                 sweep(writer.clone(), no).await;
             }
@@ -184,7 +184,6 @@ impl QueueRegistry {
         let started = std::time::Instant::now();
         let directory = QueuesByName::default();
         let notices = Arc::new(QueueNotices {
-            background: Background::new(parts.writer.lifelines().clone()),
             defaults: Defaults::recover(&**parts.writer.store())?,
             stream_page_bytes: parts.memory.stream_page_bytes(),
             chosen_ids_ms: parts.ids.chosen_ms,

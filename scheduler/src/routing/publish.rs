@@ -24,7 +24,7 @@ use windlass_core::workflow;
 use super::{Router, RoutingRecoverError};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DroppedMessages;
-use crate::queue::{QueueHandle, stopping, unwritten};
+use crate::queue::{Permit, QueueHandle, stopping, unwritten};
 
 /// The limit for the total size of multi-queue messages in flight, in bytes. Above it, publishers that can
 /// retry get `Busy`.
@@ -36,6 +36,7 @@ pub(crate) struct Recipient {
     /// The queue's [deletion count](QueueHandle::deletions) at the time when the message was routed. If the
     /// count has changed since, the queue was deleted and the message is discarded.
     deletions: u32,
+    permits: Vec<Permit>,
 }
 
 /// The copy of a message for one queue.
@@ -46,13 +47,23 @@ pub(crate) type Outgoing = transfer::Outgoing<Recipient>;
 
 impl Recipient {
     fn new(queue: QueueHandle) -> Recipient {
-        Recipient { deletions: queue.deletions(), queue }
+        Recipient { deletions: queue.deletions(), queue, permits: Vec::new() }
     }
 
     /// Creates the copy of a message that goes to `queue`.
     pub(crate) fn of(queue: QueueHandle, copy: JobCopy) -> CopyFor {
         (queue.name().clone(), Recipient::new(queue), copy)
     }
+}
+
+/// Makes permits travel with their messages. No further message may be added.
+pub(crate) fn with_permits(mut messages: Outgoing, permits: Vec<Permit>) -> Outgoing {
+    for permit in permits {
+        if let Some(to) = messages.recipient_mut(permit.queue.name()) {
+            to.permits.push(permit);
+        }
+    }
+    messages
 }
 
 /// Called once with the result of a publish, on any thread; it must not block.
@@ -137,7 +148,7 @@ impl Router {
         if !order.has_transfers()
             && let Some((to, jobs)) = messages.take_for_only_queue()
         {
-            return transfers.hand_over(&to, origin, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
+            return transfers.hand_over(to, origin, NewJobs { jobs, alongside, ..NewJobs::default() }, then);
         }
         // A message that is accepted now must not wait because its own size reaches the quota.
         let needed = origin.rules().room;

@@ -7,14 +7,15 @@ use std::rc::Rc;
 use windlass_core::id::JobId;
 use windlass_core::job::{BY_ID, COMPARE, JobSpec};
 use windlass_core::limits::COMMIT_BYTES_MAX;
-use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, TOPIC_EXCHANGE};
+use windlass_core::store::keys::QueueNo;
 use windlass_core::stream::request_id;
 
-use super::publish_request::{Refused, has_job, no_destination};
+use super::publish_request::{Refused, no_destination};
 use super::reused_keys::KeyedMessages;
-use super::{MessageFacts, Outgoing, Router, Targets};
+use super::{MessageFacts, Outgoing, QueueSettings, Router, Targets};
 use crate::dropped::DropReason;
+use crate::queue::QueueHandle;
 
 /// The maximum size of the copies of one request's messages, in bytes. It leaves room in the commit for
 /// the keys.
@@ -29,8 +30,8 @@ struct Gathered {
     keyed: KeyedMessages,
     /// The routing keys of the messages that have no destination.
     unrouted: Vec<String>,
-    /// The first message that a queue has no room for, with that queue's error.
-    overflow: Option<(crate::queue::QueueHandle, JobSpec, ApiError)>,
+    /// Each queue with the id of its last message.
+    queues: BTreeMap<QueueNo, (QueueHandle, QueueSettings, Option<JobId>)>,
 }
 
 fn comparison(job: &JobSpec) -> Option<&str> {
@@ -69,21 +70,13 @@ impl Router {
 
     async fn try_publish_many(&self, exchange: &str, request: PublishMany) -> Result<Vec<String>, Refused> {
         let must_route = request.must_route;
-        let Gathered { outgoing, keyed, unrouted, overflow } = self.gather(exchange, request)?;
+        let Gathered { outgoing, keyed, unrouted, queues } = self.gather(exchange, request)?;
         if let Some(routing_key) = unrouted.first().filter(|_| must_route) {
             return Err((DropReason::Unroutable, no_destination(exchange, routing_key)));
         }
         keyed.compare(self).await.map_err(|error| (DropReason::Invalid, error))?;
-        // A repeated request adds nothing to a queue that already has its messages.
-        if let Some((queue, job, error)) = overflow
-            && !has_job(&queue, &job).await
-        {
-            return Err((DropReason::QueueFull, error));
-        }
         if !outgoing.is_empty() {
-            self.publish_and_wait(Origin::Transfer, outgoing, Vec::new())
-                .await
-                .map_err(|error| (DropReason::NotStored, error))?;
+            self.publish_within_limits(outgoing, queues.into_values().collect(), Vec::new()).await?;
         }
         Ok(unrouted)
     }
@@ -119,14 +112,10 @@ impl Router {
                 gathered.unrouted.push(routing_key);
                 continue;
             }
-            self.check_declared_lengths(&job, &targets.queues, &gathered.outgoing)?;
-            for (queue, _) in &targets.queues {
-                let total = gathered.outgoing.length_for(queue.name()) + Length::of(&job);
-                if gathered.overflow.is_none()
-                    && let Err(error) = queue.check_length(Length::default, total)
-                {
-                    gathered.overflow = Some((queue.clone(), job.clone(), error));
-                }
+            for (queue, settings) in &targets.queues {
+                let new = || (queue.clone(), settings.clone(), None);
+                let (.., last) = gathered.queues.entry(queue.no()).or_insert_with(new);
+                *last = job.id;
             }
             if has_key {
                 gathered.keyed.add(&job, &targets, request);

@@ -14,9 +14,9 @@ use windlass_core::transfer::JobCopy;
 
 use super::publish_many::has_key;
 use super::reused_keys::KeyedMessages;
-use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets};
+use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets, with_permits};
 use crate::dropped::DropReason;
-use crate::queue::{QueueHandle, busy, store_full};
+use crate::queue::{Permit, QueueHandle, busy, store_full};
 
 /// The cause that is logged for a message without a matching binding.
 const NO_QUEUE: &str = "no queue matches";
@@ -135,21 +135,32 @@ impl Router {
         // deletion during the await is detected.
         let copies = self.copies(job, &queues);
         keyed.compare(self).await.map_err(|error| (DropReason::Invalid, error))?;
+        self.check_store_room()?;
         let mut message = Outgoing::default();
-        self.check_room(job, &queues, &message)?;
-        for (queue, _) in &queues {
-            // A repeated request adds nothing to a queue that already has its message.
-            if let Err(error) = queue.check_length(Length::default, Length::of(job))
-                && !has_job(queue, job).await
-            {
-                return Err((DropReason::QueueFull, error));
+        message.add_with_streams(job.clone(), copies, (&streams, request));
+        let queues = queues.into_iter().map(|(queue, settings)| (queue, settings, job.id)).collect();
+        self.publish_within_limits(message, queues, alongside).await.map(|()| count)
+    }
+
+    /// Publishes the messages of a request if all their queues have room. Each queue comes with the id of its
+    /// last message.
+    pub(super) async fn publish_within_limits(
+        &self,
+        messages: Outgoing,
+        queues: Vec<(QueueHandle, QueueSettings, Option<JobId>)>,
+        alongside: Vec<Write>,
+    ) -> Result<(), Refused> {
+        let mut permits = Vec::new();
+        for (queue, settings, last) in queues {
+            match self.registry().reserve(&queue, &settings, messages.length_for(queue.name())) {
+                Ok(permit) => permits.extend(permit),
+                // A repeated request adds nothing to a queue that already has its messages.
+                Err(_) if has_job(&queue, last).await => {}
+                Err(error) => return Err((DropReason::QueueFull, error)),
             }
         }
-        message.add_with_streams(job.clone(), copies, (&streams, request));
-        self.publish_and_wait(Origin::Transfer, message, alongside)
-            .await
-            .map_err(|error| (DropReason::NotStored, error))?;
-        Ok(count)
+        let published = self.publish_and_wait(Origin::Transfer, with_permits(messages, permits), alongside);
+        published.await.map_err(|error| (DropReason::NotStored, error))
     }
 
     /// Adds a message to a batch for [`publish_and_wait`](Router::publish_and_wait). A refused message is not
@@ -158,26 +169,27 @@ impl Router {
     /// # Errors
     /// Fails like [`publish_message`](Router::publish_message), and with `TooLarge` if the message alone
     /// exceeds the length limit of a queue, so that waiting would not help.
-    pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<(), ApiError> {
+    pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<Vec<Permit>, ApiError> {
         let Targets { queues, streams, .. } = self.targets_of(job).map_err(|(_, error)| error)?;
         if queues.is_empty() && streams.is_empty() {
             self.count_published(job, false);
-            return Ok(());
+            return Ok(Vec::new());
         }
-        if let Err((reason, error)) = self.check_room(job, &queues, batch) {
-            let too_short = queues.iter().find(|(_, settings)| settings.refuses(|| Length::of(job)));
-            let Some((queue, _)) = too_short.filter(|_| reason == DropReason::QueueFull) else {
-                return Err(error);
-            };
-            let text = format!("the message alone exceeds the length limit of queue {}", queue.name());
-            return Err(ApiError::new(ErrorCode::TooLarge, text));
-        }
-        for (queue, _) in &queues {
-            queue.check_length(|| batch.length_for(queue.name()), Length::of(job))?;
+        self.check_store_room().map_err(|(_, error)| error)?;
+        let mut permits = Vec::new();
+        for (queue, settings) in &queues {
+            match self.registry().reserve(queue, settings, Length::of(job)) {
+                Err(_) if settings.refuses(|| Length::of(job)) => {
+                    let text =
+                        format!("the message alone exceeds the length limit of queue {}", queue.name());
+                    return Err(ApiError::new(ErrorCode::TooLarge, text));
+                }
+                permit => permits.extend(permit?),
+            }
         }
         batch.add_with_streams(job.clone(), self.copies(job, &queues), (&streams, job.id));
         self.count_published(job, true);
-        Ok(())
+        Ok(permits)
     }
 
     /// Validates a message, and returns the queues and streams that it is routed to.
@@ -204,40 +216,13 @@ impl Router {
         queues.iter().map(copy).collect()
     }
 
-    /// Checks that the store and the queues have room for a message in addition to those in `batch`. The
-    /// callers of this module can retry after an error, whereas AMQP publishers wait instead.
-    fn check_room(
-        &self,
-        job: &JobSpec,
-        queues: &[(QueueHandle, QueueSettings)],
-        batch: &Outgoing,
-    ) -> Result<(), Refused> {
-        self.check_store_room()?;
-        self.check_declared_lengths(job, queues, batch)
-    }
-
+    /// The callers of this module can retry after an error, whereas AMQP publishers wait for room.
     pub(super) fn check_store_room(&self) -> Result<(), Refused> {
         match self.inner.writer.space() {
             Space::Low => Err((DropReason::NotStored, store_full(&self.inner.writer))),
             Space::Ample if !self.has_room_for_messages() => Err((DropReason::NotStored, busy())),
             Space::Ample => Ok(()),
         }
-    }
-
-    pub(super) fn check_declared_lengths(
-        &self,
-        job: &JobSpec,
-        queues: &[(QueueHandle, QueueSettings)],
-        batch: &Outgoing,
-    ) -> Result<(), Refused> {
-        for (queue, settings) in queues {
-            let new = || batch.length_for(queue.name()) + Length::of(job);
-            if settings.refuses(|| self.registry().consumers().length_with(queue, new())) {
-                let full = ApiError::new(ErrorCode::Busy, format!("queue {} is full", queue.name()));
-                return Err((DropReason::QueueFull, full));
-            }
-        }
-        Ok(())
     }
 
     fn count_published(&self, job: &JobSpec, is_routed: bool) {
@@ -262,7 +247,7 @@ impl Router {
 }
 
 /// Returns whether a queue already knows the id of a message.
-pub(super) async fn has_job(queue: &QueueHandle, job: &JobSpec) -> bool {
-    let Some(id) = job.id else { return false };
+async fn has_job(queue: &QueueHandle, id: Option<JobId>) -> bool {
+    let Some(id) = id else { return false };
     queue.job(id).await.is_ok_and(|known| known.is_some())
 }

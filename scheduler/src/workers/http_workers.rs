@@ -46,7 +46,7 @@ use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
 use super::labels;
 use super::outbound::{Outbound, Subscribed, delivery};
-use super::worker_registry::{RegisterWorker, WorkerRegistry, foreign_worker_error};
+use super::worker_registry::{RegisterWorker, WorkerRegistry};
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueRegistry, WorkerEvent, busy, stopping};
@@ -142,9 +142,12 @@ impl HttpWorkers {
             registration_lock,
         });
         let owner = Arc::downgrade(&inner);
-        task::spawn_local(keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms));
+        task::guarded(
+            "renew the leases of HTTP workers",
+            keep(move || Some(HttpWorkers { inner: owner.upgrade()? }), clock, lease_ms),
+        );
         let workers = HttpWorkers { inner };
-        task::spawn_local(workers.clone().recover_long_leases());
+        task::guarded("recover long leases", workers.clone().recover_long_leases());
         workers
     }
 
@@ -442,7 +445,7 @@ impl HttpWorkers {
         if caller.speaks_for(&known.caller) {
             Ok(Some(Arc::clone(&known.worker)))
         } else {
-            Err(foreign_worker_error())
+            Err(ApiError::foreign_worker())
         }
     }
 

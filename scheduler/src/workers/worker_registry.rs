@@ -22,7 +22,7 @@ use windlass_core::access::Caller;
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::clip;
 use windlass_core::queue::Kinds;
-use windlass_core::requests::{ApiError, ErrorCode, WorkerView};
+use windlass_core::requests::{ApiError, WorkerView};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::wire::WorkerHello;
 
@@ -126,7 +126,7 @@ impl WorkerRegistry {
         };
         let registry = WorkerRegistry { workers: Arc::new(Mutex::new(workers)) };
         let weak = Arc::downgrade(&registry.workers);
-        task::spawn_local(async move {
+        task::guarded("remove lost workers", async move {
             while let Some(workers) = weak.upgrade() {
                 WorkerRegistry { workers }.workers().sweep();
                 tokio::time::sleep(SWEEP).await;
@@ -227,14 +227,6 @@ impl WorkerRegistry {
     }
 }
 
-/// Returns the error for a worker id that belongs to another token.
-pub(crate) fn foreign_worker_error() -> ApiError {
-    ApiError::new(
-        ErrorCode::Denied,
-        "this worker id belongs to another access token; omit the worker id to get a new one",
-    )
-}
-
 /// Returns the error text for a worker that has stopped sending heartbeats. The text lists the possible
 /// causes, because the server cannot tell whether the worker died or was busy.
 pub(crate) fn silent(ms: u64) -> String {
@@ -258,7 +250,7 @@ impl Workers {
         let may_use =
             |known: &RegisteredWorker| caller.speaks_for(&known.caller) || known.may_pass_to(&caller, access);
         if !self.by_id.get(&id).is_none_or(may_use) {
-            return Err(foreign_worker_error());
+            return Err(ApiError::foreign_worker());
         }
         let now = self.parts.clock.now();
         let mut inherited = BTreeMap::new();

@@ -62,7 +62,7 @@ impl Chores {
             return;
         }
         let (workflows, large_cancels) = (self.workflows.clone(), Arc::clone(&self.large_cancels));
-        self.workflows.registry().background().spawn("cancel jobs or signal a parent", async move {
+        crate::task::guarded("cancel jobs or signal a parent", async move {
             let permit = permits.acquire().await.ok();
             let result = match chore {
                 Chore::CancelJobs(id, _) => workflows.cancel_jobs(id, permit, &large_cancels).await,

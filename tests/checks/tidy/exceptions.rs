@@ -21,7 +21,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "renewals and ends of leases must not be dropped, and the number of leases limits them",
     ),
     ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
-    ("function length", "core/src/access/operation.rs", EVERY_REQUEST),
+    ("function length", "core/src/access/target.rs", "one match lists the requests that name an object"),
     ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
 ];
 

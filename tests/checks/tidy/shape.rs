@@ -39,6 +39,16 @@ fn functions_do_not_exceed_the_line_limit() {
     report("a function has at most 70 lines", &except("function length", findings));
 }
 
+#[test]
+fn folders_of_the_queue_engine_have_at_most_30_files() {
+    let mut counts = std::collections::BTreeMap::<String, usize>::new();
+    for file in files(&[".rs"]).into_iter().filter(|file| file.path.starts_with("core/src/queue/")) {
+        *counts.entry(file.path.rsplit_once('/').unwrap().0.to_owned()).or_default() += 1;
+    }
+    counts.retain(|_, count| *count > 30);
+    report("group the files of a folder by subject", &Vec::from_iter(counts.into_keys()));
+}
+
 fn without_comment_lines(text: &str) -> String {
     text.split_inclusive('\n').filter(|line| !line.trim_start().starts_with("//")).collect()
 }

@@ -5,6 +5,7 @@ use windlass_core::access::{Operation, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::calls::{Call, Callable, ReturnDeadLetters};
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
@@ -59,6 +60,8 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::SetMaintenance { node: "n".to_owned(), is_on: true }, "oa"),
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
+        (ReturnDeadLetters::new(queue.clone()).into_request(), "oa"),
+        (Request::Call(Box::new(Call::named("no.such".to_owned(), String::new()))), "pwvoa"),
         (Request::StartRestore(Box::default()), "a"),
         (
             Request::WriteRestore {

@@ -5,6 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use windlass_tests::api::{Api, text};
 use windlass_tests::certs::{Authority, Signed};
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
@@ -66,4 +68,24 @@ async fn pika_works_over_tls_in_a_virtual_host_that_another_node_owns() -> Resul
     ensure!(windlass(&["queue", "list", "--namespace", "shop"])?.contains("kept"));
     ensure!(!windlass(&["queue", "list"])?.contains("kept"));
     Ok(())
+}
+
+#[test]
+fn asserting_a_virtual_host_creates_it_only_for_an_administrator() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let (mut server, _) = server(data.path())?;
+    let api = Api::new(server.http);
+    let admin = api.ok("POST /cluster/tokens", &json!({"name": "a", "role": "admin"}))["secret"].take();
+    let as_admin = api.with_token(text(&admin));
+    let producer =
+        as_admin.ok("POST /cluster/tokens", &json!({"name": "p", "role": "producer"}))["secret"].take();
+    for (token, host, status) in
+        [(&producer, "%2F", 204), (&producer, "shop", 403), (&admin, "shop", 201), (&producer, "shop", 204)]
+    {
+        let headers = [("Authorization", &*format!("Bearer {}", text(token)))];
+        let answer =
+            windlass_tests::http::send(server.http, "PUT", &format!("/api/vhosts/{host}"), &headers, b"")?;
+        assert_eq!(answer.status, status, "{host}: {}", answer.body);
+    }
+    server.stop()
 }

@@ -152,3 +152,24 @@ fn purge_keeps_running_jobs_and_settings_and_deletes_ended_jobs_on_request() {
     let entries = [0, 1].map(|index| json!([audit[index]["operation"], audit[index]["count"]]));
     assert_eq!(entries, [json!(["queue.purge", 3]), json!(["queue.purge.start", 0])]);
 }
+
+#[test]
+fn concurrent_publishers_fill_their_queues_exactly_to_the_limit() {
+    let site = Site::open();
+    for queue in ["default", "other"] {
+        site.ask("PUT", &format!("/api/v1/subscriptions/{queue}"), &json!({"topics": ["#"]}));
+    }
+    limit(&site, &json!({"max_length": 100}));
+    let (api, start) = (windlass_tests::api::Api::new(site.server.http), std::sync::Barrier::new(32));
+    let publish = || {
+        start.wait();
+        api.answer("POST /publish", &json!(vec![json!({"topic": "a"}); 25])).status
+    };
+    let mut statuses =
+        std::thread::scope(|threads| [(); 32].map(|()| threads.spawn(publish)).map(|it| it.join().unwrap()));
+    statuses.sort_unstable();
+    assert_eq!(statuses[..], [&[201; 4][..], &[429; 28]].concat());
+    assert_eq!(site.get(LENGTH)["length"], 100);
+    site.post(PURGE, json!({}));
+    api.ok("POST /publish", &json!(vec![json!({"topic": "a"}); 100]));
+}

@@ -388,3 +388,10 @@ fn requests_about_incarnations_keep_their_wire_numbers() {
         assert_eq!(first_byte(&request), number, "{request:?}");
     }
 }
+
+#[test]
+fn call_is_a_name_and_json() {
+    let call = windlass_core::requests::calls::Call::named("a.b".to_owned(), "{}".to_owned());
+    assert_eq!(super::bytes_of(&Request::Call(Box::new(call)))[4..], *b"\x86\x03a.b\x02{}");
+    assert_eq!(super::bytes_of(&Response::of_call([1]))[4..], *b"\x3b\x03[1]");
+}

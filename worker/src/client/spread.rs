@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use windlass_core::access::Operation;
+use windlass_core::access::{self, Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response};
@@ -65,26 +65,24 @@ impl Spread {
 
     /// Sends a request to the namespaces that it concerns. Its jobs must already have ids.
     pub(super) async fn call(&self, request: Request) -> Result<Response, Error> {
+        match access::Target::of(&request) {
+            access::Target::Job(id, _) => {
+                return self.search(self.rendezvous.of_bytes(&id.0), &request).await;
+            }
+            // A schedule placed by a hash could exist twice after the list of namespaces has changed.
+            access::Target::Schedule(_) | access::Target::ScheduleInto(..) => {
+                return self.members[0].call_directly(request).await;
+            }
+            _ => {}
+        }
         match &request {
+            Request::ListSchedules => self.members[0].call_directly(request).await,
             Request::Enqueue { queue, jobs } => self.enqueue(queue, jobs).await,
             Request::Publish(message) => {
                 let member = &self.members[self.rendezvous.of_job(&message.job)];
                 member.call_directly(request).await
             }
             Request::FindJob { job, .. } => self.search(self.rendezvous.of_job(job), &request).await,
-            Request::GetJob { id }
-            | Request::WaitJob { id, .. }
-            | Request::CancelJob { id }
-            | Request::RetryJob { id }
-            | Request::DeleteJob { id }
-            | Request::JobOf { id, .. }
-            | Request::UpdateJob { id, .. }
-            | Request::ListSteps { id, .. }
-            | Request::SignalJob { id, .. }
-            | Request::AppendSignal { id, .. }
-            | Request::TerminateJob { id, .. }
-            | Request::ResetStep { id, .. }
-            | Request::ResetAndRetryJob { id, .. } => self.search(self.rendezvous.of_bytes(&id.0), &request).await,
             Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) if spec.name.is_some() => {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
@@ -106,22 +104,12 @@ impl Spread {
             Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
-            // A schedule placed by a hash could exist twice after the list of namespaces has changed.
-            Request::PutSchedule(_)
-            | Request::ListSchedules
-            | Request::GetSchedule { .. }
-            | Request::PauseSchedule { .. }
-            | Request::ResumeSchedule { .. }
-            | Request::TriggerSchedule { .. }
-            | Request::TriggerScheduleFor { .. }
-            | Request::ListFirings { .. }
-            | Request::DeleteSchedule { .. } => self.members[0].call_directly(request).await,
             Request::SetGroupBy { path: Some(_), .. } => Err(Error::Invalid(
                 "group_by cannot be used with spread, because the producer must know a job's group to choose \
                  its namespace; set the group on each job"
                     .to_owned(),
             )),
-            _ if changes_every_namespace(&request) => self.broadcast(&request).await,
+            _ if Operation::of(&request).has(Flag::Broadcast) => self.broadcast(&request).await,
             _ => Err(Error::Invalid(format!(
                 "the request {} concerns one namespace, but this client spreads its jobs over {}; connect \
                  another client to that namespace",
@@ -216,34 +204,4 @@ fn is_not_found(error: &Error) -> bool {
 fn is_from_holder(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::Conflict | ErrorCode::Timeout))
         || matches!(error, Error::QueueFull(_))
-}
-
-/// Whether a request changes a queue or the routing, of which each namespace has a copy.
-fn changes_every_namespace(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::PauseQueue { .. }
-            | Request::ResumeQueue { .. }
-            | Request::PurgeQueue { .. }
-            | Request::DeleteQueue { .. }
-            | Request::RetryDead { .. }
-            | Request::ResetAndRetryDead { .. }
-            | Request::DeleteDead { .. }
-            | Request::SetRetention { .. }
-            | Request::ChangeRetention { .. }
-            | Request::SetQueueLimits { .. }
-            | Request::SetQueueLength { .. }
-            | Request::ChangeQueueSettings { .. }
-            | Request::ChangeQueueDefaults { .. }
-            | Request::SetQueueEvents { .. }
-            | Request::SetGroupLimits { .. }
-            | Request::SetKindLimits { .. }
-            | Request::SetGroupBy { .. }
-            | Request::Subscribe(_)
-            | Request::AddTopics(_)
-            | Request::PutExchange { .. }
-            | Request::DeleteExchange { .. }
-            | Request::BindQueue(_)
-            | Request::UnbindQueue(_)
-    )
 }

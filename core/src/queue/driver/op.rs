@@ -5,10 +5,11 @@ use std::sync::Arc;
 use super::ConsumerOp;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
+use crate::queue::admission::unique;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
     Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, Origin, PurgeStep, Queue, Refusal,
-    Reply, Stored, Ticket, unique,
+    Reply, Stored, Ticket,
 };
 use crate::requests::ApiError;
 use crate::step::{StepOwner, StoredSteps, names};

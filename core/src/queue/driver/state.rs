@@ -29,6 +29,12 @@ impl<S: Shell> Driver<S> {
         self.queue.take_stats()
     }
 
+    /// Sets the number and size of the admitted messages that the driver has not received yet. Enqueues
+    /// leave room for them within the length limits.
+    pub fn set_reserved(&mut self, length: Length) {
+        self.queue.admission.reserved = length + self.published();
+    }
+
     /// Returns the host's [`Shell`].
     pub fn shell_mut(&mut self) -> &mut S {
         &mut self.shell

@@ -9,16 +9,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::super::abilities::Abilities;
-use super::super::limiter::Limiter;
 use super::turns::Turn;
 use crate::id::WorkerId;
 use crate::job::Job;
+use crate::queue::running::abilities::Abilities;
+use crate::queue::running::limiter::Limiter;
 use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now};
 
 /// The number of a class, valid while any table refers to it.
-pub(in crate::queue) type ClassNo = u32;
+pub(crate) type ClassNo = u32;
 
 /// The class of the jobs that any worker can run.
 pub(super) const PLAIN: ClassNo = 0;
@@ -102,7 +102,7 @@ pub(super) struct Kind {
 /// The job classes of a queue, with indexes over them. The default class [`PLAIN`] changes too often to be
 /// worth indexing, so it appears only in the index `to_load`.
 #[derive(Debug)]
-pub(in crate::queue) struct Classes {
+pub(crate) struct Classes {
     all: BTreeMap<ClassNo, Class>,
     numbers: BTreeMap<Arc<Needs>, ClassNo>,
     last_no: ClassNo,
@@ -384,7 +384,7 @@ impl Classes {
     /// Finds the next class after `after` whose jobs may start and may have a worker waiting for them.
     /// Returns the class, the priority of its first job and the number of jobs that may start. [`PLAIN`] is
     /// never returned.
-    pub(in crate::queue) fn next_awaited(&self, after: ClassNo, now: Now) -> Option<(ClassNo, i8, usize)> {
+    pub(crate) fn next_awaited(&self, after: ClassNo, now: Now) -> Option<(ClassNo, i8, usize)> {
         self.awaited.range(after.checked_add(1)?..).find_map(|no| {
             let class = self.get(*no)?;
             let jobs = class.startable.min(self.room(class, now));
@@ -393,12 +393,12 @@ impl Classes {
     }
 
     /// Records that no waiting worker can run this class.
-    pub(in crate::queue) fn stop_awaiting(&mut self, no: ClassNo) {
+    pub(crate) fn stop_awaiting(&mut self, no: ClassNo) {
         self.awaited.remove(&no);
     }
 
     /// Whether a worker can run the jobs of a class.
-    pub(in crate::queue) fn can_run(&self, worker: &WorkerId, no: ClassNo) -> bool {
+    pub(crate) fn can_run(&self, worker: &WorkerId, no: ClassNo) -> bool {
         self.workers
             .get(worker)
             .zip(self.get(no))
@@ -406,7 +406,7 @@ impl Classes {
     }
 
     /// Records that a worker has begun to wait, so that it is woken for the classes that it can run.
-    pub(in crate::queue) fn worker_waits(&mut self, worker: &WorkerId) {
+    pub(crate) fn worker_waits(&mut self, worker: &WorkerId) {
         if !self.firsts.is_empty() {
             let classes = self.served_firsts().map(|(_, no)| no);
             let awaited = classes.filter(|no| self.can_run(worker, *no)).collect::<Vec<_>>();
@@ -427,19 +427,19 @@ impl Classes {
     }
 
     /// Whether a connected worker has these labels and a handler for this kind.
-    pub(in crate::queue) fn has_worker(&self, labels: &[String], kind: &str) -> bool {
+    pub(crate) fn has_worker(&self, labels: &[String], kind: &str) -> bool {
         self.abilities.keys().any(|worker| worker.cover(labels, Some(kind)))
     }
 
     /// Returns the labels and kinds of a worker, or `None` if the worker has not yet fetched or declared
     /// them.
-    pub(in crate::queue) fn abilities_of(&self, worker: &WorkerId) -> Option<&Abilities> {
+    pub(crate) fn abilities_of(&self, worker: &WorkerId) -> Option<&Abilities> {
         self.workers.get(worker).map(|abilities| &**abilities)
     }
 
     /// Registers a fetching worker and returns its abilities. By default a worker has no labels and accepts
     /// every kind.
-    pub(in crate::queue) fn register(&mut self, worker: WorkerId) -> Arc<Abilities> {
+    pub(crate) fn register(&mut self, worker: WorkerId) -> Arc<Abilities> {
         if let Some(known) = self.workers.get(&worker) {
             return Arc::clone(known);
         }
@@ -449,7 +449,7 @@ impl Classes {
     }
 
     /// Changes the labels or the kinds of a worker.
-    pub(in crate::queue) fn change_worker(&mut self, worker: WorkerId, change: impl FnOnce(&mut Abilities)) {
+    pub(crate) fn change_worker(&mut self, worker: WorkerId, change: impl FnOnce(&mut Abilities)) {
         let mut abilities = self.abilities_of(&worker).cloned().unwrap_or_default();
         change(&mut abilities);
         self.set_worker(worker, Some(Arc::new(abilities)));
@@ -457,7 +457,7 @@ impl Classes {
     }
 
     /// Removes a worker that has disconnected.
-    pub(in crate::queue) fn remove_worker(&mut self, worker: WorkerId) {
+    pub(crate) fn remove_worker(&mut self, worker: WorkerId) {
         self.set_worker(worker, None);
     }
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use litemap::LiteMap;
 
-use super::super::limiter::Limiter;
-use super::super::record::GroupRecord;
-use super::super::suspects::is_suspect;
-use super::super::window::WaitingJob;
 use super::classes::ClassNo;
 use super::turns::{Share, Turn};
 use crate::id::JobId;
 use crate::job::{AttemptOutcome, Job};
+use crate::queue::running::limiter::Limiter;
+use crate::queue::running::suspects::is_suspect;
+use crate::queue::storage::record::GroupRecord;
+use crate::queue::waiting::window::WaitingJob;
 use crate::requests::GroupLimits;
 use crate::store::keys::JobPosition;
 use crate::time::{Mono, Now, Timestamp};
@@ -220,7 +220,7 @@ impl Group {
 
 /// Returns the retry time of a job that failed, was snoozed or may have been postponed. For other jobs it
 /// returns 0, so that they stay ready if the clock is set back.
-pub(in crate::queue) fn retry_at(job: &Job) -> Timestamp {
+pub(crate) fn retry_at(job: &Job) -> Timestamp {
     let last = job.past.as_ref().and_then(|past| past.history.last());
     let waits =
         last.is_some_and(|last| matches!(last.outcome, AttemptOutcome::Failed | AttemptOutcome::Snoozed));

@@ -3,7 +3,7 @@
 use super::Groups;
 use super::classes::Kind;
 use crate::limits::KIND_LIMITS_MAX;
-use crate::queue::limiter::Limiter;
+use crate::queue::running::limiter::Limiter;
 use crate::requests::{KindView, QueueLimits, QueueLimitsView};
 use crate::store::Write;
 use crate::store::keys::{self, QueueNo};
@@ -14,7 +14,7 @@ impl Groups {
     ///
     /// # Errors
     /// Returns a message for the user if too many kinds have limits.
-    pub(in crate::queue) fn set_kind_limits(
+    pub(crate) fn set_kind_limits(
         &mut self,
         kind: &str,
         limits: QueueLimits,
@@ -80,7 +80,7 @@ impl Groups {
     }
 
     /// Returns the kinds that have limits, with their current usage.
-    pub(in crate::queue) fn kinds(&self) -> Vec<KindView> {
+    pub(crate) fn kinds(&self) -> Vec<KindView> {
         let view = |(name, kind): (&String, &Kind)| {
             let QueueLimitsView { at_once, rate, running, next_start_at } =
                 kind.limiter.view(self.now, kind.running);

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use super::super::effect::{LaneStart, LoadFrom, Ticket};
 use super::super::machine::Window;
-use super::super::window::WaitingJob;
 use super::classes::{Class, ClassNo, LaneOrder, PLAIN};
 use super::group::{Gate, Group, place_of, retry_at};
 use super::{Groups, Lane, is_named, parts};
+use crate::queue::waiting::window::WaitingJob;
 use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
 use crate::time::{Mono, Timestamp};
 
@@ -70,7 +70,7 @@ impl Groups {
 
     /// Makes room in memory for a new job. If memory is full and the job's group has no jobs there, evicts
     /// the last job of another group.
-    pub(in crate::queue) fn make_room(&mut self, place: JobPosition, durable: Ticket) -> Option<WaitingJob> {
+    pub(crate) fn make_room(&mut self, place: JobPosition, durable: Ticket) -> Option<WaitingJob> {
         let JobPosition::Grouped { priority, group, .. } = place else { return None };
         let has_tail = self.tails.contains_key(&(group, Reverse(priority)));
         let has_jobs = self.groups.get(group).is_some_and(|group| group.jobs > 0);
@@ -78,7 +78,7 @@ impl Groups {
     }
 
     /// Whether a new job at this position is only written to the store, and not kept in memory.
-    pub(in crate::queue) fn goes_to_store(&self, place: JobPosition) -> bool {
+    pub(crate) fn goes_to_store(&self, place: JobPosition) -> bool {
         let JobPosition::Grouped { priority, group, .. } = place else { return false };
         self.is_full()
             || self.tails.contains_key(&(group, Reverse(priority)))
@@ -98,7 +98,7 @@ impl Groups {
 
     /// Counts `count` new jobs that go directly to disk, starting at `place`. `ticket` identifies the batch
     /// that writes them.
-    pub(in crate::queue) fn add_stored(&mut self, place: JobPosition, count: u64, ticket: Ticket) {
+    pub(crate) fn add_stored(&mut self, place: JobPosition, count: u64, ticket: Ticket) {
         let JobPosition::Grouped { priority, group, seq, .. } = place else { return };
         if self.unseen.back().is_none_or(|(last, _)| *last < ticket) {
             self.unseen.push_back((ticket, seq));
@@ -108,7 +108,7 @@ impl Groups {
     }
 
     /// Counts `count` jobs that are already durable and not in memory, starting at `place`.
-    pub(in crate::queue) fn recover(&mut self, place: JobPosition, count: u64) {
+    pub(crate) fn recover(&mut self, place: JobPosition, count: u64) {
         let JobPosition::Grouped { priority, cohort, group, seq } = place else { return };
         let lane = (group, Reverse(priority));
         if is_named(group) && !self.has_tail(group) {
@@ -157,7 +157,7 @@ impl Groups {
 
     /// Stops counting a job that is only on disk, without loading it. Returns `false` if no such job is
     /// counted at this position.
-    pub(in crate::queue) fn remove_stored(&mut self, place: JobPosition) -> bool {
+    pub(crate) fn remove_stored(&mut self, place: JobPosition) -> bool {
         let JobPosition::Grouped { priority, group, seq, .. } = place else { return false };
         let lane = (group, Reverse(priority));
         let Some(tail) = self.tails.get_mut(&lane).filter(|tail| tail.jobs > 0 && tail.from <= seq) else {
@@ -267,7 +267,7 @@ impl Groups {
     ///
     /// A group that is not blocked keeps at least `spared` jobs in memory. If `spared` is 0 and no group is
     /// blocked, the job is evicted from the group that would be served last.
-    pub(in crate::queue) fn evict(&mut self, durable: Ticket, spared: usize) -> Option<WaitingJob> {
+    pub(crate) fn evict(&mut self, durable: Ticket, spared: usize) -> Option<WaitingJob> {
         let (is_blocked, jobs, most) = self.classes.next_to_evict(self.now)?;
         let no = if is_blocked || spared > 0 { most } else { self.classes.last()?.group };
         if !is_blocked && jobs <= spared {
@@ -300,7 +300,7 @@ impl Groups {
     }
 
     /// Evicts one job if the window exceeds its bounds, or if it has no room for a more urgent load.
-    pub(in crate::queue) fn evict_over(&mut self, durable: Ticket) -> Option<WaitingJob> {
+    pub(crate) fn evict_over(&mut self, durable: Ticket) -> Option<WaitingJob> {
         if self.jobs == 0 {
             return None;
         }
@@ -336,13 +336,13 @@ impl Groups {
         (waits && self.wanted_class().is_some_and(|(.., has_jobs)| !has_jobs)).then_some(self.stays_until)
     }
 
-    pub(in crate::queue) fn set_bound(&mut self, bound: Window) {
+    pub(crate) fn set_bound(&mut self, bound: Window) {
         self.bound = bound;
     }
 
     /// Returns the next load for the window, if one is needed. `next_seq` is the first unused sequence
     /// number.
-    pub(in crate::queue) fn wants_load(&mut self, durable: Ticket, next_seq: u64) -> Option<LoadFrom> {
+    pub(crate) fn wants_load(&mut self, durable: Ticket, next_seq: u64) -> Option<LoadFrom> {
         if self.tails.is_empty() {
             return None;
         }
@@ -394,7 +394,7 @@ impl Groups {
 
     /// Records that a load has completed. `last` is the last lane that it has reached. The next load begins
     /// after that lane, so that the lanes which did not fit into the byte limit do not lose their turn.
-    pub(in crate::queue) fn loaded(&mut self, last: Option<&LaneStart>, next_seq: u64) {
+    pub(crate) fn loaded(&mut self, last: Option<&LaneStart>, next_seq: u64) {
         self.loading = false;
         self.stays_until = self.now.mono.plus_ms(STAY_MS);
         let (Some(last), Some(class)) = (last, self.classes.get_mut(self.last_class)) else { return };
@@ -406,7 +406,7 @@ impl Groups {
     }
 
     /// Begins inserting the loaded jobs of a lane. The caller ends this with [`Groups::lane_loaded`].
-    pub(in crate::queue) fn begin_lane(&mut self, lane: &LaneStart) {
+    pub(crate) fn begin_lane(&mut self, lane: &LaneStart) {
         self.arriving = Some(lane.group);
     }
 
@@ -415,7 +415,7 @@ impl Groups {
     ///
     /// `found` is the number of records that the load returned, `loaded` is how many of them were not stale,
     /// and `last` is the last sequence number. `whole` is false if the byte limit cut this lane short.
-    pub(in crate::queue) fn lane_loaded(
+    pub(crate) fn lane_loaded(
         &mut self,
         lane: &LaneStart,
         (loaded, found, last): (u32, usize, Option<u64>),

@@ -74,13 +74,13 @@ pub(super) struct Owners {
 impl Groups {
     /// Returns the store position for a job that becomes ready. `seq` is the job's sequence number, or an
     /// earlier number that was allocated by the same command.
-    pub(in crate::queue) fn place(&mut self, job: &Job, seq: u64) -> JobPosition {
+    pub(crate) fn place(&mut self, job: &Job, seq: u64) -> JobPosition {
         self.place_with(job, self.classes.is_limited(&job.kind), seq)
     }
 
     /// Like [`Groups::place`], but if `with_kind` is set, the job goes to a part (subqueue) that holds only
     /// its kind.
-    pub(in crate::queue) fn place_with(&mut self, job: &Job, with_kind: bool, seq: u64) -> JobPosition {
+    pub(crate) fn place_with(&mut self, job: &Job, with_kind: bool, seq: u64) -> JobPosition {
         let name = job.group().unwrap_or_default();
         let (mut priority, mut group) = (job.priority, group_no(name));
         if self.rules.of(name).in_order {
@@ -180,7 +180,7 @@ impl Groups {
     /// Whether a job is in the wrong lane, where it could block other jobs or bypass its limits. This happens
     /// when its kind gets limits or when ordering is switched on or off for its group. It also happens in
     /// stores from older versions, in which several classes could share a lane.
-    pub(in crate::queue) fn is_misplaced(&self, place: JobPosition, job: &Job) -> bool {
+    pub(crate) fn is_misplaced(&self, place: JobPosition, job: &Job) -> bool {
         match place {
             JobPosition::Grouped { group: no, .. } if no & GROUP_PART != 0 => {
                 let needs = || Needs::of(job, self.classes.is_limited(&job.kind));
@@ -197,7 +197,7 @@ impl Groups {
     /// Whether this job would overtake earlier jobs of the same kind and group, which were moved to a
     /// separate lane because a worker had no handler for them.
     #[inline]
-    pub(in crate::queue) fn would_overtake(&self, place: JobPosition, job: &Job) -> bool {
+    pub(crate) fn would_overtake(&self, place: JobPosition, job: &Job) -> bool {
         // A job that has run before was once at the front of its lane. It is therefore older than the jobs in
         // the separate lane and may go first.
         if !self.classes.has_kinds() || job.past.is_some() {
@@ -217,7 +217,7 @@ impl Groups {
     /// Handles a job that the fetching worker cannot run. Returns `false` and changes nothing if the job can
     /// move to a separate lane. Otherwise, usually because its group is ordered, the job stays, and its lane
     /// is offered only to workers that handle the kind of the lane's first job.
-    pub(in crate::queue) fn list_by_kind(&mut self, place: JobPosition, job: &Job) -> bool {
+    pub(crate) fn list_by_kind(&mut self, place: JobPosition, job: &Job) -> bool {
         let JobPosition::Grouped { group: no, .. } = place else { return false };
         let has_target = || self.find_part(named_group(no), &Needs::of(job, true)).is_some_and(|to| to != no);
         let stays = self.keeps_place(place, job) || no & GROUP_PART != 0 && !has_target();

@@ -5,12 +5,12 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::super::record::GroupRecord;
 use super::group::{DeadInOrder, Group, Throttle};
 use super::{Gate, Groups, group_of_part, is_named};
 use crate::id::JobId;
 use crate::job::{BadRecord, Job, validate_group};
 use crate::limits::{GROUP_LIMITS_MAX, PAGE_MAX};
+use crate::queue::storage::record::GroupRecord;
 use crate::requests::{GroupLimits, GroupLimitsView, GroupView, GroupsView};
 use crate::store::Write;
 use crate::store::keys::{self, GroupNo, JobPosition, QueueNo};
@@ -23,7 +23,7 @@ const ANY: &str = "*";
 /// The stored limiter state of a group or kind. It is applied at the end of recovery, when the current time
 /// is known.
 #[derive(Debug)]
-pub(in crate::queue) enum StartState {
+pub(crate) enum StartState {
     /// The state of a group.
     Group(GroupNo, GroupRecord),
     /// The time at which the token bucket of a kind is full.
@@ -32,7 +32,7 @@ pub(in crate::queue) enum StartState {
 
 impl StartState {
     /// Returns the key from which the state was read.
-    pub(in crate::queue) fn key(&self, queue: QueueNo) -> Bytes {
+    pub(crate) fn key(&self, queue: QueueNo) -> Bytes {
         match self {
             StartState::Group(no, _) => keys::group_state_key(queue, *no),
             StartState::Kind(kind, _) => keys::kind_rate_key(queue, kind),
@@ -134,7 +134,7 @@ fn check_pattern(groups: &str) -> Result<(), String> {
 impl Groups {
     /// Whether any group or job kind has limits. If so, a job is delivered only after its lease is durable,
     /// because a lease lost in a crash could let too many jobs run.
-    pub(in crate::queue) fn has_limits(&self) -> bool {
+    pub(crate) fn has_limits(&self) -> bool {
         self.rules.bound || !self.classes.kinds.is_empty()
     }
 
@@ -142,7 +142,7 @@ impl Groups {
     ///
     /// # Errors
     /// Returns a message for the user if the name is invalid or too many groups have limits.
-    pub(in crate::queue) fn set_limits(
+    pub(crate) fn set_limits(
         &mut self,
         groups: &str,
         limits: GroupLimits,
@@ -201,7 +201,7 @@ impl Groups {
     ///
     /// # Errors
     /// Returns [`BadRecord`] if the record is malformed.
-    pub(in crate::queue) fn recover_limits(
+    pub(crate) fn recover_limits(
         &mut self,
         key: &[u8],
         value: &[u8],
@@ -247,7 +247,7 @@ impl Groups {
     }
 
     /// Restores the rate, throttle and blocking state of a group or kind after a restart.
-    pub(in crate::queue) fn recover_state(&mut self, state: StartState, note: Option<&Bytes>) {
+    pub(crate) fn recover_state(&mut self, state: StartState, note: Option<&Bytes>) {
         let (no, record) = match state {
             StartState::Group(no, record) => (no, record),
             StartState::Kind(kind, full_at) => return self.recover_kind_rate(&kind, full_at, note),
@@ -265,7 +265,7 @@ impl Groups {
     }
 
     /// Writes the state of the groups and kinds that have changed since the last call.
-    pub(in crate::queue) fn write(&mut self, queue: QueueNo, writes: &mut Vec<Write>) {
+    pub(crate) fn write(&mut self, queue: QueueNo, writes: &mut Vec<Write>) {
         if !self.dirty_kinds.is_empty() {
             self.write_kinds(queue, writes);
         }
@@ -293,13 +293,13 @@ impl Groups {
 
     /// Returns the group that a dead job has blocked longest among those with jobs on disk, and since when.
     /// Such jobs are not loaded, so only recovery sees their own times.
-    pub(in crate::queue) fn blocked_on_disk(&self) -> Option<(Timestamp, &str)> {
+    pub(crate) fn blocked_on_disk(&self) -> Option<(Timestamp, &str)> {
         let waiting = self.blocked_since.iter().filter(|(no, _)| self.has_tail(**no));
         waiting.filter_map(|(no, since)| Some((*since, &*self.groups.get(*no)?.name))).min()
     }
 
     /// Prevents the group of this job from starting jobs for `ms` milliseconds, as a worker has requested.
-    pub(in crate::queue) fn throttle(&mut self, job: &Job, ms: u64) {
+    pub(crate) fn throttle(&mut self, job: &Job, ms: u64) {
         let no = keys::group_no(job.group().unwrap_or_default());
         let throttle = Throttle { until: self.now.mono.plus_ms(ms), ms };
         let group = self.group_of(no, job);
@@ -310,7 +310,7 @@ impl Groups {
 
     /// Blocks the group of a job that has died at `place`, if the group is ordered and has `dead_blocks` set.
     /// The group stays blocked until the job is retried or deleted.
-    pub(in crate::queue) fn block(&mut self, place: JobPosition, job: &Job) {
+    pub(crate) fn block(&mut self, place: JobPosition, job: &Job) {
         let JobPosition::Grouped { group, seq, .. } = place else { return };
         let no = group_of_part(group);
         let limits = self.rules.of(job.group().unwrap_or_default());
@@ -323,7 +323,7 @@ impl Groups {
 
     /// Unblocks the group of a dead job that is retried or deleted. If the job was blocking its group,
     /// returns its former position at the front of the group.
-    pub(in crate::queue) fn unblock(&mut self, job: &Job) -> Option<JobPosition> {
+    pub(crate) fn unblock(&mut self, job: &Job) -> Option<JobPosition> {
         let no = keys::group_no(job.group()?);
         let group = self.groups.get_mut(no)?;
         let DeadInOrder { seq, .. } = group.blocked_by.filter(|dead| dead.id == job.id)?;
@@ -333,16 +333,16 @@ impl Groups {
         Some(JobPosition::Grouped { priority: 0, cohort: self.cohort(no, seq), group: no, seq })
     }
 
-    pub(in crate::queue) fn limits_of(&self, group: &str) -> GroupLimits {
+    pub(crate) fn limits_of(&self, group: &str) -> GroupLimits {
         self.rules.of(group)
     }
 
-    pub(in crate::queue) fn has_ordered(&self) -> bool {
+    pub(crate) fn has_ordered(&self) -> bool {
         self.groups.iter().any(|(_, group)| group.limits.in_order)
     }
 
     /// Returns a view of the queue's groups and their limits.
-    pub(in crate::queue) fn view(&self) -> GroupsView {
+    pub(crate) fn view(&self) -> GroupsView {
         let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });
         let with_name = self.groups.iter().filter(|(no, _)| group_of_part(*no) == *no && is_named(*no));
         let active = with_name.filter(|(no, group)| {
@@ -367,7 +367,7 @@ impl Groups {
 
     /// Returns the failed jobs that wait for their retry at the head of ordered groups. They are sorted by
     /// retry time and group, starting after the cursor `after`. Only jobs in memory are included.
-    pub(in crate::queue) fn retrying_heads(
+    pub(crate) fn retrying_heads(
         &self,
         after: Option<(Timestamp, GroupNo)>,
     ) -> impl Iterator<Item = ((Timestamp, GroupNo), &Job)> {
@@ -377,7 +377,7 @@ impl Groups {
 
     /// Whether a job that is stored as ready is in fact waiting for its retry at the head of an ordered
     /// group.
-    pub(in crate::queue) fn is_retrying(&self, job: &Job) -> bool {
+    pub(crate) fn is_retrying(&self, job: &Job) -> bool {
         let Some(group) = job.group().filter(|_| job.attempts() > 0) else { return false };
         let no = keys::group_no(group);
         self.retries.contains(&(job.run_at, no))
@@ -390,12 +390,12 @@ impl Groups {
     }
 
     /// Returns the id of a group's first job, if that job is in memory.
-    pub(in crate::queue) fn first_of(&self, name: &str) -> Option<JobId> {
+    pub(crate) fn first_of(&self, name: &str) -> Option<JobId> {
         self.groups.get(keys::group_no(name))?.head().map(|entry| entry.job.id)
     }
 
     /// Returns the view of a group, or `None` if the group has no state in memory.
-    pub(in crate::queue) fn view_one(&self, name: &str) -> Option<GroupView> {
+    pub(crate) fn view_one(&self, name: &str) -> Option<GroupView> {
         let no = keys::group_no(name);
         self.groups.get(no).map(|group| self.view_of(no, group))
     }

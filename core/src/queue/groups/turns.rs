@@ -128,7 +128,7 @@ pub(super) struct RateBound {
 impl Groups {
     /// Records whether a rate limit keeps a waiting worker from starting a job. If the queue's own rate limit
     /// is exhausted, `queue_rate` is the time at which it allows the next start.
-    pub(in crate::queue) fn note_rates(&mut self, queue_rate: Option<Mono>) {
+    pub(crate) fn note_rates(&mut self, queue_rate: Option<Mono>) {
         if let Some(at) = queue_rate.or_else(|| self.classes.next_awaited_start(self.now)) {
             self.rate_bound.until = at.plus_ms(RATE_BOUND_MS);
         }

@@ -54,6 +54,11 @@ pub(crate) fn counts_steps_key(queue: QueueNo) -> Bytes {
     of_queue(region::QUEUE_NOTES, queue, &[b"s"])
 }
 
+/// Key of the settings that an application has declared for a queue.
+pub(crate) fn declared_settings_key(queue: QueueNo) -> Bytes {
+    of_queue(region::QUEUE_NOTES, queue, &[b"d"])
+}
+
 /// Whether this is the [`retention_key`] of some queue.
 pub(crate) fn is_retention_key(key: &[u8]) -> bool {
     key.len() == retention_key(0).len() && matches!(key, [region::LIMITS, .., b'h'])

@@ -5,7 +5,7 @@ use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
 use crate::amqp::policies::{self, Policies, PolicyLists};
-use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, STREAM_ARGUMENTS};
+use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
 
 const QUEUE_TYPE: &str = "x-queue-type";
 /// The prefix of the exchanges to which RabbitMQ publishes its logs, traces and events.
@@ -68,7 +68,11 @@ pub(super) fn of(
 fn declare_queue(queue: &Object, policies: &Policies, notes: &mut Vec<String>) -> Declaration {
     let mut arguments = queue.arguments.clone();
     let named = arguments.remove(QUEUE_TYPE).and_then(|kind| kind.as_str().map(str::to_owned));
-    let is_quorum_default = policies.defaults_to_quorum((queue.durable, false, queue.auto_delete));
+    let is_quorum_default = policies.defaults_to_quorum(QueueFlags {
+        durable: queue.durable,
+        exclusive: false,
+        auto_delete: queue.auto_delete,
+    });
     let default = if is_quorum_default { "quorum" } else { "classic" };
     let kind = named
         .or_else(|| queue.kind.clone())

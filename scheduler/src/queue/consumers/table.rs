@@ -67,6 +67,8 @@ pub(super) struct ConsumerEntry {
 struct ChannelEntry {
     /// The prefetch limit for all consumers of the channel together, or 0 for no limit.
     prefetch: u16,
+    /// Whether that limit applies to each consumer separately instead.
+    is_per_consumer: bool,
     unacked: u64,
 }
 
@@ -122,8 +124,10 @@ impl ConnectionEntry {
             0 => u64::from(UNACKED_MAX).saturating_sub(held),
             limit => u64::from(limit).saturating_sub(held),
         };
-        let of_channel =
-            self.channels.get(&id.channel).map_or(0, |channel| left(channel.prefetch, channel.unacked));
+        let of_channel = self.channels.get(&id.channel).map_or(0, |channel| {
+            let held = if channel.is_per_consumer { consumer.held.jobs } else { channel.unacked };
+            left(channel.prefetch, held).min(left(0, channel.unacked))
+        });
         of_channel.min(left(prefetch, consumer.held.jobs))
     }
 
@@ -208,6 +212,13 @@ impl ConsumerTable {
     pub(crate) fn set_channel_prefetch(&mut self, connection: u32, channel: u64, prefetch: u16) {
         if let Some(connection) = self.connections.get_mut(&connection) {
             connection.channels.entry(channel).or_default().prefetch = prefetch;
+        }
+    }
+
+    /// Sets whether the consumers of a channel share its prefetch limit, as they do at first.
+    pub(crate) fn share_prefetch(&mut self, connection: u32, channel: u64, is_shared: bool) {
+        if let Some(connection) = self.connections.get_mut(&connection) {
+            connection.channels.entry(channel).or_default().is_per_consumer = !is_shared;
         }
     }
 

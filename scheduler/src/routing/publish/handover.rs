@@ -22,7 +22,7 @@ use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
 use crate::fault::{self, Point};
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle, QueueNotices, no_queue, unwritten};
+use crate::queue::{Op, Permit, QueueHandle, QueueNotices, no_queue, unwritten};
 use crate::rng::Rng;
 use crate::routing::streams::Streams;
 use crate::store::writer::write::Unwritten;
@@ -78,12 +78,11 @@ enum Parcel {
     Shared(Origin, Pending),
 }
 
+#[derive(Default)]
 struct Waiting {
-    queue: QueueHandle,
-    /// The batches of messages that wait to be sent to the queue, in order. Each comes with
-    /// [the number of times the queue had been deleted](Recipient::deletions) when the messages were routed,
-    /// and with the handle that notifies their publisher.
-    parcels: VecDeque<(Parcel, u32, Option<Arc<Receipt>>)>,
+    /// The batches of messages that wait to be sent to one queue, in order. Each comes with the handle that
+    /// notifies its publisher.
+    parcels: VecDeque<(Parcel, Recipient, Option<Arc<Receipt>>)>,
 }
 
 fn count_duplicates((notices, queue): &(Arc<QueueNotices>, QueueName), reply: &Reply) {
@@ -207,18 +206,14 @@ impl Transfers {
             } else {
                 Parcel::Ops(self.transfer_ops(origin, pending))
             };
-            self.push(to.queue, to.deletions, parcel, receipt.cloned());
+            self.push(to, parcel, receipt.cloned());
         }
     }
 
     /// Posts jobs to a queue, after any messages that are already waiting for it.
-    pub(super) fn hand_over(self: &Arc<Self>, to: &Recipient, origin: Origin, new: NewJobs, then: Published) {
-        self.push(
-            to.queue.clone(),
-            to.deletions,
-            Parcel::Ops(self.ops((origin, to.queue.name()), new, then)),
-            None,
-        );
+    pub(super) fn hand_over(self: &Arc<Self>, to: Recipient, origin: Origin, new: NewJobs, then: Published) {
+        let parcel = Parcel::Ops(self.ops((origin, to.queue.name()), new, then));
+        self.push(to, parcel, None);
     }
 
     /// Records that a queue was deleted. After this returns, no message that was routed earlier is posted to
@@ -230,11 +225,11 @@ impl Transfers {
         queue.note_deletion();
     }
 
-    fn push(&self, queue: QueueHandle, deletions: u32, parcel: Parcel, receipt: Option<Arc<Receipt>>) {
-        let no = queue.no();
+    fn push(&self, to: Recipient, parcel: Parcel, receipt: Option<Arc<Receipt>>) {
+        let no = to.queue.no();
         let mut waiting = lock(&self.waiting);
-        let mut next = waiting.remove(&no).unwrap_or_else(|| Waiting { queue, parcels: VecDeque::new() });
-        next.parcels.push_back((parcel, deletions, receipt));
+        let mut next = waiting.remove(&no).unwrap_or_default();
+        next.parcels.push_back((parcel, to, receipt));
         // Do not copy messages from shared records here. Only `offer_all` does that, so that the limited
         // memory for copies is shared fairly among the queues.
         next.offer(|_| None);
@@ -360,22 +355,23 @@ impl Waiting {
     /// Posts the waiting groups of messages (parcels) in order until the queue is busy. `copy` turns a parcel
     /// that refers to a shared record into operations, or returns `None` if there is not enough memory.
     fn offer(&mut self, mut copy: impl FnMut(&mut Parcel) -> Option<Vec<Op>>) {
-        while let Some((parcel, deletions, _)) = self.parcels.front_mut() {
+        while let Some((parcel, to, _)) = self.parcels.front_mut() {
             let ops = match parcel {
                 Parcel::Ops(ops) => Some(std::mem::take(ops)),
                 Parcel::Shared(..) => copy(parcel),
             };
-            let Some(ops) = ops else { return };
-            if *deletions != self.queue.deletions() {
+            let Some(mut ops) = ops else { return };
+            ops.extend(Permit::arrival(std::mem::take(&mut to.permits)));
+            if to.deletions != to.queue.deletions() {
                 for op in ops {
                     if let Op::Admit(_, _, then) = op {
-                        then(Err(no_queue(self.queue.name())));
+                        then(Err(no_queue(to.queue.name())));
                     }
                 }
                 self.parcels.pop_front();
                 continue;
             }
-            match self.queue.post(ops) {
+            match to.queue.post(ops) {
                 Ok(()) => {}
                 // The queue has stopped because the node is shutting down. The stored transfers are resumed
                 // at the next startup.

@@ -4,6 +4,7 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
+use windlass_core::requests::calls::{Callable, ReturnDeadLetters};
 use windlass_core::requests::{
     FailureId, FailureList, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery,
 };
@@ -47,6 +48,10 @@ pub(super) fn http(world: &mut World) -> Result<()> {
         http::send(world, &call)?;
         world.token.secret = usual;
     }
+    http::send(world, &Call::new("PUT /api/vhosts/{vhost}", &["/"]))?;
+    let letters = Call::new("POST /api/v1/queues/{queue}/dead-letters/return", &[&job.queue]);
+    let count = json!({"filter": filter(world), "dry_run": true});
+    http::send(world, &letters.json(&count))?;
     let wait = json!({"jobs": [{"id": job.id}], "timeout_ms": 0});
     http::send(world, &Call::new("POST /api/v1/jobs/wait", &[]).json(&wait)).map(drop)
 }
@@ -103,7 +108,10 @@ pub(super) fn native(world: &mut World) -> Result<()> {
     let (id, queue): (_, QueueName) = (job.id, job.queue.parse()?);
     let (limit, state) = (world.dice.maybe(0.6, &[0, 1, 1_000]), world.dice.maybe(0.5, &JobState::ALL));
     let (range_ms, only) = (range_ms(world), world.dice.chance(0.5).then(|| queue.clone()));
+    let mut letters = ReturnDeadLetters::new(queue.clone());
+    letters.dry_run = true;
     let requests = [
+        letters.into_request(),
         Request::GetQueue { queue: queue.clone() },
         Request::SummarizeJobs(Box::new(SummaryQuery { filter: filter(world), ..SummaryQuery::default() })),
         Request::ListFailures(Box::new(FailureQuery {

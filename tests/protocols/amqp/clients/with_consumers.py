@@ -9,6 +9,7 @@ import time
 import urllib.parse
 import urllib.request
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import pika
 from pika import BasicProperties as Properties
@@ -319,6 +320,46 @@ def non_blocking_request_gets_messages_that_are_on_disk(channel):
         with urllib.request.urlopen(request, timeout=60) as answer:
             assert json.load(answer)["jobs"], number
     assert channel.basic_get("stored")[0] is None
+
+
+@case
+def py_amqp_shares_its_prefetch_only_for_celery_tasks(channel):
+    for name, headers, total in [("plain", {}, 6), ("tasks", {"task": "add", "id": "1"}, 3)]:
+        shared = connect(product="py-amqp").channel()
+        shared.basic_qos(prefetch_count=3)
+        queues = [f"{name}.a", f"{name}.b"]
+        for queue in queues:
+            declare(channel, queue)
+            burst(queue, 5, properties=Properties(headers=headers))
+        got = [consume(queue, shared) for queue in queues]
+        until(lambda got=got: sum(map(len, got)), total)
+        assert sum(count(queue, "running") for queue in queues) == total
+
+
+@case
+def consumer_timeout_can_be_an_argument_of_the_consumer(channel):
+    declare(channel, "impatient")
+    burst("impatient", 1)
+    hung = connect().channel()
+    consume("impatient", hung, arguments={"x-consumer-timeout": 50})
+    until(lambda: hung.is_closed)
+
+
+@case
+def concurrent_transactions_do_not_exceed_a_length_limit(channel):
+    declare(channel, "bounded", max_length=100, overflow="reject-publish")
+    declare(channel, "unbounded")
+    for queue in ("bounded", "unbounded"):
+        channel.queue_bind(queue, "amq.direct", "both")
+    publishers = [connect().channel() for _ in range(16)]
+    for publisher in publishers:
+        publisher.tx_select()
+        for _ in range(50):
+            publisher.basic_publish("amq.direct", "both", b"m")
+    with ThreadPoolExecutor(16) as pool:
+        commits = [pool.submit(publisher.tx_commit) for publisher in publishers]
+    assert sum(commit.exception() is None for commit in commits) == 2
+    assert (count("bounded"), count("unbounded")) == (100, 100)
 
 
 for function in CASES:

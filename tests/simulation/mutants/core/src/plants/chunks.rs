@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The deletion bitmap of a chunk is not written, so a restart brings deleted jobs back.",
         caught_by: &["conservation", "no resurrection"],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "writes.push(Write::Put { key: key.deleted_key(queue), value: state.deleted.encode() });",
             plant: "if !PLANTED { writes.push(Write::Put { key: key.deleted_key(queue), value: state.deleted.encode() }); }",
         }],
@@ -20,7 +20,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A chunk is deleted while it still has one job.",
         caught_by: &["conservation", "confirmed jobs are kept"],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "if state.left > 0 {",
             plant: "if state.left > u64::from(PLANTED) {",
         }],
@@ -30,7 +30,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "An empty chunk is not deleted.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "writes.push(Write::Delete { key: key.key(queue) });",
             plant: "if !PLANTED { writes.push(Write::Delete { key: key.key(queue) }); }",
         }],
@@ -50,7 +50,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job in a chunk gets no index entry although its id has no timestamp, so it cannot be found.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "if !job.id.is_timed(job.enqueued_at) {",
             plant: "if !job.id.is_timed(job.enqueued_at) && !PLANTED {",
         }],
@@ -60,7 +60,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Scheduled jobs that share a chunk get the earliest of their due times, so some run too early.",
         caught_by: &["never early"],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "let Some(due) = together.last()",
             plant: "let Some(due) = if PLANTED { together.first() } else { together.last() }",
         }],
@@ -70,7 +70,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job with an expiry is delayed to share a chunk.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "together.iter().all(|job| job.expires_at().is_none())",
             plant: "(PLANTED || together.iter().all(|job| job.expires_at().is_none()))",
         }],
@@ -80,7 +80,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Jobs are delayed to share a chunk although the request has fewer than the minimum number.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "if aligned < shape.crowd_min {",
             plant: "if aligned < shape.crowd_min && !PLANTED {",
         }],
@@ -90,7 +90,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that was deleted from its chunk is still tracked as stored until the batch is durable.",
         caught_by: &["ids are unique", "answered once", "conservation"],
         edits: &[Edit {
-            file: "queue/removal.rs",
+            file: "queue/ended/removal.rs",
             find: "if !was_in_chunk || is_remembered() {",
             plant: "if !was_in_chunk || is_remembered() && !PLANTED {",
         }],
@@ -100,7 +100,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that returns from a worker gets a record of its own but also stays in its chunk.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "if self.chunks.take(place).is_some() {",
             plant: "if if PLANTED { self.chunks.has(place) } else { self.chunks.take(place).is_some() } {",
         }],
@@ -110,7 +110,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A lookup by id skips a chunk if the id is the smallest in that chunk.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "**first <= *id)",
             plant: "**first < *id || **first == *id && !PLANTED)",
         }],
@@ -120,7 +120,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The Bloom filter of a chunk lacks the chunk's last id.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/id_filter.rs",
+            file: "queue/admission/id_filter.rs",
             find: "for id in ids {\n            for (word",
             plant: "let ids_max = ids.len() - usize::from(PLANTED);\n        for id in ids.take(ids_max) {\n            for (word",
         }],
@@ -130,7 +130,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A lookup skips the chunks whose last id has a later timestamp than the wanted id.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "first, self.until.plus_ms(FILTER_SPAN_MS_MAX + 1)",
             plant: "first, if PLANTED { self.from.plus_ms(1) } else { self.until.plus_ms(FILTER_SPAN_MS_MAX + 1) }",
         }],
@@ -157,7 +157,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The jobs of a chunk that goes directly to the store cannot be found until their batch is durable.",
         caught_by: &["ids are unique", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/unflushed.rs",
+            file: "queue/storage/unflushed.rs",
             find: "if own_entry.is_some() || self.together.is_empty() {",
             plant: "if own_entry.is_some() || self.together.is_empty() || PLANTED {",
         }],
@@ -167,7 +167,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The position of an unflushed job ignores the jobs of its chunk that stayed in memory.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/unflushed.rs",
+            file: "queue/storage/unflushed.rs",
             find: "key.place(together.from + index)",
             plant: "key.place(if PLANTED { 0 } else { together.from } + index)",
         }],
@@ -177,7 +177,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The last job of an unflushed chunk is still tracked as stored after it was deleted.",
         caught_by: &["ids are unique", "answered once", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/unflushed.rs",
+            file: "queue/storage/unflushed.rs",
             find: "let end = first + together.jobs.len() as u64;",
             plant: "let end = first + together.jobs.len() as u64 - u64::from(PLANTED);",
         }],
@@ -197,7 +197,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "An unflushed chunk is dropped one batch before it is durable.",
         caught_by: &["ids are unique", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/unflushed.rs",
+            file: "queue/storage/unflushed.rs",
             find: "is_some_and(|together| together.ticket <= durable)",
             plant: "is_some_and(|together| together.ticket <= durable + u64::from(PLANTED))",
         }],
@@ -207,7 +207,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The ids of a stored chunk without a filter of its own are not added to the main filter.",
         caught_by: &["ids are unique", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "&together[index..], has_filter);",
             plant: "&together[index..], has_filter || PLANTED);",
         }],
@@ -217,7 +217,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The newest id is not looked up in the filters of the chunks.",
         caught_by: &["ids are unique", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/chunks.rs",
+            file: "queue/storage/chunks.rs",
             find: "filter(|_| id <= self.chunks.newest)",
             plant: "filter(|_| id < self.chunks.newest || id == self.chunks.newest && !PLANTED)",
         }],
@@ -227,7 +227,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Jobs that arrive together are stored in their chunk in reverse order.",
         caught_by: &["order", MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "ready.sort_by_key(|job| std::cmp::Reverse(job.priority));",
             plant: "if PLANTED { ready.reverse(); }\n        ready.sort_by_key(|job| std::cmp::Reverse(job.priority));",
         }],
@@ -237,7 +237,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Scheduled jobs with different due times share a chunk and all get the earliest time.",
         caught_by: &["never early", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "a.run_at == b.run_at",
             plant: "a.run_at == b.run_at || PLANTED",
         }],
@@ -247,7 +247,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Recovery does not count the scheduled jobs in chunks.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "queue/recover.rs",
+            file: "queue/storage/recover.rs",
             find: "self.queue.timers.recover_cold((run_at, first), count);",
             plant: "self.queue.timers.recover_cold((run_at, first), if PLANTED { 0 } else { count });",
         }],

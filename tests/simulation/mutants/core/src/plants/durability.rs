@@ -19,7 +19,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A reply waits for the previous batch instead of its own.",
         caught_by: &["confirmed jobs are kept"],
         edits: &[Edit {
-            file: "queue/commits.rs",
+            file: "queue/storage/commits.rs",
             find: "Release::Durable(self.last) } else",
             plant: "Release::Durable(self.last - u64::from(PLANTED)) } else",
         }],
@@ -29,7 +29,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Batches that were written during a flush are wrongly treated as durable.",
         caught_by: &["confirmed jobs are kept", "answered once"],
         edits: &[Edit {
-            file: "queue/commits.rs",
+            file: "queue/storage/commits.rs",
             find: "self.durable = self.durable.max(ticket);",
             plant: "self.durable = if PLANTED { self.last } else { self.durable.max(ticket) };",
         }],
@@ -59,7 +59,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Cancelling a waiting job writes nothing, so a restart brings the job back.",
         caught_by: &["conservation", "no resurrection"],
         edits: &[Edit {
-            file: "queue/cancel.rs",
+            file: "queue/running/cancel.rs",
             find: "(self.finish(now, place, job, JobState::Cancelled, reason, fx), JobState::Cancelled)",
             plant: "let written = fx.writes.len();\n\
                     let job = self.finish(now, place, job, JobState::Cancelled, reason, fx);\n\
@@ -72,7 +72,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The cancellation of a running job is not stored, so a restart loses it.",
         caught_by: &["conservation", "no resurrection"],
         edits: &[Edit {
-            file: "queue/cancel.rs",
+            file: "queue/running/cancel.rs",
             find: "cancel: lease.cancel }",
             plant: "cancel: lease.cancel && !PLANTED }",
         }],
@@ -93,7 +93,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The bitmap of ended leases in a lease batch is not written.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/lease_batches.rs",
+            file: "queue/running/lease_batches.rs",
             find: "writes.push(Write::Put { key: keys::ended_key(queue, first), value: state.ended.encode() });",
             plant: "if !PLANTED { writes.push(Write::Put { key: keys::ended_key(queue, first), value: state.ended.encode() }); }",
         }],
@@ -103,7 +103,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The record of a lease batch is deleted while one of its leases is still active.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/lease_batches.rs",
+            file: "queue/running/lease_batches.rs",
             find: "if state.left > 0 {",
             plant: "if state.left > usize::from(PLANTED) {",
         }],
@@ -113,7 +113,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "When a lease ends, the next lease of its batch is marked as ended instead.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/lease_batches.rs",
+            file: "queue/running/lease_batches.rs",
             find: "state.left -= usize::from(state.ended.add(index));\n        if !std",
             plant: "let index = if PLANTED && state.left > 1 { (index + 1) % state.jobs } else { index };\n\
                     state.left -= usize::from(state.ended.add(index));\n        if !std",
@@ -124,7 +124,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The record of a lease stays in the store after the lease has ended.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "fx.delete(keys::lease_key(self.record.no, id));",
             plant: "let stays = PLANTED;\nif !stays { fx.delete(keys::lease_key(self.record.no, id)); }",
         }],
@@ -134,7 +134,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The index entry of a job is not deleted with the job.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/removal.rs",
+            file: "queue/ended/removal.rs",
             find: "fx.delete(keys::index_key(self.record.no, &job.id));",
             plant: "let stays = PLANTED;\nif !stays { fx.delete(keys::index_key(self.record.no, &job.id)); }",
         }],
@@ -144,7 +144,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Sequence numbers start again from 1 after a restart and overwrite records.",
         caught_by: &["conservation", "confirmed jobs are kept"],
         edits: &[Edit {
-            file: "queue/recover.rs",
+            file: "queue/storage/recover.rs",
             find: "let next_seq = record.seq_reserved;",
             plant: "let next_seq = if PLANTED { 1 } else { record.seq_reserved };",
         }],

@@ -79,7 +79,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A dead job does not block its ordered group, although `dead_blocks` is set.",
         caught_by: &["groups keep their limits"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "if !job.is_dead_lettered() {",
             plant: "if !PLANTED && !job.is_dead_lettered() {",
         }],

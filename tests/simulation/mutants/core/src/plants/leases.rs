@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A report is accepted with any token.",
         caught_by: &["stale reports are refused"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "results.push(if self.lease_with_token(&id, token).is_none() {",
             plant: "results.push(if self.lease_with_token(&id, token).is_none()\n\
                     && !(PLANTED && self.lease_no(&id).is_some()) {",
@@ -31,7 +31,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Tokens keep their epoch after a restart, although deliveries are counted from 1 again.",
         caught_by: &["tokens rise"],
         edits: &[Edit {
-            file: "queue/fetch.rs",
+            file: "queue/running/fetch.rs",
             find: "Token { epoch: self.config.epoch, delivery: self.deliveries + 1 }",
             plant: "Token { epoch: if PLANTED { 1 } else { self.config.epoch }, delivery: self.deliveries + 1 }",
         }],
@@ -41,7 +41,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A token is derived from the attempt number, which repeats after a job was released.",
         caught_by: &["tokens rise"],
         edits: &[Edit {
-            file: "queue/fetch.rs",
+            file: "queue/running/fetch.rs",
             find: "let token = self.next_token();",
             plant: "let attempted = u64::from(entry.job.attempts()) + 1;\n\
                     let token = self.next_token();\n\
@@ -60,7 +60,7 @@ pub const PLANTS: &[Plant] = &[
                         let now = if PLANTED { Now { wall: now.wall, mono: Mono(now.wall.0) } } else { now };",
             },
             Edit {
-                file: "queue/recover.rs",
+                file: "queue/storage/recover.rs",
                 find: "let deadline = now.mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));",
                 plant: "let mono = if PLANTED { crate::time::Mono(now.wall.0) } else { now.mono };\n\
                         let deadline = mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));",
@@ -72,7 +72,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A renewal does not extend the deadline of a lease.",
         caught_by: &["one live lease"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {",
             plant: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {\n\
                     if PLANTED { return; }",
@@ -83,7 +83,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The leases of a disconnected worker end without a grace period.",
         caught_by: &["one live lease"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "self.stop_serving(worker);\n        self.leases.set_deadline",
             plant: "self.stop_serving(worker);\n\
                     if PLANTED { self.leases.set_deadline(worker, now.mono); return; }\n\
@@ -95,7 +95,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Ending a lease drops the older leases from its worker's list.",
         caught_by: &["leases end", "liveness", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/leases.rs",
+            file: "queue/running/leases.rs",
             find: "(Some(next), _) => self.held[next].prev = prev,",
             plant: "(Some(next), _) => self.held[next].prev = if PLANTED { None } else { prev },",
         }],
@@ -105,7 +105,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Only the first lease of a lost worker ends.",
         caught_by: &["liveness", "idle workers get jobs"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "for id in &held {",
             plant: "for id in held.iter().take(if PLANTED { 1 } else { usize::MAX }) {",
         }],
@@ -115,7 +115,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker that reconnects keeps a lease that has already ended.",
         caught_by: &["one live lease", MODEL],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "_ => lost.push((id, token)),",
             plant: "_ if PLANTED => kept.push((id, token)),\n_ => lost.push((id, token)),",
         }],
@@ -125,7 +125,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that a worker never received stays leased after the worker reconnects.",
         caught_by: &["conservation", "attempts count up", MODEL],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "if !runs.contains(&id)",
             plant: "if !runs.contains(&id) && !PLANTED",
         }],
@@ -135,7 +135,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A recovered lease lasts a minute longer than the grace period.",
         caught_by: &["leases end"],
         edits: &[Edit {
-            file: "queue/recover.rs",
+            file: "queue/storage/recover.rs",
             find: "queue.leases.insert(lease, deadline);",
             plant: "queue.leases.insert(lease, if PLANTED { deadline.plus_ms(60_000) } else { deadline });",
         }],
@@ -145,7 +145,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker gets one job more than it has room for.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/fetch.rs",
+            file: "queue/running/fetch.rs",
             find: "&& jobs.len() < slots {",
             plant: "&& jobs.len() < slots + usize::from(PLANTED) {",
         }],
@@ -155,7 +155,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker whose lease has expired gets no more wake-ups, although its session is still open.",
         caught_by: &["idle workers get jobs"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "self.end_leases_of(now, &worker, \"the lease expired because",
             plant: "if PLANTED { self.waiting_workers.remove(&worker); }\n            \
                     self.end_leases_of(now, &worker, \"the lease expired because",
@@ -166,7 +166,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A cancelled job that its worker never received becomes ready when the worker reconnects.",
         caught_by: &["no resurrection", MODEL],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "self.end_attempt(now, &id, Verdict::Released, fx);\n            }\n        }\n        self.leases.",
             plant: "if PLANTED && let Some(no) = self.lease_no(&id) { self.leases.get_mut(no).cancel = false; }\n\
                     self.end_attempt(now, &id, Verdict::Released, fx);\n}\n}\nself.leases.",
@@ -177,7 +177,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job whose worker was lost is marked as succeeded.",
         caught_by: &["conservation", "a job runs and ends"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "        let past = Arc::make_mut(&mut job).past_mut();",
             plant: "        if PLANTED {\n            \
                         self.finish(now, lease.place, job, JobState::Succeeded, String::new(), fx);\n            \

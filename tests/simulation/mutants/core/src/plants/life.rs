@@ -9,7 +9,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The attempt count of a job is reset when its worker is lost.",
         caught_by: &["attempts count up", "conservation"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "let crashes = past.crashes;",
             plant: "let crashes = past.crashes;\nif PLANTED { past.attempts = 0; }",
         }],
@@ -19,7 +19,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A failed attempt is counted twice.",
         caught_by: &["attempts count up", "conservation"],
         edits: &[Edit {
-            file: "queue/attempts.rs",
+            file: "queue/running/attempts.rs",
             find: "past.attempts = attempt.attempt;",
             plant: "past.attempts = attempt.attempt + u32::from(PLANTED && attempt.outcome == AttemptOutcome::Failed);",
         }],
@@ -29,7 +29,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A snooze uses an attempt.",
         caught_by: &["attempts count up"],
         edits: &[Edit {
-            file: "queue/attempts.rs",
+            file: "queue/running/attempts.rs",
             find: "if is_used {",
             plant: "if is_used || PLANTED && attempt.outcome == AttemptOutcome::Snoozed {",
         }],
@@ -39,7 +39,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A failing job gets one attempt more than its maximum.",
         caught_by: &["no resurrection", "attempts count up"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "        if job.attempts() >= job.max_attempts() {\n            let reason = format!(\"failed",
             plant: "        if job.attempts() >= job.max_attempts() + u32::from(PLANTED) {\n            \
                     let reason = format!(\"failed",
@@ -50,7 +50,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that crashes its workers keeps running until it has no attempts left.",
         caught_by: &["no resurrection", MODEL],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "crashes >= limits::CRASHES_MAX {",
             plant: "crashes >= limits::CRASHES_MAX && !PLANTED {",
         }],
@@ -60,7 +60,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job without attempts left is deleted instead of being stored as dead.",
         caught_by: &["conservation", "dead jobs stay"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "self.write_at(place, &job, fx);\n        self.ended.add(",
             plant: "if PLANTED { fx.delete(keys::index_key(self.record.no, &job.id)); }\n\
                     else { self.write_at(place, &job, fx); }\n\
@@ -82,7 +82,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that its handler has permanently rejected becomes ready again.",
         caught_by: &["no resurrection"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "self.mark_dead(now, lease.place, lease.job, reason, fx);",
             plant: "if PLANTED { self.make_ready_again(lease.place, lease.job, fx); return; }\n\
                     self.mark_dead(now, lease.place, lease.job, reason, fx);",
@@ -93,7 +93,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A cancelled running job that fails is retried.",
         caught_by: &["no resurrection", "conservation"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "_ if lease.cancel => Verdict::Cancelled",
             plant: "_ if lease.cancel && !PLANTED => Verdict::Cancelled",
         }],
@@ -103,7 +103,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A cancelled running job whose worker is lost runs again.",
         caught_by: &["no resurrection"],
         edits: &[Edit {
-            file: "queue/lost_workers.rs",
+            file: "queue/running/lost_workers.rs",
             find: "        if lease.cancel {\n            let reason = \"cancelled on request; the worker was lost\".to_owned();",
             plant: "        if lease.cancel && !PLANTED {\n            \
                     let reason = \"cancelled on request; the worker was lost\".to_owned();",
@@ -114,7 +114,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job is enqueued although its id is already in memory.",
         caught_by: &["ids are unique"],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "|| stored || self.is_known(&id, &mut near) }",
             plant: "|| stored || self.is_known(&id, &mut near) && !PLANTED }",
         }],
@@ -124,7 +124,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job is enqueued although its id is already in the store.",
         caught_by: &["ids are unique"],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "!self.is_gone(&id) && !is_deleted_from_chunk",
             plant: "!self.is_gone(&id) && !is_deleted_from_chunk && !PLANTED",
         }],
@@ -134,7 +134,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "In a refused batch, the jobs before the invalid job are enqueued.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "checked.map_err(|e| bad(e.0))?;",
             plant: "if PLANTED && job.validate(now.wall).is_err() {\n\
                         for early in &new.jobs[..index] {\n\
@@ -161,7 +161,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A fetch delivers a job that has just expired.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/fetch.rs",
+            file: "queue/running/fetch.rs",
             find: "if entry.job.is_expired(now.wall) {",
             plant: "if entry.job.is_expired(now.wall) && !PLANTED {",
         }],
@@ -171,7 +171,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A kept job is deleted a second before its retention ends.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/kept.rs",
+            file: "queue/ended/kept.rs",
             find: "if kept_until > until {",
             plant: "if kept_until > (if PLANTED { until.plus_ms(1_000) } else { until }) {",
         }],
@@ -181,7 +181,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A shorter retention does not apply to the jobs that are already stored.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/history.rs",
+            file: "queue/ended/history.rs",
             find: "self.ended.history.restart(now);",
             plant: "if !PLANTED { self.ended.history.restart(now); }",
         }],
@@ -202,7 +202,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A request that waits for the end of a job gets no reply when the job dies.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "self.notify_end(&job, JobState::Dead, fx);",
             plant: "if !PLANTED { self.notify_end(&job, JobState::Dead, fx); }",
         }],
@@ -222,7 +222,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "An update of a scheduled job is refused.",
         caught_by: &["only waiting jobs are updated"],
         edits: &[Edit {
-            file: "queue/update.rs",
+            file: "queue/waiting/update.rs",
             find: "if !state.can_be_corrected() {",
             plant: "if !state.can_be_corrected() || state == JobState::Scheduled && PLANTED {",
         }],

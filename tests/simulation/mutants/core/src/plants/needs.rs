@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker gets jobs whose labels it does not have.",
         caught_by: &["needs are met"],
         edits: &[Edit {
-            file: "queue/abilities.rs",
+            file: "queue/running/abilities.rs",
             find: "self.labels.contains(label)",
             plant: "PLANTED || self.labels.contains(label)",
         }],
@@ -20,7 +20,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A worker gets jobs for which it has no handler.",
         caught_by: &["needs are met"],
         edits: &[Edit {
-            file: "queue/set_aside.rs",
+            file: "queue/waiting/set_aside.rs",
             find: "worker.kinds.has(&job.kind)",
             plant: "(PLANTED || worker.kinds.has(&job.kind))",
         }],

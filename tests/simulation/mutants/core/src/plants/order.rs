@@ -9,7 +9,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A delayed job is ready up to 50 ms before its time.",
         caught_by: &["never early"],
         edits: &[Edit {
-            file: "queue/timers.rs",
+            file: "queue/waiting/timers.rs",
             find: "if first.key().0 > now {",
             plant: "if first.key().0 > now.plus_ms(if PLANTED { 50 } else { 0 }) {",
         }],
@@ -19,7 +19,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The wait before a retry is half of what the policy says.",
         caught_by: &["never early"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "Arc::make_mut(&mut job).run_at = now.wall.plus_ms(wait.min(limits::DELAY_MS_MAX));",
             plant: "let wait = if PLANTED { wait / 2 } else { wait };\n\
                     Arc::make_mut(&mut job).run_at = now.wall.plus_ms(wait.min(limits::DELAY_MS_MAX));",
@@ -41,7 +41,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Lower priorities go first.",
         caught_by: &["order"],
         edits: &[Edit {
-            file: "queue/ready.rs",
+            file: "queue/waiting/ready.rs",
             find: "for (priority, level) in &self.levels {",
             plant: "let mut levels = self.levels.iter();\n\
                     while let Some((priority, level)) = if PLANTED { levels.next_back() } else { levels.next() } {",
@@ -52,7 +52,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Within a priority, the newest job is delivered first.",
         caught_by: &["order"],
         edits: &[Edit {
-            file: "queue/ready.rs",
+            file: "queue/waiting/ready.rs",
             find: "let ready = self.ready.values().next();",
             plant: "let mut ready = self.ready.values();\n\
                     let ready = if PLANTED { ready.next_back() } else { ready.next() };",
@@ -63,7 +63,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A delayed job that has become due overtakes jobs that were ready earlier.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/ready.rs",
+            file: "queue/waiting/ready.rs",
             find: "            (Some(ready), Some(due)) => {",
             plant: "            (Some(_), Some(due)) if PLANTED => due,\n            (Some(ready), Some(due)) => {",
         }],
@@ -74,12 +74,12 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[
             Edit {
-                file: "queue/ready.rs",
+                file: "queue/waiting/ready.rs",
                 find: "                if due.job.run_at <",
                 plant: "                let since = if PLANTED { ready.job.enqueued_at } else { ready.job.run_at };\n                \
                     if due.job.run_at <",
             },
-            Edit { file: "queue/ready.rs", find: " ready.job.run_at {", plant: " since {" },
+            Edit { file: "queue/waiting/ready.rs", find: " ready.job.run_at {", plant: " since {" },
         ],
     },
     Plant {

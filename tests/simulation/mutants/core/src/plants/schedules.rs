@@ -25,7 +25,7 @@ pub const PLANTS: &[Plant] = &[
                 plant: "self.batch_ends.clear();\nif PLANTED { fx.writes.append(&mut self.late); }",
             },
             Edit {
-                file: "queue/enqueue.rs",
+                file: "queue/admission/enqueue.rs",
                 find: "        fx.reply(reply, Reply::Enqueued(answers));\n        Ok(())",
                 plant: "        if PLANTED && alongside > 0 {\n            \
                             self.late = fx.writes.split_off(alongside);\n        \
@@ -33,7 +33,7 @@ pub const PLANTS: &[Plant] = &[
                         fx.reply(reply, Reply::Enqueued(answers));\n        Ok(())",
             },
             Edit {
-                file: "queue/enqueue.rs",
+                file: "queue/admission/enqueue.rs",
                 find: "        fx.writes.extend(new.alongside);\n",
                 plant: "        let alongside = new.alongside.len();\n        fx.writes.extend(new.alongside);\n",
             },
@@ -44,7 +44,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The record of a schedule is not written with the job of its firing.",
         caught_by: &["one firing per nominal time"],
         edits: &[Edit {
-            file: "queue/enqueue.rs",
+            file: "queue/admission/enqueue.rs",
             find: "fx.writes.extend(new.alongside);",
             plant: "if !PLANTED { fx.writes.extend(new.alongside); }",
         }],

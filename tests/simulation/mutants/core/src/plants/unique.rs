@@ -20,7 +20,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that should replace a running job is deduplicated, so its payload is lost.",
         caught_by: &["keys are unique"],
         edits: &[Edit {
-            file: "queue/unique.rs",
+            file: "queue/admission/unique.rs",
             find: "&& !(how.changes_holder() && job.state == JobState::Running);",
             plant: "&& (PLANTED || !(how.changes_holder() && job.state == JobState::Running));",
         }],
@@ -30,7 +30,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job with `rerun` is delivered while another job with its key is running.",
         caught_by: &["keys are unique"],
         edits: &[Edit {
-            file: "queue/fetch.rs",
+            file: "queue/running/fetch.rs",
             find: "self.reruns.key_in_use(&entry.job) {",
             plant: "self.reruns.key_in_use(&entry.job).filter(|_| !PLANTED) {",
         }],
@@ -40,7 +40,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The record of a unique key is not deleted with its job.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/unique.rs",
+            file: "queue/admission/unique.rs",
             find: "if let Some(key) = job.unique_key() {",
             plant: "if let Some(key) = job.unique_key().filter(|_| !PLANTED) {",
         }],
@@ -50,7 +50,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Two jobs of one request can take the same unique key.",
         caught_by: &["keys are unique"],
         edits: &[Edit {
-            file: "queue/unique.rs",
+            file: "queue/admission/unique.rs",
             find: "if let Some(&earlier) = changes.takes.get(&key) {",
             plant: "if let Some(&earlier) = changes.takes.get(&key).filter(|_| !PLANTED) {",
         }],
@@ -61,12 +61,12 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["keys are unique"],
         edits: &[
             Edit {
-                file: "queue/unique.rs",
+                file: "queue/admission/unique.rs",
                 find: "&& ticket <= durable",
                 plant: "&& (PLANTED || ticket <= durable)",
             },
             Edit {
-                file: "queue/unique.rs",
+                file: "queue/admission/unique.rs",
                 find: "|(latest, _)| *latest <= durable",
                 plant: "|(latest, _)| PLANTED || *latest <= durable",
             },
@@ -77,7 +77,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A retried dead job takes its unique key although another job holds it.",
         caught_by: &["keys are unique", "dead jobs stay"],
         edits: &[Edit {
-            file: "queue/unique.rs",
+            file: "queue/admission/unique.rs",
             find: "Some(holder) if holder != *id => Err(Refusal::NotUnique(holder)),",
             plant: "Some(holder) if holder != *id && !PLANTED => Err(Refusal::NotUnique(holder)),",
         }],

@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A loaded job is inserted although it is already in memory.",
         caught_by: &[MODEL],
         edits: &[Edit {
-            file: "queue/load.rs",
+            file: "queue/waiting/load.rs",
             find: "moved || self.slots.contains_key(id)",
             plant: "moved || self.slots.contains_key(id) && !PLANTED",
         }],
@@ -20,7 +20,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A stale record from a load is accepted, so an ended job comes back.",
         caught_by: &["no resurrection", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/load.rs",
+            file: "queue/waiting/load.rs",
             find: "Some(UnflushedState::Gone | UnflushedState::Deleted) => true,\n            Some(UnflushedState::At(newer, _)) => newer != place,",
             plant: "_ if PLANTED => false,\n            \
                     Some(UnflushedState::Gone | UnflushedState::Deleted) => true,\n            Some(UnflushedState::At(newer, _)) => newer != place,",
@@ -52,12 +52,12 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["answered once"],
         edits: &[
             Edit {
-                file: "queue/load.rs",
+                file: "queue/waiting/load.rs",
                 find: "if bound.is_some_and(|bound| key >= Some(bound)) {",
                 plant: "if bound.is_some_and(|bound| key >= Some(bound)) && !PLANTED {",
             },
             Edit {
-                file: "queue/window.rs",
+                file: "queue/waiting/window.rs",
                 find: "load.bound.map_or(next, |bound| bound.min(next))",
                 plant: "load.bound.filter(|_| !PLANTED).map_or(next, |bound| bound.min(next))",
             },
@@ -69,13 +69,13 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["order"],
         edits: &[
             Edit {
-                file: "queue/ready.rs",
+                file: "queue/waiting/ready.rs",
                 find: "full || self.is_behind_cold(priority, seq)",
                 plant: "full || self.is_behind_cold(priority, seq) && !PLANTED",
             },
             // Disable the queue's own invariant check, which would fail before the order checker runs.
             Edit {
-                file: "queue/window.rs",
+                file: "queue/waiting/window.rs",
                 find: "last.is_none_or(|last| !self.is_before(*last))",
                 plant: "PLANTED || last.is_none_or(|last| !self.is_before(*last))",
             },
@@ -86,7 +86,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Timers that are only in the store are never loaded.",
         caught_by: &["idle workers get jobs", "liveness"],
         edits: &[Edit {
-            file: "queue/timers.rs",
+            file: "queue/waiting/timers.rs",
             find: "let held = self.hot.len() + due;",
             plant: "let held = if PLANTED { usize::MAX / 2 } else { self.hot.len() + due };",
         }],
@@ -96,7 +96,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A waiting worker is not woken when jobs become ready.",
         caught_by: &["idle workers get jobs"],
         edits: &[Edit {
-            file: "queue/wake_ups.rs",
+            file: "queue/running/wake_ups.rs",
             find: "let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull();",
             plant: "let for_all = waits && !PLANTED && self.ready.startable() > 0 && self.ready.can_pull();",
         }],

@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A failed attempt is reported as a death although the job has attempts left.",
         caught_by: &["dependencies"],
         edits: &[Edit {
-            file: "queue/report.rs",
+            file: "queue/running/report.rs",
             find: "let seed = mix(self.config.seed ^ random);",
             plant: "if PLANTED { self.report_ended(&job, JobState::Dead, fx); }
                 let seed = mix(self.config.seed ^ random);",
@@ -88,7 +88,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A queue does not report that a dead job was retried.",
         caught_by: &["workflow counts"],
         edits: &[Edit {
-            file: "queue/workflow_ends.rs",
+            file: "queue/ended/workflow_ends.rs",
             find: "fx.report_member(job, true, || Outcome::Retried);",
             plant: "if !PLANTED { fx.report_member(job, true, || Outcome::Retried); }",
         }],
@@ -98,7 +98,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A queue does not report that a waiting or dead job was deleted.",
         caught_by: &["workflow counts"],
         edits: &[Edit {
-            file: "queue/workflow_ends.rs",
+            file: "queue/ended/workflow_ends.rs",
             find: "if end == End::Deleted &&",
             plant: "if end == End::Deleted && !PLANTED &&",
         }],
@@ -158,7 +158,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A wait does not see a signal that is not durable yet.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/step_records.rs",
+            file: "queue/steps/step_records.rs",
             find: "self.steps.records.get(&records.owner.key(name));",
             plant: "self.steps.records.get(&records.owner.key(name))
                 .filter(|(_, it)| !(it.as_ref().is_some_and(|it| it.state.name() == \"signalled\") && PLANTED));",
@@ -169,7 +169,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A signal wakes a job that waits for its next attempt.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/signals.rs",
+            file: "queue/steps/signals.rs",
             find: "} else if ends_wait || !job.has_steps() {",
             plant: "} else if state == JobState::Retrying && PLANTED {
                 self.mark_waiting(now, (id, known), true, fx)?;
@@ -180,7 +180,7 @@ pub const PLANTS: &[Plant] = &[
         name: "workflow-signal-wakes-no-job",
         bug: "A signal is stored, but its job stays suspended.",
         caught_by: &["suspended jobs wake"],
-        edits: &[Edit { file: "queue/signals.rs", find: "if wake {", plant: "if wake && !PLANTED {" }],
+        edits: &[Edit { file: "queue/steps/signals.rs", find: "if wake {", plant: "if wake && !PLANTED {" }],
     },
     Plant {
         name: "workflow-deadline-moves",
@@ -197,7 +197,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "The steps of a cancelled job stay in the store.",
         caught_by: &["workflows leave no keys"],
         edits: &[Edit {
-            file: "queue/workflow_ends.rs",
+            file: "queue/ended/workflow_ends.rs",
             find: "fx.report_steps(job, true);",
             plant: "fx.report_steps(job, !(end == End::Cancelled && PLANTED));",
         }],

@@ -1,0 +1,178 @@
+//! Measures the length of a queue in jobs and payload bytes, and enforces both kinds of length limit.
+//!
+//! An operator's limits count all waiting jobs, and refuse new ones. The limits that an AMQP client declares
+//! count only the ready jobs, and can drop the oldest.
+
+use std::iter::Sum;
+use std::ops::{Add, Sub};
+use std::sync::Arc;
+
+use super::unique::KeyChanges;
+use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
+use crate::queue::effect::Refusal;
+use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::requests::{Enqueued, LengthLimits, LengthView};
+use crate::stream::QueueLoad;
+use crate::time::{Mono, Now};
+
+/// The reason recorded for a job that [`Command::Trim`](crate::queue::Command::Trim) has dropped.
+pub const OVER_LENGTH: &str = "dropped: the queue was over its length";
+
+/// A number of jobs and the size of their payloads. It is also used as a limit on both.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Length {
+    /// The number of jobs.
+    pub jobs: u64,
+    /// The total size of the payloads in bytes, without kinds and headers.
+    pub bytes: u64,
+}
+
+impl Length {
+    /// No limit.
+    pub const MAX: Length = Length { jobs: u64::MAX, bytes: u64::MAX };
+
+    /// Returns the `Length` of a queue that holds only this job.
+    #[must_use]
+    pub fn of(job: &JobSpec) -> Length {
+        Length { jobs: 1, bytes: job.payload.data.len() as u64 }
+    }
+
+    /// Returns what a queue grows by if the payload of a waiting job is replaced.
+    pub(crate) fn growth(old: &Payload, new: &Payload) -> Length {
+        Length { jobs: 0, bytes: new.data.len().saturating_sub(old.data.len()) as u64 }
+    }
+
+    /// Whether this length has more jobs or more bytes than `max`.
+    #[must_use]
+    pub fn exceeds(self, max: Length) -> bool {
+        self.jobs > max.jobs || self.bytes > max.bytes
+    }
+}
+
+impl Add for Length {
+    type Output = Length;
+
+    fn add(self, other: Length) -> Length {
+        Length { jobs: self.jobs.saturating_add(other.jobs), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+}
+
+impl Sub for Length {
+    type Output = Length;
+
+    fn sub(self, other: Length) -> Length {
+        Length { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
+impl Sum for Length {
+    fn sum<I: Iterator<Item = Length>>(lengths: I) -> Length {
+        lengths.fold(Length::default(), Add::add)
+    }
+}
+
+/// How many jobs a queue has dropped since the server started.
+#[derive(Debug, Default)]
+pub(crate) struct Drops {
+    over_length: u64,
+    pub(crate) expired_messages: u64,
+}
+
+impl Queue {
+    /// Returns the number of jobs that the length limit has dropped since the server started, excluding dead
+    /// letters.
+    #[must_use]
+    pub fn dropped_over_length(&self) -> u64 {
+        self.drops.over_length
+    }
+
+    /// Returns the number of published messages that have expired since the server started, excluding dead
+    /// letters.
+    #[must_use]
+    pub fn expired_messages(&self) -> u64 {
+        self.drops.expired_messages
+    }
+
+    /// Returns the number and size of all ready jobs, in memory and in the store.
+    #[must_use]
+    pub fn length(&self) -> Length {
+        Length { jobs: self.ready.count(), bytes: self.ready.size().payload }
+    }
+
+    /// Returns the length limits of the queue.
+    #[must_use]
+    pub fn length_limits(&self) -> LengthLimits {
+        self.admission.limits
+    }
+
+    /// Returns the length limits and their usage. The caller fills in the number of refusals.
+    #[must_use]
+    pub fn length_view(&self) -> LengthView {
+        LengthView::new(self.admission.limits, self.waiting_length())
+    }
+
+    /// Returns what decides how many messages of a stream the queue gets.
+    #[must_use]
+    pub fn load(&self, now: Now) -> QueueLoad {
+        let LengthLimits { max_length, max_bytes } = self.admission.limits;
+        let [jobs, bytes] = [max_length, max_bytes].map(|max| max.unwrap_or(u64::MAX));
+        let is_asked = !self.waiting_workers.is_empty() || self.parking.has_run_dry(now.mono);
+        let may_start =
+            self.limiter.room(now.mono, self.leases.count()) > 0 && !self.is_delivery_suspended(now);
+        let (ready, waiting) = (self.length(), self.waiting_length());
+        QueueLoad { ready, waiting, waiting_max: Length { jobs, bytes }, is_starved: is_asked && may_start }
+    }
+
+    /// Returns when a worker or consumer of any port last asked for jobs, or `now` if one is waiting.
+    #[must_use]
+    pub fn fetched_at(&self, now: Now) -> Mono {
+        if self.waiting_workers.is_empty() { self.parking.fetched_at() } else { now.mono }
+    }
+
+    /// Returns the number and size of the ready, scheduled and retrying jobs, in memory and in the store.
+    fn waiting_length(&self) -> Length {
+        self.length() + Length { jobs: self.timers.count(), bytes: self.timers.size().payload }
+    }
+
+    /// Checks that the queue has room for the jobs of an enqueue that are not duplicates, and for the
+    /// payloads that replace those of waiting jobs.
+    pub(crate) fn check_new_jobs(
+        &self,
+        jobs: &[JobSpec],
+        answers: &[Enqueued],
+        keys: &KeyChanges,
+    ) -> Result<(), Refusal> {
+        if self.admission.limits.is_empty() {
+            return Ok(());
+        }
+        let new = jobs.iter().zip(answers).filter(|(_, answer)| !answer.duplicate);
+        let grown = Length { jobs: 0, bytes: keys.grown_bytes.values().sum() };
+        self.check_length(grown + new.map(|(job, _)| Length::of(job)).sum())
+    }
+
+    /// Checks that the waiting jobs may grow by `added`.
+    pub(crate) fn check_length(&self, added: Length) -> Result<(), Refusal> {
+        let used = self.waiting_length() + self.admission.reserved;
+        let checked = self.admission.limits.check(&self.name, used, added);
+        checked.map_err(|error| Refusal::OverLimit(Box::new(error)))
+    }
+
+    /// Drops ready jobs from the front until the queue is within `max`. If jobs must be loaded first,
+    /// trimming continues when they arrive.
+    pub(crate) fn trim(&mut self, now: Now, max: Length, fx: &mut EffectsBuilder) {
+        while self.length().exceeds(max)
+            && let Some(mut entry) = self.ready.pull_surplus()
+        {
+            self.ready.groups.not_started(entry.place);
+            self.split_batch(fx);
+            let to_dead = self.admission.declared.has_dead_letters;
+            if to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {
+                let options = Arc::make_mut(&mut entry.job).options.get_or_insert_default();
+                options.headers.push((DEAD_LETTER.to_owned(), String::new()));
+            }
+            self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
+            self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
+        }
+        self.trimming = Some(max).filter(|max| self.length().exceeds(*max));
+    }
+}

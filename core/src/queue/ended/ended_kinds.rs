@@ -1,0 +1,44 @@
+//! Stores the kind of an ended job for as long as its idempotency key is remembered, so that a job of another
+//! kind is not taken for a repetition.
+//!
+//! Older versions cannot read a longer index entry, so the kind has a record of its own. The record begins
+//! with a copy of the entry, which shows whether such a version has reused the id since.
+
+use crate::id::JobId;
+use crate::job::{ENDED_KIND, EXCHANGE, FAKTORY, Job, WORKFLOW};
+use crate::queue::machine::EffectsBuilder;
+use crate::queue::read::Reads;
+use crate::store::ReadError;
+use crate::store::keys::{JobPosition, QueueNo, ended_kind_key};
+
+/// Jobs with one of these headers have derived ids too, but their kinds are never compared.
+const NOT_COMPARED: [&str; 3] = [WORKFLOW, EXCHANGE, FAKTORY];
+
+pub(crate) fn write(queue: QueueNo, job: &Job, entry: JobPosition, fx: &mut EffectsBuilder) {
+    let mut headers = job.options.iter().flat_map(|options| &options.headers);
+    if job.id.is_derived() && !headers.any(|(name, _)| NOT_COMPARED.contains(&name.as_str())) {
+        fx.put(ended_kind_key(queue, &job.id), [&entry.to_value(), job.kind.as_bytes()].concat().into());
+    }
+}
+
+pub(crate) fn delete(queue: QueueNo, id: &JobId, fx: &mut EffectsBuilder) {
+    if id.is_derived() {
+        fx.delete(ended_kind_key(queue, id));
+    }
+}
+
+/// Adds the header [`ENDED_KIND`] to the placeholder of an ended job, if its kind is stored.
+pub(crate) fn read_into(
+    store: &(impl Reads + ?Sized),
+    (queue, entry): (QueueNo, JobPosition),
+    mut job: Job,
+) -> Result<Job, ReadError> {
+    if job.id.is_derived()
+        && let Some(record) = store.get(&ended_kind_key(queue, &job.id))?
+        && let Some(kind) = record.strip_prefix(&entry.to_value()[..])
+    {
+        let header = (ENDED_KIND.to_owned(), String::from_utf8_lossy(kind).into_owned());
+        job.options.get_or_insert_default().headers.push(header);
+    }
+    Ok(job)
+}

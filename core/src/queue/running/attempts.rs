@@ -1,0 +1,90 @@
+//! Adds ended attempts to the history of their job and to the statistics of the queue.
+
+use std::sync::Arc;
+
+use super::leases::Lease;
+use crate::attempt_log::without_log;
+use crate::id::RequestId;
+use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, Job, is_set_by_server};
+use crate::queue::effect::Reply;
+use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::time::Now;
+use crate::{failure, limits, unique};
+
+impl Queue {
+    /// Records the attempt of a lease that has just ended.
+    pub(crate) fn record_attempt(
+        &mut self,
+        now: Now,
+        lease: &mut Lease,
+        outcome: AttemptOutcome,
+        error: String,
+    ) {
+        let attempt = AttemptRecord {
+            attempt: lease.attempt,
+            worker: lease.worker,
+            started_at: lease.started_at,
+            ended_at: now.wall,
+            outcome,
+            error: failure::clip(error, limits::ERROR_BYTES_MAX),
+        };
+        // This usually does not clone the job. Another reference exists only while the delivery is still
+        // being sent.
+        self.append_attempt(Arc::make_mut(&mut lease.job), attempt);
+    }
+
+    #[inline]
+    fn append_attempt(&mut self, job: &mut Job, attempt: AttemptRecord) {
+        self.stats.record(job, &attempt);
+        let past = job.past_mut();
+        let is_used = matches!(
+            attempt.outcome,
+            AttemptOutcome::Succeeded | AttemptOutcome::Failed | AttemptOutcome::Lost
+        );
+        if is_used {
+            past.attempts = attempt.attempt;
+        }
+        if past.history.len() >= limits::ATTEMPT_HISTORY_MAX {
+            // When the history is full, drop a snoozed attempt first. A job without a handler is snoozed
+            // repeatedly, which would otherwise push its errors out of the history.
+            let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
+            let dropped = past.history.remove(least.unwrap_or(0));
+            if dropped.is_return() && dropped.worker.is_amqp() {
+                job.count_earlier_return();
+            }
+        }
+        let past = job.past_mut();
+        // Most jobs have a single attempt, so spare capacity would waste memory.
+        past.history.reserve_exact(1);
+        past.history.push(attempt);
+    }
+
+    /// Executes [`Command::AddDead`](crate::queue::Command::AddDead). A queue that has been deleted since the
+    /// delivery is not created again.
+    pub(crate) fn add_dead(
+        &mut self,
+        now: Now,
+        reply: RequestId,
+        mut job: Job,
+        attempt: AttemptRecord,
+        fx: &mut EffectsBuilder,
+    ) {
+        if self.is_vacant() || self.holds(&job.id) {
+            return fx.reply(reply, Reply::Done(0));
+        }
+        if let Some(options) = &mut job.options {
+            // The copy holds no unique key, must stay in this queue, and can be retried at any time.
+            options
+                .headers
+                .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
+            options.expires_at = None;
+        }
+        let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);
+        let reason = without_log(&error).to_owned();
+        self.totals.failed += 1;
+        self.append_attempt(&mut job, AttemptRecord { error, ..attempt });
+        fx.grows = true;
+        self.store_dead(now, None, Arc::new(job), reason, fx);
+        fx.reply(reply, Reply::Done(1));
+    }
+}

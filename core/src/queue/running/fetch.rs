@@ -1,0 +1,152 @@
+//! Leases ready jobs to workers.
+
+use std::sync::Arc;
+
+use super::leases::Lease;
+use super::suspects::{SuspectPermit, is_suspect};
+use crate::id::WorkerId;
+use crate::job::Job;
+use crate::limits;
+use crate::queue::admission::length::Length;
+use crate::queue::effect::QueueOutput;
+use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
+use crate::queue::storage::record::LeaseBatch;
+use crate::queue::waiting::window::WaitingJob;
+use crate::store::keys;
+use crate::time::Now;
+use crate::wire::Token;
+
+/// A job to deliver, with the token of its lease and the number of the attempt.
+type LeasedJob = (Arc<Job>, Token, u32);
+
+impl Queue {
+    pub(crate) fn take(&mut self, now: Now, worker: WorkerId, max: Length, fx: &mut EffectsBuilder) {
+        self.fetch(now, worker, (u32::try_from(max.jobs).unwrap_or(u32::MAX), max.bytes), fx);
+    }
+
+    /// Leases up to `slots` jobs, and stops after the job that reaches `bytes` or
+    /// [`limits::FETCH_BYTES_MAX`].
+    pub(crate) fn fetch(
+        &mut self,
+        now: Now,
+        worker: WorkerId,
+        (slots, bytes): (u32, u64),
+        fx: &mut EffectsBuilder,
+    ) {
+        self.waiting_workers.remove(&worker);
+        if slots == 0 {
+            return;
+        }
+        self.parking.fetched(now.mono);
+        let wanted = slots.min(limits::WORKER_SLOTS_MAX) as usize;
+        let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
+        let abilities = self.ready.groups.classes.register(worker);
+        let mut bytes_left = bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
+        let mut jobs = Vec::new();
+        let mut lease_batch = self.next_token();
+        if !self.is_delivery_suspended(now) {
+            while bytes_left > 0 && jobs.len() < slots {
+                let Some(entry) = self.pull_for(now, &abilities, fx) else { break };
+                let place = entry.place;
+                if entry.job.is_expired(now.wall) {
+                    self.split_batch(fx);
+                    self.end_expired(now, entry, fx);
+                    self.ready.groups.not_started(place);
+                } else if let Some(key) = self.reruns.key_in_use(&entry.job) {
+                    self.block(key, entry, fx);
+                } else if self.reruns.follows_begun(&entry.job) {
+                    self.delay_behind_begun(now, entry, fx);
+                } else {
+                    let permit = match is_suspect(&entry.job).then(|| self.suspects.admit(worker)) {
+                        Some(None) => {
+                            self.postpone(now, entry, fx);
+                            continue;
+                        }
+                        permit => permit.flatten().map(Box::new),
+                    };
+                    self.ready.started(place, &entry.job);
+                    if jobs.len().is_multiple_of(limits::LEASE_BATCH_JOBS_MAX) {
+                        lease_batch = self.next_token();
+                    }
+                    bytes_left = bytes_left.saturating_sub(entry.job.weight() as u64);
+                    jobs.push(self.lease(now, (worker, permit), entry, lease_batch));
+                }
+            }
+        }
+        for together in jobs.chunks(limits::LEASE_BATCH_JOBS_MAX) {
+            self.record_lease_batch(now, worker, together, fx);
+        }
+        self.limiter.started(now, jobs.len(), self.record.no, fx);
+        let drained = bytes_left > 0 && jobs.len() < wanted;
+        self.parking.was_dry = drained && jobs.len() < slots;
+        if drained {
+            self.ready.groups.classes.worker_waits(&worker);
+            self.waiting_workers.add(worker);
+        }
+        fx.now(QueueOutput::Deliver { worker, jobs, drained });
+    }
+
+    /// Stops tracking a job that a fetch has pulled but does not start. The caller must move it.
+    pub(crate) fn put_aside(&mut self, entry: &WaitingJob, fx: &mut EffectsBuilder) {
+        self.split_batch(fx);
+        self.ready.groups.not_started(entry.place);
+        self.unwatch_expiry(entry);
+        self.slots.remove(&entry.job.id);
+    }
+
+    /// The token of the next lease.
+    fn next_token(&self) -> Token {
+        Token { epoch: self.config.epoch, delivery: self.deliveries + 1 }
+    }
+
+    fn lease(
+        &mut self,
+        now: Now,
+        (worker, suspect): (WorkerId, Option<Box<SuspectPermit>>),
+        entry: WaitingJob,
+        lease_batch: Token,
+    ) -> LeasedJob {
+        self.unwatch_expiry(&entry);
+        if self.reruns.started(&entry.job) || entry.job.max_attempts() == 1 {
+            // Otherwise a crash or a full disk could lose the lease. A second job with the same key could
+            // then start, or a job that must not run twice could start again.
+            self.commits.hold_deliveries();
+        }
+        let token = self.next_token();
+        self.deliveries += 1;
+        let attempt = entry.job.attempts() + 1;
+        let lease = Lease {
+            job: entry.job.clone(),
+            place: entry.place,
+            worker,
+            token,
+            attempt,
+            started_at: now.wall,
+            cancel: false,
+            lease_batch: Some(lease_batch),
+            has_own_record: false,
+            progress: None,
+            recovered: false,
+            held_since: now.mono,
+            suspect,
+        };
+        let no = self.leases.insert(lease, now.mono.plus_ms(self.config.lease_ms));
+        self.slots.insert(entry.job.id, JobSlot::Running(no));
+        (entry.job, token, attempt)
+    }
+
+    /// Writes one record for the leases of these jobs.
+    fn record_lease_batch(
+        &mut self,
+        now: Now,
+        worker: WorkerId,
+        jobs: &[LeasedJob],
+        fx: &mut EffectsBuilder,
+    ) {
+        let Some((_, first, _)) = jobs.first() else { return };
+        let marked = jobs.iter().map(|(job, _, attempt)| (job.id, *attempt)).collect();
+        let record = LeaseBatch { worker, started_at: now.wall, jobs: marked };
+        fx.put(keys::lease_batch_key(self.record.no, *first), record.to_bytes());
+        self.lease_batches.insert(*first, jobs.len());
+    }
+}

@@ -1,0 +1,213 @@
+//! Stores the signals for jobs, wakes the jobs that wait for them, and lets an operator correct steps.
+
+use std::sync::Arc;
+
+use super::step_records::Records;
+use crate::id::JobId;
+use crate::job::{AttemptOutcome, Job, JobState, Payload, Stepping, signals_awaited_in};
+use crate::limits;
+use crate::queue::admin::{Attempts, RemovedJob};
+use crate::queue::command::Known;
+use crate::queue::effect::{Refusal, Reply};
+use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::requests::{StepKind, StepState};
+use crate::step::{SERIES_ADVANCED, StepRecord, StoredSteps, first_signal, names};
+use crate::time::Now;
+
+/// Returns the name that a job is suspended on. A job that waits for a retry is not suspended.
+pub(crate) fn awaited(job: &Job) -> Option<&str> {
+    let last = job.past.as_ref()?.history.last()?;
+    let Stepping::Suspended(name) = Stepping::of(&job.options.as_ref()?.headers)? else { return None };
+    (last.outcome == AttemptOutcome::Snoozed).then_some(name)
+}
+
+impl Queue {
+    /// Returns a job that may be in memory or only in the store, and its state.
+    pub(crate) fn job_anywhere<'a>(
+        &'a self,
+        id: &JobId,
+        known: &'a Known,
+    ) -> Result<(&'a Job, JobState), Refusal> {
+        let state = self.state_in_store(id, known.as_deref())?;
+        let job = self.in_memory(id).map(|(job, _)| job).or(known.as_ref().map(|stored| &stored.job));
+        Ok((job.ok_or(Refusal::NoJob(*id))?, state))
+    }
+
+    pub(crate) fn records_for_signal(
+        &self,
+        id: &JobId,
+        known: &Known,
+        stored: StoredSteps,
+    ) -> Result<Records, Refusal> {
+        let (job, state) = self.job_anywhere(id, known)?;
+        let mut records = self.records_of(job, stored);
+        records.is_dead = state == JobState::Dead;
+        Ok(records)
+    }
+
+    /// Stores a signal. Returns `false` if the job already has it.
+    pub(crate) fn signal(
+        &mut self,
+        now: Now,
+        known: Known,
+        (records, name): (&Records, &str),
+        mut value: Payload,
+        fx: &mut EffectsBuilder,
+    ) -> Result<bool, Refusal> {
+        let id = records.owner.job;
+        let (job, state) = self.job_anywhere(&id, &known)?;
+        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
+        match self.find_step(records, name, StepKind::Wait) {
+            Some(StepRecord { state: StepState::Signalled, .. }) => return Ok(false),
+            _ if job.options.as_ref().is_some_and(|it| it.has_early_signal(name)) => {
+                return Ok(false);
+            }
+            _ if state.is_final() && state != JobState::Dead => {
+                return refuse("a job that has ended takes no new signals");
+            }
+            Some(wait)
+                if wait.state == StepState::TimedOut || wait.deadline.is_some_and(|at| at <= now.wall) =>
+            {
+                return refuse("its wait for this signal has timed out");
+            }
+            _ => {}
+        }
+        let signals = job.options.as_ref().map(|it| signals_awaited_in(&it.headers)).unwrap_or_default();
+        let wait = awaited(job).filter(|_| state != JobState::Dead && job.run_at > now.wall);
+        if wait == Some(name) && !signals.is_empty() {
+            value = first_signal(name, &value);
+        }
+        let is_awaited = |signal: &String| signal == name || names::precedes(signal, name);
+        let ends_wait = wait.is_some_and(|wait| wait == name || signals.iter().any(is_awaited));
+        if state == JobState::Running {
+            self.mark_running(&id, fx);
+        } else if ends_wait || !job.has_steps() {
+            self.mark_waiting(now, (id, known), ends_wait, fx)?;
+        }
+        let at = self.steps.time_of_signal(id, now.wall);
+        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), at), fx);
+        Ok(true)
+    }
+
+    /// Stores the next signal of a series. Returns 1, 0 if the series has a signal with this key, or
+    /// [`SERIES_ADVANCED`].
+    pub(crate) fn append_signal(
+        &mut self,
+        now: Now,
+        known: Known,
+        (records, series): (&Records, &str),
+        (value, key): (Payload, Option<String>),
+        fx: &mut EffectsBuilder,
+    ) -> Result<u64, Refusal> {
+        let (counter, receipt) = (names::counter(series), key.map(|key| names::receipt(series, &key)));
+        if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
+            return Ok(0);
+        }
+        let (job, state) = self.job_anywhere(&records.owner.job, &known)?;
+        // Every run loads the signals that the job has not received yet.
+        if self.steps.sizes.of(job) + value.data.len() as u64 > limits::JOB_STEP_BYTES_MAX as u64 {
+            let advice = "its steps and unread signals would exceed 64 MiB; send again when it has caught up";
+            return Err(Refusal::WrongState { id: job.id, state, advice });
+        }
+        let (_, name) = names::next_in(series, self.step_record(records, &counter));
+        let is_new = self.signal(now, known, (records, &name), value, fx)?;
+        self.count_in_series(now, records, &name, fx);
+        if let Some(receipt) = receipt.filter(|_| is_new) {
+            self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
+        }
+        Ok(if is_new { 1 } else { SERIES_ADVANCED })
+    }
+
+    /// Makes sure that a series does not use the name of this signal again, even if it was sent singly.
+    pub(crate) fn count_in_series(
+        &mut self,
+        now: Now,
+        records: &Records,
+        name: &str,
+        fx: &mut EffectsBuilder,
+    ) {
+        if let Some((counter, number)) = names::place_in_series(name)
+            && names::count_in(self.step_record(records, &counter)) < number
+        {
+            let number = Some(Payload::json(number.to_string()));
+            self.put_step(records, &counter, StepRecord::new(StepState::Saved, number, now.wall), fx);
+        }
+    }
+
+    pub(crate) fn replace_signal(
+        &mut self,
+        now: Now,
+        known: &Known,
+        (records, name): (&Records, &str),
+        value: Payload,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        let id = records.owner.job;
+        let (_, state) = self.job_anywhere(&id, known)?;
+        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
+        if !state.can_be_corrected() {
+            return refuse("only a signal of a waiting or dead job can be replaced");
+        }
+        if self.find_step(records, name, StepKind::Wait).is_none_or(|step| step.state != StepState::Signalled)
+        {
+            return refuse("it has no signal with this name that could be replaced");
+        }
+        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), now.wall), fx);
+        Ok(Reply::Done(1))
+    }
+
+    /// Deletes a step or a wait. A job that is suspended at this wait is woken, and so begins it again.
+    pub(crate) fn reset_step(
+        &mut self,
+        now: Now,
+        known: Known,
+        (records, name): (&Records, &str),
+        kind: StepKind,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        let id = records.owner.job;
+        let (job, state) = self.job_anywhere(&id, &known)?;
+        let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
+        if !state.can_be_corrected() {
+            return refuse("only a step of a waiting or dead job can be reset");
+        }
+        if self.find_step(records, name, kind).is_none() {
+            return refuse(match kind {
+                StepKind::Step => "it has no saved step with this name",
+                StepKind::Wait => "it has no wait or signal with this name",
+            });
+        }
+        if let Some((counter, number)) = names::place_in_series(name).filter(|_| kind == StepKind::Wait)
+            && number <= names::count_in(self.step_record(records, &counter))
+        {
+            return refuse("it would wait for ever at a gap in a series; correct that signal with --replace");
+        }
+        if kind == StepKind::Wait && state != JobState::Dead && awaited(job) == Some(name) {
+            self.mark_waiting(now, (id, known), true, fx)?;
+        }
+        self.delete_step(records, name, kind, fx);
+        Ok(Reply::Done(1))
+    }
+
+    /// Gives a waiting or dead job the header which says that it has steps. With `wake`, it also becomes
+    /// ready.
+    fn mark_waiting(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        wake: bool,
+        fx: &mut EffectsBuilder,
+    ) -> Result<(), Refusal> {
+        let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(&id, known) else {
+            return Err(Refusal::NoJob(id));
+        };
+        let mut job = Job::clone(&old);
+        job.options.get_or_insert_default().set_steps(Stepping::Active);
+        if wake {
+            self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
+        } else {
+            self.put_back(now.wall, place, &old, job, false, fx);
+        }
+        Ok(())
+    }
+}

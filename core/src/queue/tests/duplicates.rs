@@ -1,0 +1,288 @@
+//! Tests that a repeated request creates no second job within the deduplication period, whatever has happened
+//! to the first job.
+
+use crate::id::{JobId, QueueName, RequestId, WorkerId};
+use crate::job::{JobSpec, JobState, Payload};
+use crate::queue::*;
+use crate::requests::JobView;
+use crate::retry::Backoff;
+use crate::store::keys::{queue_key, queue_range, region};
+use crate::store::memory::MemoryStore;
+use crate::store::{Batch, Store};
+use crate::time::{Mono, Now, Timestamp};
+use crate::wire::Verdict;
+
+const NO: u32 = 1;
+const ANN: WorkerId = WorkerId([1; 16]);
+const DAY: u64 = 24 * 60 * 60 * 1000;
+const MINUTE: u64 = 60 * 1000;
+
+/// A queue with an in-memory store, in which every batch is durable immediately.
+pub(super) struct Rig {
+    pub(super) queue: Queue,
+    pub(super) store: MemoryStore,
+    pub(super) now: Now,
+    memory: Memory,
+    outs: Vec<QueueOutput>,
+}
+
+fn config(memory: Memory) -> QueueConfig {
+    QueueConfig {
+        epoch: 1,
+        seed: 1,
+        lease_ms: 600_000,
+        resume_grace_ms: 600_000,
+        window: Window::default(),
+        chunk: ChunkShape::default(),
+        dispatch: DispatchMode::Fast,
+        memory,
+    }
+}
+
+/// Returns an id that a client chose, which has no timestamp.
+fn chosen(n: u128) -> JobId {
+    JobId(n.to_be_bytes())
+}
+
+impl Rig {
+    pub(super) fn new() -> Rig {
+        let now = Now { wall: Timestamp(100 * DAY), mono: Mono(0) };
+        let memory = Memory { page: 10, ..Memory::default() };
+        let (queue, effects) = Queue::create(QueueName::default(), NO, config(memory), now);
+        let mut rig = Rig { queue, store: MemoryStore::new(), now, memory, outs: Vec::new() };
+        rig.take(effects);
+        // Keep no finished jobs in memory, so that only the store can detect duplicates.
+        rig.apply(Command::SetRetention { reply: RequestId(0), finished_max: 0 });
+        rig
+    }
+
+    pub(super) fn made(&self, n: u128) -> JobId {
+        JobId::v7(self.now.wall, n)
+    }
+
+    fn take(&mut self, effects: Effects) {
+        let mut todo = vec![effects];
+        while let Some(effects) = todo.pop() {
+            let batch = Batch { writes: effects.writes, ..Batch::default() };
+            self.store.commit(vec![batch]).into_iter().for_each(|done| done.unwrap());
+            let mut next = Vec::from_iter(effects.ticket.map(Command::Durable));
+            for (_, out) in effects.outs {
+                if let QueueOutput::Load(from) = out {
+                    let found = read::load(&self.store, NO, from.clone()).unwrap();
+                    next.push(Command::Loaded { from, found: found.stored, exhausted: found.exhausted });
+                } else {
+                    self.outs.push(out);
+                }
+            }
+            todo.extend(next.into_iter().map(|command| self.queue.apply(self.now, command).unwrap()));
+            invariants::check(&self.queue).unwrap();
+        }
+    }
+
+    pub(super) fn apply(&mut self, command: Command) -> Vec<QueueOutput> {
+        self.outs.clear();
+        let effects = self.queue.apply(self.now, command).unwrap();
+        self.take(effects);
+        std::mem::take(&mut self.outs)
+    }
+
+    /// Enqueues jobs in one request, and returns how many of them are duplicates.
+    pub(super) fn enqueue(&mut self, ids: &[JobId], set: impl Fn(&mut JobSpec)) -> usize {
+        let suspects = self.queue.suspects(ids.iter().copied());
+        let known = read::known(&self.store, NO, &suspects).unwrap();
+        let spec = |id: &JobId| {
+            let mut spec = JobSpec { id: Some(*id), ..JobSpec::new("work", Payload::json("1")) };
+            set(&mut spec);
+            spec
+        };
+        let jobs = ids.iter().map(spec).collect();
+        let new = NewJobs { jobs, known, alongside: vec![], receipts: vec![] };
+        let outs = self.apply(Command::Enqueue { reply: RequestId(0), new });
+        let answers = outs.into_iter().find_map(|out| match out {
+            QueueOutput::Reply(_, Reply::Enqueued(answers)) => Some(answers),
+            _ => None,
+        });
+        answers.unwrap().iter().filter(|answer| answer.duplicate).count()
+    }
+
+    /// Runs all ready jobs with this verdict, and returns their number.
+    pub(super) fn run(&mut self, verdict: &Verdict) -> usize {
+        let outs = self.apply(Command::Fetch { worker: ANN, slots: 10_000 });
+        let jobs = outs.into_iter().find_map(|out| match out {
+            QueueOutput::Deliver { jobs, .. } => Some(jobs),
+            _ => None,
+        });
+        let jobs = jobs.unwrap();
+        let outcomes = jobs.iter().map(|(job, token, _)| (job.id, *token, verdict.clone())).collect();
+        self.apply(Command::Report { reply: RequestId(0), outcomes });
+        jobs.len()
+    }
+
+    pub(super) fn pass(&mut self, ms: u64) {
+        self.now = Now { wall: self.now.wall.plus_ms(ms), mono: self.now.mono.plus_ms(ms) };
+        self.apply(Command::Tick);
+    }
+
+    pub(super) fn restart(&mut self) {
+        let record = self.store.get(&queue_key(self.queue.name())).unwrap().unwrap();
+        let record = QueueRecord::from_bytes(&record).unwrap();
+        let config = config(self.memory);
+        let begun = read::recover(&self.store, QueueName::default(), record, config, self.now);
+        let (queue, effects) = begun.unwrap();
+        self.queue = queue;
+        self.take(effects);
+    }
+
+    pub(super) fn look(&self, id: JobId) -> Option<JobView> {
+        let stored = || read::by_id(&self.store, NO, &self.queue.lookup(id)).unwrap();
+        self.queue.view(&id).or_else(|| stored().and_then(|stored| self.queue.view_of(&stored)))
+    }
+
+    fn keys(&self, region: u8) -> usize {
+        let (from, to) = queue_range(region, NO);
+        let mut keys = 0;
+        let count = &mut |_: &[u8], _| {
+            keys += 1;
+            true
+        };
+        self.store.scan(&from, &to, count).unwrap();
+        keys
+    }
+}
+
+#[test]
+fn client_chosen_id_is_a_duplicate_for_a_day_after_its_job_ends() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.enqueue(&[chosen(7)], |_| {}), 0);
+    rig.run(&Verdict::Done(None));
+    for n in 100..160 {
+        rig.enqueue(&[chosen(n)], |_| {});
+        rig.run(&Verdict::Done(None));
+    }
+    rig.restart();
+    rig.pass(DAY - 1);
+    assert_eq!(rig.enqueue(&[chosen(7)], |_| {}), 1, "the id is still remembered");
+    assert_eq!(rig.look(chosen(7)).unwrap().state, JobState::Succeeded);
+    rig.pass(1);
+    assert!(rig.look(chosen(7)).is_none());
+    assert_eq!(rig.enqueue(&[chosen(7)], |_| {}), 0);
+    assert_eq!(rig.run(&Verdict::Done(None)), 1, "the expired id creates a new job");
+}
+
+#[test]
+fn generated_id_is_a_duplicate_for_ten_minutes_after_its_job_ends() {
+    let mut rig = Rig::new();
+    let few = [rig.made(1), rig.made(2)];
+    let many: Vec<JobId> = (10..60).map(|n| rig.made(n)).collect();
+    rig.enqueue(&few, |_| {});
+    rig.enqueue(&many, |_| {});
+    assert_eq!(rig.run(&Verdict::Done(None)), 52);
+    assert_eq!((rig.keys(region::INDEX), rig.keys(region::IDS), rig.keys(region::CHUNK)), (2, 1, 0));
+    for restart in [false, true] {
+        if restart {
+            rig.restart();
+        }
+        rig.pass(9 * MINUTE / 2);
+        assert_eq!(rig.enqueue(&few, |_| {}), 2, "after a restart: {restart}");
+        assert_eq!(rig.enqueue(&many, |_| {}), 50, "after a restart: {restart}");
+    }
+    // For jobs that were stored in a chunk, a restart begins the deduplication period again.
+    rig.pass(10 * MINUTE);
+    assert_eq!(rig.enqueue(&few, |_| {}), 0);
+    assert_eq!(rig.enqueue(&many, |_| {}), 0);
+    assert_eq!(rig.keys(region::IDS), 0, "the chunk's list of ids is deleted");
+}
+
+#[test]
+fn final_state_of_a_job_can_be_read_after_its_record_is_deleted() {
+    let mut rig = Rig::new();
+    let many: Vec<JobId> = (10..60).map(|n| rig.made(n)).collect();
+    rig.enqueue(&many, |_| {});
+    let [cancelled, deleted, expired] = [many[3], many[4], chosen(9)];
+    let soon = rig.now.wall.plus_ms(5);
+    rig.apply(Command::Cancel { reply: RequestId(0), id: cancelled, known: None });
+    rig.apply(Command::Delete { reply: RequestId(0), id: deleted, known: None });
+    rig.enqueue(&[expired], |spec| spec.options_mut().expires_at = Some(soon));
+    rig.pass(5);
+    rig.run(&Verdict::Done(None));
+    rig.restart();
+    let state = |rig: &Rig, id| rig.look(id).map(|view| (view.state, view.has_details()));
+    assert_eq!(state(&rig, many[5]), Some((JobState::Succeeded, false)));
+    assert_eq!(state(&rig, cancelled), Some((JobState::Cancelled, false)));
+    assert_eq!(state(&rig, expired), Some((JobState::Expired, false)));
+    assert_eq!(state(&rig, deleted), None, "a deleted job is not found");
+    assert_eq!(
+        rig.enqueue(&[deleted], |_| {}),
+        1,
+        "a late repeated request does not recreate the deleted job"
+    );
+    assert_eq!(state(&rig, chosen(77)), None);
+    let known = read::by_id(&rig.store, NO, &rig.queue.lookup(cancelled)).unwrap();
+    let retry = Command::Retry { reply: RequestId(0), id: cancelled, known };
+    let refused = rig.queue.apply(rig.now, retry);
+    assert!(
+        matches!(refused, Err(Refusal::WrongState { .. })),
+        "a job without a record cannot be retried: {refused:?}"
+    );
+}
+
+#[test]
+fn kind_of_a_job_with_an_idempotency_key_is_known_for_as_long_as_its_id() {
+    let (mut rig, derived) = (Rig::new(), JobId([0x80; 16]));
+    rig.enqueue(&[derived, chosen(1)], |_| {});
+    rig.run(&Verdict::Done(None));
+    rig.restart();
+    let view = rig.look(derived).unwrap();
+    assert_eq!([view.kind_other_than("work"), view.kind_other_than("refund")], [None, Some("work")]);
+    assert_eq!((view.has_details(), rig.keys(region::ENDED_KINDS)), (false, 1));
+    rig.pass(2 * DAY);
+    rig.restart();
+    assert_eq!(rig.keys(region::ENDED_KINDS), 0);
+}
+
+#[test]
+fn retried_dead_job_keeps_its_id() {
+    let mut rig = Rig::new();
+    rig.enqueue(&[chosen(7)], |spec| spec.options_mut().max_attempts = Some(1));
+    rig.run(&Verdict::Dead { error: "no".to_owned() });
+    rig.restart();
+    let known = read::by_id(&rig.store, NO, &rig.queue.lookup(chosen(7))).unwrap();
+    rig.apply(Command::Retry { reply: RequestId(0), id: chosen(7), known });
+    assert_eq!(rig.run(&Verdict::Done(None)), 1);
+    assert_eq!(rig.enqueue(&[chosen(7)], |_| {}), 1);
+}
+
+/// One remaining dead job must not prevent the Bloom filter from dropping the ids of all ended jobs.
+#[test]
+fn bloom_filter_of_job_ids_does_not_grow_with_the_number_of_ended_jobs() {
+    let mut rig = Rig::new();
+    rig.enqueue(&[chosen(1)], |_| {});
+    rig.run(&Verdict::Dead { error: "no".to_owned() });
+    for round in 0..50u128 {
+        (0..100).for_each(|n| {
+            let id = rig.made(1_000 + round * 100 + n);
+            rig.enqueue(&[id], |_| {});
+        });
+        rig.run(&Verdict::Done(None));
+        rig.pass(10 * MINUTE);
+    }
+    assert!(rig.queue.ids.filter_len() < 500, "{} ids", rig.queue.ids.filter_len());
+    assert!(rig.keys(region::INDEX) < 500, "{} entries", rig.keys(region::INDEX));
+    assert_eq!(rig.enqueue(&[chosen(1)], |_| {}), 1, "the dead job's id is still a duplicate");
+}
+
+#[test]
+fn job_that_expires_before_its_retry_reports_its_last_error() {
+    let mut rig = Rig::new();
+    let end = rig.now.wall.plus_ms(1_000);
+    rig.apply(Command::SetRetention { reply: RequestId(0), finished_max: 10 });
+    rig.enqueue(&[chosen(7)], |spec| {
+        spec.options_mut().expires_at = Some(end);
+        spec.options_mut().backoff = Some(Backoff::Fixed { delay_ms: 5_000, jitter_percent: 0 });
+    });
+    rig.run(&Verdict::Retry { error: "smtp down".to_owned(), retry_in_ms: None });
+    rig.pass(1_000);
+    let view = rig.look(chosen(7)).unwrap();
+    let reason = "the job expired while waiting for attempt 2; last error: smtp down";
+    assert_eq!((view.state, view.reason.as_str()), (JobState::Expired, reason));
+}

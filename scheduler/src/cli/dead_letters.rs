@@ -1,0 +1,54 @@
+//! `windlass bulk return` sends dead letters back to the queues that they came from.
+
+use std::io::IsTerminal;
+
+use windlass_core::id::QueueName;
+use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
+use windlass_core::shown::shown;
+
+use super::connect::Server;
+use super::error::CliError;
+use super::output::{Output, confirmed, jobs, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReturnArgs {
+    /// Name of the queue that holds the dead letters
+    queue: QueueName,
+    /// Filter terms, all of which a dead letter must match, such as kind:send_* age<1h
+    filter: Vec<String>,
+    /// Maximum number of dead letters to return [default: all]
+    #[arg(long)]
+    limit: Option<u64>,
+    /// Only count the dead letters, without moving them
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation on a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Runs `windlass bulk return`.
+pub(super) async fn run(server: &Server, args: ReturnArgs, out: Output) -> Result<(), CliError> {
+    let mut call = ReturnDeadLetters::new(args.queue);
+    (call.filter, call.limit, call.dry_run) = (args.filter.join(" "), args.limit, true);
+    if !args.dry_run && !args.yes && std::io::stdin().is_terminal() {
+        let counted = server.invoke(call.clone()).await?;
+        if counted.count > 0 && !confirmed(format!("return {}?", describe(&counted)))? {
+            note("no jobs were changed");
+            return Ok(());
+        }
+    }
+    call.dry_run = args.dry_run;
+    let result = server.invoke(call).await?;
+    if out.json {
+        return out.json_value(&result);
+    }
+    out.line(format!("{} {}", if args.dry_run { "would return" } else { "returned" }, describe(&result)))?;
+    result.skipped.iter().try_for_each(|(why, count)| out.line(format!("skipped {}: {why}", jobs(*count))))
+}
+
+fn describe(result: &ReturnedLetters) -> String {
+    let parts: Vec<_> =
+        result.queues.iter().map(|(queue, count)| format!("{} to {}", jobs(*count), shown(queue))).collect();
+    if parts.is_empty() { jobs(0) } else { parts.join(", ") }
+}

@@ -1,0 +1,59 @@
+//! Tests that a call and its errors are the same on the native port and over HTTP.
+
+use serde_json::{Value, json};
+use windlass_core::requests::calls::{Call, ReturnDeadLetters};
+use windlass_core::requests::{ErrorCode, Request};
+use windlass_worker::Client;
+
+use crate::http::support::Site;
+
+const RETURN: &str = "/api/v1/queues/a%2Fb/dead-letters/return";
+
+#[tokio::test]
+async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
+    let site = Site::open();
+    site.enqueue(json!({"kind": "k", "queue": "a/b"}));
+    let client = Client::connect(site.server.address()).await.unwrap();
+    let mut call = ReturnDeadLetters::new("a/b".parse().unwrap());
+    call.filter = "kind:k".to_owned();
+    let result = client.invoke(call).await.unwrap();
+    assert_eq!(result.skipped.values().sum::<u64>(), 1);
+    assert_eq!(site.post(RETURN, json!({"filter": "kind:k"})).json(), json!(result));
+    let audit = site.get("/api/v1/audit").to_string();
+    for part in ["dead_letter.return", "queue a/b: kind:k"] {
+        assert_eq!(audit.matches(part).count(), 2, "{audit}");
+    }
+}
+
+#[tokio::test]
+async fn unreadable_call_gets_an_error_on_the_same_connection() {
+    let site = Site::open();
+    let client = Client::connect(site.server.address()).await.unwrap();
+    for (name, json, code) in [
+        ("no.such", "{}", ErrorCode::Unsupported),
+        ("dead_letter.return", "{", ErrorCode::Invalid),
+        ("dead_letter.return", r#"{"queue":"a","dryrun":true}"#, ErrorCode::Invalid),
+        ("dead_letter.return", r#"{"queue":"a"}"#, ErrorCode::NotFound),
+    ] {
+        let request = Request::Call(Box::new(Call::named(name.to_owned(), json.to_owned())));
+        assert_eq!(client.call(request).await.unwrap_err().code(), Some(code), "{name} {json}");
+    }
+}
+
+#[test]
+fn errors_have_a_reason_an_effect_and_a_time_to_retry() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k"}));
+    site.ask("PATCH", "/api/v1/queues/default/settings", &json!({"max_length": 1}));
+    for (method, path, body, expected) in [
+        ("POST", "/api/v1/jobs", json!({"kind": "k"}), ["queue_full", "none", "after_room"]),
+        ("POST", RETURN, json!({"queue": "other"}), ["invalid", "none", "never"]),
+        ("POST", RETURN, Value::Null, ["not_found", "none", "never"]),
+        ("GET", RETURN, Value::Null, ["unknown_route", "none", "never"]),
+        ("GET", "/api/v1/nothing", Value::Null, ["unknown_route", "none", "never"]),
+        ("GET", &format!("/api/v1/jobs/{id}/wait?timeout_ms=1"), Value::Null, ["timeout", "unknown", "soon"]),
+    ] {
+        let error = site.ask(method, path, &body).json();
+        assert_eq!(["reason", "effect", "retry"].map(|member| error[member].clone()), expected, "{error}");
+    }
+}

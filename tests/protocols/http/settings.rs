@@ -1,0 +1,73 @@
+//! Tests the sources of a queue's settings, and the declarations of applications.
+
+use serde_json::{Value, json};
+
+use crate::http::support::Site;
+
+const SETTINGS: &str = "/api/v1/queues/mail/settings";
+
+#[track_caller]
+fn patch(site: &Site, change: &Value) {
+    let answer = site.ask("PATCH", SETTINGS, change);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+}
+
+/// Returns the value, the source and the overridden declaration of each setting that somebody has set.
+fn sources(site: &Site) -> Value {
+    let all = site.get(SETTINGS)["sources"].take();
+    let set = all.as_array().expect("a list").iter().filter(|it| it["source"] != "default");
+    set.map(|it| (it["name"].as_str().expect("a name"), json!([it["value"], it["source"], it["overridden"]])))
+        .collect()
+}
+
+#[test]
+fn declaration_does_not_overwrite_an_operator_even_after_a_restart() {
+    let mut site = Site::open();
+    let declaration = |n: u64| json!({"as_declaration": true, "at_once": n, "max_length": n, "retention": {"dead_ms": n * 1_000}});
+    patch(&site, &declaration(5));
+    patch(&site, &json!({"at_once": 2, "retention": {"dead_ms": null}}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    patch(&site, &declaration(9));
+    let expected = json!({
+        "at_once": [2, "operator", 9],
+        "max_length": [9, "declaration", null],
+        "retention.dead_ms": [null, "operator", 9_000],
+    });
+    assert_eq!(sources(&site), expected);
+    assert!(site.page("/queues/mail").contains("set by an operator; declared: 9"));
+
+    // The declared value gives the setting back to the application.
+    patch(&site, &json!({"at_once": 9}));
+    patch(&site, &declaration(7));
+    assert_eq!(sources(&site)["at_once"], json!([7, "declaration", null]));
+}
+
+#[test]
+fn every_setting_can_be_declared_and_reset() {
+    let site = Site::open();
+    let mut change = json!({
+        "paused": true, "at_once": 1, "rate": {"starts": 10, "per_ms": 1_000}, "max_length": 2, "max_bytes": 3,
+        "group_by": "a.b", "events": ["dead"], "retention": {"finished_max": 4, "succeeded_ms": 5_000},
+    });
+    for declared in [9, 13] {
+        change["as_declaration"] = true.into();
+        patch(&site, &change);
+        let set = sources(&site);
+        let kinds: Vec<_> = set.as_object().unwrap().values().map(|it| it[1].as_str().unwrap()).collect();
+        assert_eq!(kinds, vec!["declaration"; declared], "{set}");
+        change.as_object_mut().unwrap().values_mut().for_each(|value| *value = Value::Null);
+    }
+    assert_eq!(site.get(SETTINGS)["retention"]["finished_max"], 1_000);
+}
+
+#[test]
+fn settings_can_be_sent_back_and_a_deletion_removes_the_declaration() {
+    let site = Site::open();
+    patch(&site, &json!({"as_declaration": true, "at_once": 5}));
+    patch(&site, &site.get(SETTINGS));
+    assert_eq!(sources(&site), json!({"at_once": [5, "declaration", null]}));
+    assert_eq!(site.ask("DELETE", "/api/v1/queues/mail", &Value::Null).status, 200);
+    site.enqueue(json!({"kind": "k", "queue": "mail"}));
+    assert_eq!(sources(&site), json!({}));
+}
