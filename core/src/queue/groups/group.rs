@@ -128,7 +128,7 @@ impl Group {
             self.cohort = cohort;
         }
         self.had_needs |= entry.job.needs().next().is_some();
-        self.ready.entry(Reverse(priority)).or_default().insert(seq, entry);
+        self.ready.entry(Reverse(priority)).or_insert_with(BTreeMap::new).insert(seq, entry);
         self.jobs += 1;
     }
 

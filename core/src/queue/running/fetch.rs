@@ -42,7 +42,7 @@ impl Queue {
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
         let abilities = self.ready.groups.classes.register(worker);
         let mut bytes_left = bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
-        let mut jobs = Vec::new();
+        let mut jobs = Vec::with_capacity(slots.min(self.ready.hot()));
         let mut lease_batch = self.next_token();
         if !self.is_delivery_suspended(now) {
             while bytes_left > 0 && jobs.len() < slots {

@@ -1,8 +1,8 @@
 //! Deletes the jobs of a queue page by page, so that the queue can do other work in between.
 //!
-//! The host applies [`Command::Purge`](crate::queue::Command::Purge) for one step, waits for the reply, and calls
-//! [`PurgeStep::next`]. That call reads the store while the queue keeps running, and skips the pages that
-//! have only newer jobs. A purge therefore finishes however fast producers add jobs.
+//! The host applies [`Command::Purge`](crate::queue::Command::Purge) for one step, waits for the reply, and
+//! calls [`PurgeStep::next`]. That call reads the store while the queue keeps running, and skips the pages
+//! that have only newer jobs. A purge therefore finishes however fast producers add jobs.
 
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState};

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use litemap::LiteMap;
 
+use super::sorted_deque::SortedDeque;
 use super::window::{StoredTail, WaitingJob};
 use crate::job::Job;
 use crate::queue::admission::size::JobBytes;
@@ -25,8 +26,8 @@ use crate::time::Timestamp;
 pub(crate) struct Ready {
     /// The ready jobs that belong to groups.
     pub(crate) groups: Groups,
-    /// The jobs that are [blocked](crate::queue::admission::rerun) by a running job with the same unique key. They are in
-    /// memory, but in no priority level or group.
+    /// The jobs that are [blocked](crate::queue::admission::rerun) by a running job with the same unique key.
+    /// They are in memory, but in no priority level or group.
     pub(crate) blocked: BTreeMap<JobPosition, WaitingJob>,
     bound: Window,
     levels: LiteMap<Reverse<i8>, Level>,
@@ -44,10 +45,10 @@ pub(crate) struct Ready {
 #[derive(Debug, Default)]
 struct Level {
     /// The jobs that were ready on arrival, by sequence number.
-    ready: BTreeMap<u64, WaitingJob>,
+    ready: SortedDeque<u64, WaitingJob>,
     ready_bytes: usize,
     /// The delayed jobs that have become due, by due time.
-    due: BTreeMap<(Timestamp, u64), WaitingJob>,
+    due: SortedDeque<(Timestamp, u64), WaitingJob>,
     cold: StoredTail<u64>,
 }
 
@@ -120,7 +121,7 @@ impl Ready {
         }
         let bytes = entry.job.weight();
         self.bytes += bytes;
-        let level = self.levels.entry(Reverse(entry.job.priority)).or_default();
+        let level = self.levels.entry(Reverse(entry.job.priority)).or_insert_with(Level::default);
         match entry.place {
             JobPosition::Timer { run_at, seq } => {
                 self.due += 1;
@@ -181,7 +182,7 @@ impl Ready {
 
     fn evict(&mut self, priority: i8, durable: Ticket) -> Option<WaitingJob> {
         let level = self.levels.get_mut(&Reverse(priority))?;
-        let (_, entry) = level.ready.pop_last()?;
+        let entry = level.ready.pop_last()?;
         level.ready_bytes -= entry.job.weight();
         self.hot -= 1;
         self.bytes -= entry.job.weight();
@@ -408,7 +409,7 @@ impl Ready {
     /// Whether, for each priority, the jobs in memory come before the jobs that are only on disk. Delayed
     /// jobs that have become due are not checked.
     pub(crate) fn is_in_order(&self) -> bool {
-        self.levels.values().all(|level| level.cold.is_behind(level.ready.keys().next_back()))
+        self.levels.values().all(|level| level.cold.is_behind(level.ready.last_key()))
     }
 
     /// Returns the number of ready jobs in memory that are not blocked.
@@ -460,8 +461,8 @@ impl Ready {
 
 impl Level {
     fn head(&self) -> Head {
-        let ready = self.ready.values().next();
-        let due = self.due.values().next();
+        let ready = self.ready.first();
+        let due = self.due.first();
         if ready.is_none() && self.cold.count > 0 {
             return Head::Loading;
         }
@@ -478,8 +479,8 @@ impl Level {
     }
 
     fn oldest(&self) -> Option<Timestamp> {
-        let ready = self.ready.values().next().map(|entry| entry.job.run_at);
-        let due = self.due.values().next().map(|entry| entry.job.run_at);
+        let ready = self.ready.first().map(|entry| entry.job.run_at);
+        let due = self.due.first().map(|entry| entry.job.run_at);
         ready.into_iter().chain(due).min()
     }
 }

@@ -131,6 +131,10 @@ impl ExpiryHistogram {
     /// Drops the expired buckets, and the oldest buckets while there are more than `most` ids. The newest
     /// bucket is never dropped early. Returns the number of ids dropped.
     fn expire(&mut self, now: Timestamp, most: usize) -> usize {
+        // This runs after every command, and usually the first bucket has not even begun to expire.
+        if self.ids <= most && self.buckets.first_key_value().is_none_or(|(begin, _)| *begin > now) {
+            return 0;
+        }
         let before = self.ids;
         while let Some((begin, end, ids)) = self.oldest() {
             if end > now {
