@@ -167,9 +167,22 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Prefixes of keys that are composed at run time.
-    const BUILT: [&str; 12] = [
-        "firings.", "state.", "outcome.", "status.", "gossip.", "route.", "notice.", "seat.", "ask.", "yes.",
-        "said.", "error.",
+    const BUILT: [&str; 15] = [
+        "firings.",
+        "state.",
+        "outcome.",
+        "status.",
+        "gossip.",
+        "route.",
+        "notice.",
+        "seat.",
+        "ask.",
+        "yes.",
+        "said.",
+        "error.",
+        "settings.",
+        "source.",
+        "retention.finished_max",
     ];
 
     /// All string literals in templates and source files.

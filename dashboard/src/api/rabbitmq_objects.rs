@@ -1,10 +1,13 @@
 //! Serves the lists of RabbitMQ's management API that monitoring tools count, apart from the
 //! [queues](super::rabbitmq).
 
+use std::sync::Arc;
+
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 use windlass_core::access::Role;
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     BindingView, ConnectionView, ErrorCode, ExchangeView, Overview, Request, WorkerView,
 };
@@ -12,8 +15,8 @@ use windlass_core::requests::{
 use super::namespaces::find;
 use super::rabbitmq::{host_name, own_overview, paged, virtual_host};
 use super::{json, path, rabbitmq_hosts};
-use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, Inner};
 
 fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
@@ -35,6 +38,9 @@ pub(crate) async fn put_virtual_host(dashboard: Dashboard, req: HttpRequest) -> 
     virtual_host(&dashboard, &req)?;
     if !dashboard.inner.exists {
         let name = dashboard.inner.namespace.clone();
+        // The backend of a missing namespace is that of `default`, which keeps the catalog.
+        let inner = Inner::new(NamespaceName::default(), Arc::clone(&dashboard.inner.backend));
+        let dashboard = Dashboard { inner: Arc::new(inner), ..dashboard };
         match dashboard.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await {
             Ok(_) => return Ok(HttpResponse::Created().finish()),
             // Another instance of the application has just created it.

@@ -14,7 +14,7 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 10] = [
+const OMITTED: [(&str, &[&str]); 11] = [
     ("StepSaved", &["cancelled"]),
     ("Job", &["message_headers", "payload_base64"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
@@ -24,6 +24,7 @@ const OMITTED: [(&str, &[&str]); 10] = [
     ("Schedule", &["catch_up_max", "overlap", "spread_ms", "from", "until", "finished", "workflow"]),
     // A schedule that starts a workflow has no job.
     ("Schedule", &["queue", "kind", "priority", "group", "needs", "unique"]),
+    ("SourcedSetting", &["overridden"]),
     ("Taken", &["duplicate_of", "other_kind"]),
     ("WaitError", &["queue"]),
 ];

@@ -245,7 +245,7 @@ fn message_through_a_binding_does_not_overtake_a_replay() {
     publish(&site, "a", [10_200]);
     let mut numbers = Vec::new();
     while numbers.len() <= 10_200 {
-        let jobs = site.fetch(json!({"count": 1_000, "wait_ms": 30_000, "lease_ms": 600_000}));
+        let jobs = site.fetch(json!({"count": 100, "wait_ms": 30_000, "lease_ms": 600_000}));
         assert!(!jobs.is_empty(), "only {} messages have arrived", numbers.len());
         numbers.extend(jobs.iter().map(|job| job.payload()["n"].as_u64().expect("a number")));
     }

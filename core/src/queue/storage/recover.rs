@@ -20,8 +20,8 @@ use crate::store::keys::{self, ChunkKey, ChunkPosition, GROUP_PART, GroupNo, Job
 use crate::time::{Mono, Now, Timestamp};
 
 /// A queue that is being rebuilt. Pass it every key and value in the queue's key ranges (regions), one range
-/// at a time and in key order, or use [`recover`](crate::queue::read::recover). Recovery only counts the waiting
-/// jobs. They are loaded into memory later.
+/// at a time and in key order, or use [`recover`](crate::queue::read::recover). Recovery only counts the
+/// waiting jobs. They are loaded into memory later.
 #[derive(Debug)]
 pub struct Recovery {
     queue: Queue,

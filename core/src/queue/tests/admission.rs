@@ -389,6 +389,7 @@ fn change_of_settings_leaves_absent_members_and_null_restores_the_default() {
     );
     rig.change(r#"{"at_once":null,"max_length":9,"retention":{"expired_ms":6}}"#);
     (expected.at_once, expected.max_length, expected.retention.stored.expired_ms) = (None, Some(9), Some(6));
+    expected.sources = rig.driver.queue().settings().sources;
     assert_eq!(rig.recovered().settings(), expected);
     rig.change(r#"{"paused":null,"rate":null,"max_length":null,"max_bytes":null,"group_by":null,"events":null,"retention":null}"#);
     assert_eq!(rig.recovered().settings(), defaults);

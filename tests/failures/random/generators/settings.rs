@@ -41,6 +41,12 @@ pub(super) fn change(world: &mut World) -> Result<()> {
     for (name, value) in change.as_object().into_iter().flatten() {
         expected[name] = if name == "paused" { json!(*value == true) } else { value.clone() };
     }
+    for setting in after["sources"].as_array().into_iter().flatten() {
+        if let Some(name) = setting["name"].as_str().filter(|name| change.get(name).is_some()) {
+            ensure!(setting["value"] == expected[name], "after {change}, queue {queue} lists {setting}");
+        }
+    }
+    expected["sources"] = after["sources"].clone();
     ensure!(after == expected, "after {change}, queue {queue} shows {after} instead of {expected}");
     Ok(())
 }
