@@ -91,8 +91,16 @@ impl Workflows {
 
     /// Sends a command to the coordinator, and waits until its round is durable.
     async fn call<T: TryFrom<Response>>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
+        self.call_with(command, Vec::new()).await
+    }
+
+    async fn call_with<T: TryFrom<Response>>(
+        &self,
+        command: WorkflowCommand,
+        permits: Vec<Permit>,
+    ) -> Result<T, ApiError> {
         let unexpected = |_| ApiError::new(ErrorCode::Internal, "the coordinator sent an unexpected answer");
-        self.inbox().send(command, self.wake()).await?.try_into().map_err(unexpected)
+        self.inbox().send(command, permits, self.wake()).await?.try_into().map_err(unexpected)
     }
 
     /// Checks and starts a workflow.
@@ -109,18 +117,18 @@ impl Workflows {
         if checked.is_ok() {
             checked = self.check_groups(spec).await.and(checked);
         }
-        // The permits stay in `checked` until the queues have the jobs.
-        if let Err(error) = checked {
+        if let Err(error) = &checked {
             // A repeated request adds nothing, so it succeeds even if a queue is full.
-            let Some(name) = &spec.name else { return Err(error) };
-            self.find(name).await.map_err(|_| error)?;
+            let Some(name) = &spec.name else { return Err(error.clone()) };
+            self.find(name).await.map_err(|_| error.clone())?;
         }
         let parent = spec.parent.as_ref().map(|parent| parent.lease.clone());
         if let Some(parent) = self.attach_parent(spec).await? {
             start.parent_enqueued_at = parent.enqueued_at;
             start.ancestor = Membership::of(&parent.headers).map(|of| of.workflow);
         }
-        let started: WorkflowStarted = self.call(WorkflowCommand::StartWith(Box::new(start))).await?;
+        let started: WorkflowStarted =
+            self.call_with(WorkflowCommand::StartWith(Box::new(start)), checked.unwrap_or_default()).await?;
         if let Some(parent) = parent.filter(|_| !started.duplicate)
             && self.has_ended(&parent.queue, parent.id).await?
         {
@@ -196,7 +204,7 @@ impl Workflows {
                 .await
                 .and(checked);
         }
-        if let Err(error) = checked {
+        if let Err(error) = &checked {
             // A repeated request adds nothing, so it succeeds even if its own jobs have filled the queue.
             let total = workflow.batches().find(|(at, _)| *at == node).map(|(_, counts)| counts.total);
             let known = match key.clone() {
@@ -204,14 +212,14 @@ impl Workflows {
                 None => offset.and(total).unwrap_or(0),
             };
             if known < offset.unwrap_or(0).saturating_add(jobs.len() as u64) {
-                return Err(error);
+                return Err(error.clone());
             }
         }
         let command = match offset {
             Some(offset) => WorkflowCommand::AddAt { to, jobs, key, offset },
             None => WorkflowCommand::Add { to, jobs, key },
         };
-        self.inbox().send(command, self.wake()).await
+        self.inbox().send(command, checked.unwrap_or_default(), self.wake()).await
     }
 
     /// Makes a parent wait without using an attempt if there is no room for more of its children.
@@ -286,7 +294,7 @@ impl Workflows {
         name: String,
         value: Payload,
     ) -> Result<Response, ApiError> {
-        self.inbox().send(WorkflowCommand::Signal { to, name, value }, self.wake()).await
+        self.inbox().send(WorkflowCommand::Signal { to, name, value }, Vec::new(), self.wake()).await
     }
 
     /// Reads the counts and the stalled workflows, as of the last round.

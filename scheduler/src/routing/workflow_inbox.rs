@@ -11,15 +11,19 @@ use windlass_core::requests::{ApiError, ErrorCode, Response};
 use windlass_core::workflow::{Census, WorkflowCommand};
 
 use crate::mutex::lock;
-use crate::queue::{busy, stopping};
+use crate::queue::{Permit, busy, stopping};
 
 /// The size in bytes of the waiting commands at which further commands are refused.
 const COMMAND_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The maximum number of workflows that requests may wait for.
 const WATCHED_MAX: usize = 20_000;
 
-/// Receives the answer to a command.
-pub(crate) type Caller = oneshot::Sender<Result<Response, ApiError>>;
+/// The sender of a command.
+pub(crate) struct Caller {
+    pub(crate) answer: oneshot::Sender<Result<Response, ApiError>>,
+    /// The room that is reserved for the jobs of the command.
+    pub(crate) permits: Vec<Permit>,
+}
 
 /// The state that the coordinator shares with the dispatcher and the schedules.
 #[derive(Default)]
@@ -52,7 +56,12 @@ pub(crate) struct Watch<'a> {
 impl WorkflowInbox {
     /// Queues a command, wakes the coordinator through `wake`, and waits for the answer. Dropping the future
     /// does not cancel the command.
-    pub(crate) async fn send(&self, command: WorkflowCommand, wake: &Notify) -> Result<Response, ApiError> {
+    pub(crate) async fn send(
+        &self,
+        command: WorkflowCommand,
+        permits: Vec<Permit>,
+        wake: &Notify,
+    ) -> Result<Response, ApiError> {
         let (caller, answer) = oneshot::channel();
         {
             let mut waiting = lock(&self.waiting);
@@ -61,7 +70,7 @@ impl WorkflowInbox {
             }
             waiting.bytes += command.bytes();
             waiting.commands.push_back(command);
-            waiting.callers.push_back(caller);
+            waiting.callers.push_back(Caller { answer: caller, permits });
         }
         wake.notify_one();
         answer.await.unwrap_or_else(|_| Err(stopping()))

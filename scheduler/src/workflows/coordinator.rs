@@ -16,10 +16,10 @@ use super::chores::Chores;
 use crate::background::Next;
 use crate::fault::{self, Point};
 use crate::mutex::lock;
-use crate::queue::{QueueHandle, stopping, unwritten};
+use crate::queue::{Permit, QueueHandle, stopping, unwritten};
 use crate::rng::Rng;
 use crate::routing::workflow_inbox::Waiting;
-use crate::routing::{Outgoing, Recipient};
+use crate::routing::{Outgoing, Recipient, with_permits};
 
 /// The delay before the next round while the store is full.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -100,7 +100,7 @@ impl Coordinator {
         }
         let plan = self.plan_and_commit(is_full).await.inspect_err(|error| {
             // A caller may have stopped waiting.
-            self.taken.callers.drain(..).for_each(|caller| _ = caller.send(Err(error.clone())));
+            self.taken.callers.drain(..).for_each(|caller| _ = caller.answer.send(Err(error.clone())));
         })?;
         lock(&self.workflows.inbox().census).follow(&plan.bookmarks);
         let quota = self.workflows.registry().writer().quota();
@@ -108,7 +108,7 @@ impl Coordinator {
         for (answer, caller) in
             plan.answers.into_iter().zip(std::iter::from_fn(|| self.taken.callers.pop_front()))
         {
-            let _ = caller.send(answer);
+            let _ = caller.answer.send(answer);
         }
         (self.taken.commands, self.bookmarks) = (plan.commands, plan.bookmarks);
         self.workflows.inbox().notify_stopped(&plan.stopped);
@@ -144,7 +144,11 @@ impl Coordinator {
         }
         if has_writes {
             fault::pass(Point::WorkflowBeforeCommit);
-            workflows.commit(std::mem::take(&mut plan.jobs), std::mem::take(&mut plan.writes)).await?;
+            let callers = self.taken.callers.iter_mut().take(plan.answers.len());
+            let permits = callers.flat_map(|caller| caller.permits.drain(..)).collect();
+            workflows
+                .commit(std::mem::take(&mut plan.jobs), permits, std::mem::take(&mut plan.writes))
+                .await?;
             fault::pass(Point::WorkflowAfterCommit);
         }
         plan.chores.drain(..).for_each(|chore| self.chores.start(chore));
@@ -155,7 +159,12 @@ impl Coordinator {
 
 impl Workflows {
     /// Commits the writes and the jobs of a round atomically.
-    async fn commit(&self, jobs: Vec<NodeJob>, writes: Vec<Write>) -> Result<(), ApiError> {
+    async fn commit(
+        &self,
+        jobs: Vec<NodeJob>,
+        permits: Vec<Permit>,
+        writes: Vec<Write>,
+    ) -> Result<(), ApiError> {
         if jobs.is_empty() {
             return self.registry().writer().write(writes, true).await.map_err(unwritten);
         }
@@ -169,6 +178,6 @@ impl Workflows {
             let copy = Recipient::of(queues[&job.queue].clone(), job.copy());
             outgoing.add(job.job, [copy]);
         }
-        self.router.publish_and_wait(Origin::Node, outgoing, writes).await
+        self.router.publish_and_wait(Origin::Node, with_permits(outgoing, permits), writes).await
     }
 }

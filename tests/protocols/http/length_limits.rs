@@ -173,3 +173,17 @@ fn concurrent_publishers_fill_their_queues_exactly_to_the_limit() {
     site.post(PURGE, json!({}));
     api.ok("POST /publish", &json!(vec![json!({"topic": "a"}); 100]));
 }
+
+#[test]
+fn concurrent_workflow_starts_are_refused_only_at_the_limit() {
+    let site = Site::open();
+    limit(&site, &json!({"max_length": 100}));
+    let api = windlass_tests::api::Api::new(site.server.http);
+    let nodes: serde_json::Map<_, _> = (0..10).map(|n| (format!("n{n}"), json!({"kind": "k"}))).collect();
+    let start = || api.answer("POST /workflows", &json!({"nodes": nodes})).status;
+    for starts in [10, 10, 10, 20] {
+        std::thread::scope(|threads| (0..starts).for_each(|_| drop(threads.spawn(start))));
+        assert_eq!(site.get(LENGTH)["length"], 100);
+        site.fetch(json!({"count": 100, "lease_ms": 600_000}));
+    }
+}
