@@ -182,7 +182,7 @@ mod tests {
         "error.",
         "settings.",
         "source.",
-        "retention.finished_max",
+        "retention.",
     ];
 
     /// All string literals in templates and source files.

@@ -89,9 +89,12 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         let no = self.record.no;
-        if change.as_declaration {
+        let is_declaration = change.as_declaration;
+        if is_declaration {
             let current = self.settings().sources;
             change = self.declared_settings.declare(&change, &current);
+        }
+        if is_declaration || self.declared_settings.release(&change) {
             fx.put_setting(keys::declared_settings_key(no), &self.declared_settings);
         }
         if let Some(paused) = change.paused.map(Option::unwrap_or_default)

@@ -4,6 +4,8 @@
 //! declared one or the default comes from an operator. This also holds for a change by an older version,
 //! which knows no declarations.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -59,37 +61,62 @@ impl SourcedSetting {
     }
 }
 
-/// The last value that an application has declared for each setting.
+/// What applications have declared for a queue.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct DeclaredSettings(Map<String, Value>);
+pub(crate) struct DeclaredSettings {
+    /// The last declared value of each setting.
+    values: Map<String, Value>,
+    /// The settings that a declaration has left to an operator, even if it had the same value. The rollback of
+    /// a deployment would otherwise undo a repair that was copied into the application.
+    overridden: BTreeSet<String>,
+}
 
 impl DeclaredSettings {
     /// Returns the source of each setting of a queue.
     pub(crate) fn sources(&self, view: &SettingsView, defaults: QueueDefaults) -> Vec<SourcedSetting> {
         let defaults = [Retention::default(), defaults.retention].map(default_values);
         let describe = |(name, value): (String, Value)| {
-            let declared = self.0.get(&name);
+            let declared = self.values.get(&name);
             let is_default = declared.is_none() && defaults.iter().any(|all| all.get(&name) == Some(&value));
             let other = if is_default { SettingSource::Default } else { SettingSource::Operator };
-            SourcedSetting::new(name, value, declared, other)
+            let mut setting = SourcedSetting::new(name, value, declared, other);
+            if self.overridden.contains(&setting.name) {
+                setting.source = SettingSource::Operator;
+            }
+            setting
         };
         values(json!(view)).into_iter().map(describe).collect()
     }
 
     /// Records a declaration, and returns the part of it that overwrites no setting of an operator.
     pub(crate) fn declare(&mut self, change: &SettingsChange, current: &[SourcedSetting]) -> SettingsChange {
-        let (mut wanted, mut applied) = (json!(change), json!({}));
-        wanted["retention"] = json!(change.retention_change());
+        let mut applied = json!({});
         let mut defaults = default_values(Retention::default());
-        for (name, value) in values(wanted) {
+        for (name, value) in changed_values(change) {
             if current.iter().any(|it| it.name == name && it.source != SettingSource::Operator) {
                 *name.split('.').fold(&mut applied, |object, member| &mut object[member]) = value.clone();
+            } else {
+                self.overridden.insert(name.clone());
             }
             let value = defaults.remove(&name).filter(|_| value.is_null()).unwrap_or(value);
-            self.0.insert(name, value);
+            self.values.insert(name, value);
         }
         serde_json::from_str(&applied.to_string()).expect("the members come from a change")
     }
+
+    /// Notes an operator's change, so that a declared value gives a setting back to the application. Returns
+    /// whether the record must be stored again.
+    pub(crate) fn release(&mut self, change: &SettingsChange) -> bool {
+        let (before, changed) = (self.overridden.len(), changed_values(change));
+        self.overridden.retain(|name| !changed.contains_key(name));
+        self.overridden.len() < before
+    }
+}
+
+fn changed_values(change: &SettingsChange) -> Map<String, Value> {
+    let mut document = json!(change);
+    document["retention"] = json!(change.retention_change());
+    values(document)
 }
 
 fn default_values(stored: Retention) -> Map<String, Value> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
     ErrorCode, KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource,
@@ -12,7 +13,7 @@ use windlass_core::time::millis;
 
 use super::connect::Server;
 use super::error::CliError;
-use super::output::{Output, TableCell, cell, count, span};
+use super::output::{Output, TableCell, bytes, cell, count, span};
 use super::{queue, value};
 
 /// Arguments of `windlass queue get`.
@@ -64,10 +65,22 @@ pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Resul
 }
 
 fn setting_row(SourcedSetting { name, value, source, overridden, .. }: &SourcedSetting) -> Vec<TableCell> {
-    let declared = overridden.as_ref().map(|value| format!(" (declared: {value})")).unwrap_or_default();
-    [name.clone(), value.to_string(), source.name().replace('_', " ") + &declared]
+    let declared = overridden
+        .as_ref()
+        .map(|value| format!(" (declared: {})", setting_text(name, value)))
+        .unwrap_or_default();
+    [name.clone(), setting_text(name, value), source.name().replace('_', " ") + &declared]
         .map(|text| cell(&text).into())
         .into()
+}
+
+fn setting_text(name: &str, value: &Value) -> String {
+    match (value, value.as_u64()) {
+        (_, Some(ms)) if name.ends_with("_ms") => span(ms),
+        (_, Some(size)) if name.ends_with("bytes") => bytes(size),
+        (Value::Null, _) => "none".to_owned(),
+        _ => value.to_string(),
+    }
 }
 
 fn row(KindSeries { kind, total }: &KindSeries) -> Vec<TableCell> {

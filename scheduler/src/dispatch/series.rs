@@ -68,6 +68,8 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
         Request::ChangeQueueSettings { queue, change } => {
             let change = windlass_core::requests::SettingsChange::from_json(change).ok()?;
             let text = match change.paused {
+                // Applications repeat their declaration at each start.
+                _ if change.as_declaration => return None,
                 Some(Some(true)) => "was paused",
                 Some(_) => "was resumed",
                 None if change.at_once.is_some() || change.rate.is_some() => "got new limits",

@@ -506,3 +506,27 @@ fn stored_policies_and_the_default_queue_type_apply_to_clients_after_a_restart()
     assert!(audit.contains("exchange amq.topic, stream log, routing key o.#"), "{audit}");
     server.stop()
 }
+
+#[test]
+fn settings_name_the_argument_or_policy_that_they_come_from() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &[])?;
+    let definitions = json!({
+        "queues": [{"name": "a", "arguments": {"x-message-ttl": 90_000, "x-overflow": "reject-publish"}}],
+        "policies": [policy("a", &json!({"message-ttl": 60_000}))],
+        "parameters": [{"component": "operator_policy", "name": "cap", "value": policy("a", &json!({"max-length": 5}))}],
+    });
+    import_json(&server, &definitions)?;
+    let sources = Api::new(server.http).get("/queues/a/settings")["sources"].take();
+    for expected in [
+        json!({"name": "x-message-ttl", "value": 60_000, "source": "policy", "overridden": 90_000}),
+        json!({"name": "x-overflow", "value": "reject-publish", "source": "declaration"}),
+        json!({"name": "x-max-length", "value": 5, "source": "operator_policy"}),
+    ] {
+        assert!(
+            sources.as_array().is_some_and(|all| all.contains(&expected)),
+            "{expected} is not in {sources}"
+        );
+    }
+    Ok(())
+}

@@ -37,6 +37,17 @@ fn declaration_does_not_overwrite_an_operator_even_after_a_restart() {
     assert_eq!(sources(&site), expected);
     assert!(site.page("/queues/mail").contains("set by an operator; declared: 9"));
 
+    // A deployment adopts the operator's value, and is rolled back.
+    patch(&site, &declaration(2));
+    patch(&site, &declaration(9));
+    assert_eq!(sources(&site), expected);
+    let shown = std::process::Command::new(windlass_tests::process::binary())
+        .args(["queue", "get", "mail"])
+        .env("WINDLASS_SERVER", site.server.address())
+        .output()
+        .unwrap();
+    assert!(String::from_utf8_lossy(&shown.stdout).contains("operator (declared: 9)"), "{shown:?}");
+
     // The declared value gives the setting back to the application.
     patch(&site, &json!({"at_once": 9}));
     patch(&site, &declaration(7));
