@@ -302,11 +302,7 @@ impl QueueHandle {
     /// # Errors
     /// Returns `Busy`, `Unavailable`, or the store's read error.
     pub async fn job(&self, id: JobId) -> Result<Option<Box<JobView>>, ApiError> {
-        let look = move |queue: &Queue, _, stored: Known| {
-            let in_store = || queue.view_of(stored.as_deref()?).or_else(|| queue.view_of_unlisted(&id));
-            queue.view(&id).or_else(in_store).map(Box::new)
-        };
-        self.look(Some(id), look).await
+        self.look(Some(id), move |queue, _, stored| queue.find(&id, &stored).map(Box::new)).await
     }
 
     async fn look<T: Send + 'static>(

@@ -199,6 +199,18 @@ impl Queue {
         Ok(())
     }
 
+    /// Returns a job from memory, or else from what was read from the store. A job whose details are no
+    /// longer kept has its result for as long as a wait would return it.
+    #[must_use]
+    pub fn find(&self, id: &JobId, stored: &Known) -> Option<JobView> {
+        let in_store = || self.view_of(stored.as_deref()?).or_else(|| self.view_of_unlisted(id));
+        let mut job = self.view(id).or_else(in_store)?;
+        if job.state == JobState::Succeeded && !job.has_details() {
+            job.result = self.ended.finished.unlisted_result(id);
+        }
+        Some(job)
+    }
+
     /// Returns the state of a job that has succeeded and is no longer listed. The store may not show its end
     /// yet.
     #[must_use]

@@ -290,6 +290,8 @@ async fn results_of_a_burst_are_kept_until_the_first_wait() {
         let is_unlisted = async || !client.status(ids[0]).await.unwrap().unwrap().has_details();
         windlass_tests::wait::until("the first job is no longer listed", TIMEOUT, is_unlisted).await.unwrap();
         assert_eq!(client.wait::<usize>(ids[0], TIMEOUT).await.unwrap(), payload_bytes);
+        let result = client.status(ids[0]).await.unwrap().unwrap().result;
+        assert_eq!(result.expect("a lookup has the result too").data, payload_bytes.to_string().as_bytes());
     }
 }
 

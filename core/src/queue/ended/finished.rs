@@ -24,7 +24,7 @@ const WITHOUT_RESULT_BYTES: usize = 64;
 pub(crate) struct FinishedJobs {
     /// The newest jobs, which can be listed, read and retried.
     listed: Ring,
-    /// Older jobs that have a result, without their payloads. They only answer waits, because a burst of
+    /// Older jobs that have a result, without their payloads. They are kept because a burst of
     /// jobs can end before their producer has asked for the first result.
     results: Ring,
     /// The ids and kinds of the older jobs that have succeeded without a result. Clients would otherwise
@@ -79,6 +79,10 @@ impl FinishedJobs {
             Some(Job { kind: kind.to_string(), ..read_ids::of(*id, Some(End::Succeeded)) })
         })?;
         Some(Job { payload: Payload::note("the payload is no longer kept"), ..job })
+    }
+
+    pub(crate) fn unlisted_result(&self, id: &JobId) -> Option<Payload> {
+        self.results.get(id)?.past.as_ref()?.result.clone()
     }
 
     /// Drops the result of an earlier job with the id of a job that ends now.

@@ -55,7 +55,8 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
         out.line(format!("{:<10} {}", "job", job.id))?;
         out.line(format!("{:<10} {}", "state", out.paint(state_colour(job.state), job.state.name())))?;
         out.line(format!("{:<10} {}", "queue", job.queue))?;
-        return out.line(format!("{:<10} {}", "reason", shown(&job.reason)));
+        out.line(format!("{:<10} {}", "reason", shown(&job.reason)))?;
+        return result(job, out);
     }
     let now = now();
     let at = |t: Timestamp| format!("{} ({})", t.to_rfc3339(), relative(t, now));
@@ -112,6 +113,10 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     }
     attempts(job, out)?;
     block("payload", &job.payload, out)?;
+    result(job, out)
+}
+
+fn result(job: &JobView, out: Output) -> Result<(), CliError> {
     let result = job.result.as_ref().filter(|result| result.as_note().is_none());
     result.map_or(Ok(()), |result| block("result", result, out))
 }
