@@ -266,13 +266,15 @@ impl Queue {
     /// Writes jobs as one chunk. Returns whether the chunk has its own Bloom filter for their ids.
     fn write_chunk(&mut self, key: ChunkKey, jobs: &[Arc<Job>], fx: &mut EffectsBuilder) -> bool {
         fx.put(key.key(self.record.no), Chunk::encode(jobs.iter().map(|job| &**job)));
+        let mut timed = Vec::with_capacity(jobs.len());
         for (index, job) in jobs.iter().enumerate() {
-            if !job.id.is_timed(job.enqueued_at) {
+            if job.id.is_timed(job.enqueued_at) {
+                timed.push(job.id);
+            } else {
                 fx.put(keys::index_key(self.record.no, &job.id), key.place(index).to_value());
             }
         }
-        let timed = jobs.iter().filter(|job| job.id.is_timed(job.enqueued_at)).map(|job| job.id);
-        let timed = timed.collect::<Vec<_>>();
+
         let has_filter = self.chunks.insert(key, jobs.len(), DeletedBitmap::default(), &timed);
         if self.ids.remembers_generated() && !timed.is_empty() {
             fx.put(key.ids_key(self.record.no), ChunkIds::encode(&timed));

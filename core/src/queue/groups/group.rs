@@ -128,6 +128,10 @@ impl Group {
             self.cohort = cohort;
         }
         self.had_needs |= entry.job.needs().next().is_some();
+        #[expect(
+            clippy::unwrap_or_default,
+            reason = "`or_default` of a `LiteMap` builds a value even if one exists"
+        )]
         self.ready.entry(Reverse(priority)).or_insert_with(BTreeMap::new).insert(seq, entry);
         self.jobs += 1;
     }

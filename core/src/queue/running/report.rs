@@ -1,5 +1,6 @@
 //! Ends attempts when a worker reports an outcome and ends jobs that expire.
 
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
 use super::cancel::must_wake;
@@ -11,7 +12,7 @@ use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, clip, encode_
 use crate::limits;
 use crate::queue::admission::replace::replaced_reason;
 use crate::queue::effect::{QueueOutput, Reply};
-use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::ErrorCode;
 use crate::retry::mix;
@@ -116,8 +117,9 @@ impl Queue {
 
     /// Removes a job's lease. The caller must update the job's record.
     pub(crate) fn end_lease(&mut self, id: &JobId, fx: &mut EffectsBuilder) -> Option<Lease> {
-        let no = self.lease_no(id)?;
-        self.slots.remove(id);
+        let Entry::Occupied(slot) = self.slots.entry(*id) else { return None };
+        let JobSlot::Running(no) = *slot.get() else { return None };
+        slot.remove();
         let mut lease = self.leases.remove(no);
         self.reruns.ended(&lease.job);
         // The job may have been replaced before it saved its first step.

@@ -121,6 +121,10 @@ impl Ready {
         }
         let bytes = entry.job.weight();
         self.bytes += bytes;
+        #[expect(
+            clippy::unwrap_or_default,
+            reason = "`or_default` of a `LiteMap` builds a value even if one exists"
+        )]
         let level = self.levels.entry(Reverse(entry.job.priority)).or_insert_with(Level::default);
         match entry.place {
             JobPosition::Timer { run_at, seq } => {
@@ -276,7 +280,7 @@ impl Ready {
 
     /// Removes the job at a position from memory.
     pub(crate) fn take(&mut self, place: JobPosition, priority: i8) -> Option<WaitingJob> {
-        if self.blocked.contains_key(&place) {
+        if !self.blocked.is_empty() && self.blocked.contains_key(&place) {
             return self.take_blocked(place);
         }
         if let JobPosition::Grouped { .. } = place {
@@ -299,7 +303,8 @@ impl Ready {
             JobPosition::Grouped { .. } | JobPosition::Dead { .. } | JobPosition::Kept { .. } => return None,
         };
         self.bytes -= entry.job.weight();
-        if level.is_empty() {
+        // Keep the only level, because a queue with idle workers would create it again for each job.
+        if level.is_empty() && self.levels.len() > 1 {
             self.levels.remove(&Reverse(priority));
         }
         self.count_out(&entry.job);
