@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::parse::day;
 use super::{Compare, Pattern};
-use crate::job::Payload;
+use crate::job::{Payload, amqp};
 use crate::requests::JobView;
 
 /// Length of `2026-11-24`.
@@ -20,14 +20,27 @@ pub(super) const VALUES_MAX: usize = 10_000;
 
 /// Whether a value at the path matches one of the patterns.
 pub(super) fn holds(job: &JobView, path: &[String], compare: Compare, patterns: &[Pattern]) -> bool {
-    let found = values_at(&job.payload, path.iter().map(String::as_str));
+    let found = values_in(json_of(job), path.iter().map(String::as_str));
     found.iter().any(|value| leaf_holds(value, compare, patterns))
 }
 
 /// Returns the raw JSON text of each value at a path in the payload.
 pub(crate) fn values_at<'a, 'p>(payload: &'a Payload, path: impl Iterator<Item = &'p str>) -> Vec<&'a str> {
     let text = std::str::from_utf8(&payload.data).ok().filter(|_| payload.is_json());
-    let mut found: Vec<&str> = text.map(str::trim).into_iter().collect();
+    values_in(text.map(str::trim), path)
+}
+
+/// Returns the payload if it may be JSON. Many AMQP clients send JSON without a content type.
+pub(super) fn json_of(job: &JobView) -> Option<&str> {
+    let is_untyped = || job.payload.content_type == amqp::UNTYPED && job.header(amqp::PROPERTIES).is_some();
+    std::str::from_utf8(&job.payload.data)
+        .ok()
+        .filter(|_| job.payload.is_json() || is_untyped())
+        .map(str::trim)
+}
+
+fn values_in<'a, 'p>(json: Option<&'a str>, path: impl Iterator<Item = &'p str>) -> Vec<&'a str> {
+    let mut found: Vec<&str> = json.into_iter().collect();
     for part in path {
         found = found.into_iter().flat_map(|value| children(value, part)).take(VALUES_MAX).collect();
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::args::{VALUES_MAX, elements, leaf_holds};
+use super::args::{VALUES_MAX, elements, json_of, leaf_holds};
 use super::{Compare, Filter, Pattern, Test, normal};
 use crate::requests::JobView;
 use crate::requests::json::unescaped;
@@ -30,10 +30,9 @@ pub(crate) struct PreparedJob<'a> {
 
 impl<'a> PreparedJob<'a> {
     pub(crate) fn new(job: &'a JobView) -> PreparedJob<'a> {
-        let json = std::str::from_utf8(&job.payload.data).ok().filter(|_| job.payload.is_json());
         PreparedJob {
             job,
-            json: json.map(str::trim),
+            json: json_of(job),
             objects: RefCell::default(),
             lists: RefCell::default(),
             texts: OnceCell::new(),

@@ -21,6 +21,8 @@ use super::dead_letter;
 
 /// The header of a job that holds the properties in Base64.
 pub const PROPERTIES: &str = "windlass-amqp-properties";
+/// The content type of the job for a message that has none.
+pub const UNTYPED: &str = "application/octet-stream";
 /// The maximum size in bytes of properties that fit into a content header frame of 128 KiB.
 pub const FRAME_PROPERTIES_BYTES_MAX: usize = 128 * 1024 - 20;
 /// The maximum length of the [`PROPERTIES`] header: a full frame plus room for a direct reply-to address, in

@@ -26,8 +26,6 @@ use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError, Tar
 
 /// The job kind of a message that has no `task` header, `type` property or routing key.
 const KIND: &str = "message";
-/// The content type of a body whose message has no usable content type.
-const BYTES: &str = "application/octet-stream";
 
 /// The message headers that set job options. They have the same effect in every other protocol.
 const OPTION_HEADERS: [&str; 3] = [unique::HEADER, GROUP, NEEDS];
@@ -312,7 +310,8 @@ impl Message {
         // If the content type exceeds the length limit for jobs, use the default instead. AMQP consumers
         // still get the original value, which stays in the message's properties.
         let fits = |text: &String| (1..=limits::CONTENT_TYPE_BYTES_MAX).contains(&text.len());
-        let content_type = Some(properties.content_type).filter(fits).unwrap_or_else(|| BYTES.to_owned());
+        let content_type =
+            Some(properties.content_type).filter(fits).unwrap_or_else(|| amqp::UNTYPED.to_owned());
         let payload = Payload { content_type, data: self.body.clone() };
         let kind = [properties.headers.text("task").unwrap_or_default(), &properties.kind, &self.routing_key];
         let kind = kind.into_iter().find(|text| !text.is_empty()).unwrap_or(KIND);
@@ -460,7 +459,7 @@ mod tests {
     fn message_without_properties_gets_the_octet_stream_content_type() {
         let bare = Message { properties: Bytes::from_static(&[0, 0]), ..message("") };
         let spec = bare.to_job(&QueueSettings::default(), NOW).unwrap();
-        assert_eq!((&*spec.kind, &*spec.payload.content_type), ("orders.new", BYTES));
+        assert_eq!((&*spec.kind, &*spec.payload.content_type), ("orders.new", amqp::UNTYPED));
     }
 
     #[test]

@@ -132,9 +132,8 @@ pub(super) async fn act(
     let filter = read.to_string();
     let mut spec = BulkSpec { act, filter, reason: args.reason, pace: args.pace, dry_run: true };
     let asks = !args.dry_run && !args.yes;
-    if asks && !std::io::stdin().is_terminal() {
-        let text = format!("bulk {}: cannot ask for confirmation without a terminal; pass --yes", act.name());
-        return Err(CliError::usage(text));
+    if asks {
+        require_terminal(act.name())?;
     }
     let mut confirmed = 0;
     if args.dry_run || asks {
@@ -266,4 +265,11 @@ fn list(views: &[BulkView], out: Output) -> Result<(), CliError> {
         ]
     };
     out.table(&["ID", "ACTION", "STATE", "STARTED", "FILTER", "REASON"], views.iter().map(row).collect())
+}
+
+pub(super) fn require_terminal(action: &str) -> Result<(), CliError> {
+    if std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("bulk {action}: cannot ask for confirmation without a terminal; pass --yes")))
 }

@@ -1,11 +1,10 @@
 //! `windlass bulk return` sends dead letters back to the queues that they came from.
 
-use std::io::IsTerminal;
-
 use windlass_core::id::QueueName;
 use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::shown::shown;
 
+use super::bulk::require_terminal;
 use super::connect::Server;
 use super::error::CliError;
 use super::output::{Output, confirmed, jobs, note};
@@ -19,10 +18,10 @@ pub(crate) struct ReturnArgs {
     /// Maximum number of dead letters to return [default: all]
     #[arg(long)]
     limit: Option<u64>,
-    /// Only count the dead letters, without moving them
+    /// Only count the dead letters, whether or not their queues have room
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation on a terminal
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
 }
@@ -31,7 +30,8 @@ pub(crate) struct ReturnArgs {
 pub(super) async fn run(server: &Server, args: ReturnArgs, out: Output) -> Result<(), CliError> {
     let mut call = ReturnDeadLetters::new(args.queue);
     (call.filter, call.limit, call.dry_run) = (args.filter.join(" "), args.limit, true);
-    if !args.dry_run && !args.yes && std::io::stdin().is_terminal() {
+    if !args.dry_run && !args.yes {
+        require_terminal("return")?;
         let counted = server.invoke(call.clone()).await?;
         if counted.count > 0 && !confirmed(format!("return {}?", describe(&counted)))? {
             note("no jobs were changed");

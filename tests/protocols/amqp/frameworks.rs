@@ -11,7 +11,7 @@ use super::{Python, server};
 
 /// Nameko needs `pkg_resources`, which later versions of setuptools lack.
 const FRAMEWORKS: [&str; 4] =
-    ["nameko==2.14.1", "setuptools<80", "dramatiq[rabbitmq]==2.2.*", "faststream[rabbit]==0.7.*"];
+    ["nameko==2.14.1", "setuptools<80", "dramatiq[rabbitmq]==2.2.1", "faststream[rabbit]==0.7.8"];
 
 fn run_script(mut python: Command, script: &str) -> Result<()> {
     let data = tempfile::tempdir()?;

@@ -22,7 +22,7 @@ def send(name, _padding=""):
 
 
 def return_dead_letters():
-    return json.loads(subprocess.check_output([os.environ["WINDLASS"], "--json", "bulk", "return", "default.XQ"]))
+    return json.loads(subprocess.check_output([os.environ["WINDLASS"], "--json", "bulk", "return", "default.XQ", "-y"]))
 
 
 # The worker cannot hold all of these unacknowledged, and the retry arrives behind them.

@@ -12,7 +12,7 @@ channel = pika.BlockingConnection(pika.URLParameters(os.environ["BROKER"])).chan
 
 def windlass(*arguments, token=""):
     command = [os.environ["WINDLASS"], "--json", *arguments]
-    return json.loads(subprocess.check_output(command, env={**os.environ, "WINDLASS_TOKEN": token}))
+    return json.loads(subprocess.check_output(command, env={**os.environ, "WINDLASS_ACCESS_TOKEN": token}))
 
 
 def until_ready(queue, count):
@@ -28,13 +28,13 @@ def reject(queue, count, **arguments):
     channel.queue_bind(queue, "amq.topic", f"{queue}.*")
     for number in range(count):
         properties = pika.BasicProperties(type=queue, headers={"number": number})
-        channel.basic_publish("amq.topic", f"{queue}.eu", str(number), properties)
+        channel.basic_publish("amq.topic", f"{queue}.eu", json.dumps({"n": number}), properties)
         channel.basic_reject(channel.basic_get(queue)[0].delivery_tag, requeue=False)
 
 
 def take_all(queue):
     messages = iter(lambda: channel.basic_get(queue, auto_ack=True), (None, None, None))
-    return [(got.exchange, got.routing_key, properties.headers["number"], int(body)) for got, properties, body in messages]
+    return [(got.exchange, got.routing_key, properties.headers["number"], json.loads(body)["n"]) for got, properties, body in messages]
 
 
 def originals(queue, numbers):
@@ -52,10 +52,11 @@ channel.queue_delete("gone")
 channel.queue_declare("audit", durable=True)
 channel.queue_bind("audit", "amq.topic", "#")
 
+assert windlass("bulk", "return", "failed", "args.n:3", "--dry-run")["queues"] == {"mail": 1, "short": 1}
 counted = windlass("bulk", "return", "failed", "--dry-run")
 assert (counted["queues"], sum(counted["skipped"].values())) == ({"mail": 1_100, "short": 5}, 2), counted
-assert windlass("bulk", "return", "failed", "kind:mail", "--limit", "3")["queues"] == {"mail": 3}
-rest = windlass("bulk", "return", "failed")
+assert windlass("bulk", "return", "failed", "--yes", "kind:mail", "--limit", "3")["queues"] == {"mail": 3}
+rest = windlass("bulk", "return", "failed", "--yes")
 assert (rest["queues"], rest["skipped"]["queue short is full"]) == ({"mail": 1_097, "short": 2}, 3), rest
 assert take_all("mail") == originals("mail", range(1_100))
 assert take_all("short") == originals("short", range(2))
@@ -64,5 +65,5 @@ until_ready("failed", 5)
 
 admin = windlass("token", "create", "root", "--role", "admin")["secret"]
 limited = windlass("token", "create", "one", "--role", "operator", "--queue", "failed", token=admin)["secret"]
-assert windlass("bulk", "return", "failed", token=limited)["count"] == 0
-assert windlass("bulk", "return", "failed", token=admin)["queues"] == {"short": 2}
+assert windlass("bulk", "return", "failed", "--yes", token=limited)["count"] == 0
+assert windlass("bulk", "return", "failed", "--yes", token=admin)["queues"] == {"short": 2}
