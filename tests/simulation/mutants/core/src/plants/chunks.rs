@@ -51,8 +51,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
             file: "queue/admission/enqueue.rs",
-            find: "if !job.id.is_timed(job.enqueued_at) {",
-            plant: "if !job.id.is_timed(job.enqueued_at) && !PLANTED {",
+            find: "timed.push(job.id); } else {",
+            plant: "timed.push(job.id); } else if !PLANTED {",
         }],
     },
     Plant {

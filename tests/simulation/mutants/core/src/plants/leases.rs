@@ -73,8 +73,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["one live lease"],
         edits: &[Edit {
             file: "queue/running/lost_workers.rs",
-            find: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {",
-            plant: "pub(super) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {\n\
+            find: "pub(crate) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {",
+            plant: "pub(crate) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {\n\
                     if PLANTED { return; }",
         }],
     },

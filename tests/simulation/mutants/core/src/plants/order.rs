@@ -53,9 +53,9 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["order"],
         edits: &[Edit {
             file: "queue/waiting/ready.rs",
-            find: "let ready = self.ready.values().next();",
+            find: "let ready = self.ready.first();",
             plant: "let mut ready = self.ready.values();\n\
-                    let ready = if PLANTED { ready.next_back() } else { ready.next() };",
+                    let ready = if PLANTED { ready.last() } else { ready.next() };",
         }],
     },
     Plant {
