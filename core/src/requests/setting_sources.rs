@@ -66,8 +66,8 @@ impl SourcedSetting {
 pub(crate) struct DeclaredSettings {
     /// The last declared value of each setting.
     values: Map<String, Value>,
-    /// The settings that a declaration has left to an operator, even if it had the same value. The rollback of
-    /// a deployment would otherwise undo a repair that was copied into the application.
+    /// The settings that a declaration has left to an operator, even if it had the same value. The rollback
+    /// of a deployment would otherwise undo a repair that was copied into the application.
     overridden: BTreeSet<String>,
 }
 

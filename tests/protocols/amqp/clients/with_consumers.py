@@ -341,8 +341,13 @@ def consumer_timeout_can_be_an_argument_of_the_consumer(channel):
     declare(channel, "impatient")
     burst("impatient", 1)
     hung = connect().channel()
-    consume("impatient", hung, arguments={"x-consumer-timeout": 50})
-    until(lambda: hung.is_closed)
+    reason = ""
+    try:
+        consume("impatient", hung, arguments={"x-consumer-timeout": 50})
+        until(lambda: hung.is_closed)
+    except pika.exceptions.ChannelClosedByBroker as error:
+        reason = error.reply_text
+    assert "not acknowledged within 50 ms" in reason, reason
 
 
 @case
