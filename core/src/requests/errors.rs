@@ -88,7 +88,7 @@ pub enum RetryAdvice {
     Never,
 }
 
-/// What an error means for the client.
+/// The cause and effect of an error, and advice on retrying the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ErrorMeaning {
     /// A stable name for the cause. It is the name of the error's code, unless more is known.

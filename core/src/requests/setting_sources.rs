@@ -61,7 +61,7 @@ impl SourcedSetting {
     }
 }
 
-/// What applications have declared for a queue.
+/// The settings that applications have declared for a queue.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DeclaredSettings {
     /// The last declared value of each setting.

@@ -203,7 +203,7 @@ impl AmqpSession {
             return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "prefetch_size!=0"));
         }
         // Celery expects a channel-wide limit without asking for it, and raises it while its consumers run.
-        // Only the first delivery shows whether a client of py-amqp is Celery.
+        // Only its deliveries show whether a client of py-amqp is Celery.
         let is_shared = is_global || self.negotiated.is_py_amqp;
         let channel = self.channel(number)?;
         if !is_global {

@@ -89,7 +89,7 @@ impl Return<'_> {
             found.ok_or("the original queue does not exist, or the token does not cover it")?;
         if !self.dry_run {
             // Later messages must not overtake a skipped one, and none may push another out of the queue.
-            let full = format!("queue {name} is full");
+            let full = ApiError::over_declared_length(&name).message;
             if self.result.skipped.contains_key(&full) {
                 return Err(full);
             }
