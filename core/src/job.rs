@@ -8,6 +8,7 @@ mod group;
 mod membership;
 mod needs;
 mod record;
+mod redelivery;
 mod returns;
 mod state;
 
@@ -26,6 +27,9 @@ pub use membership::{Membership, ON_CANCEL, OnCancel, STEPS, WORKFLOW, signals_a
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
+pub use redelivery::{REDELIVER, redeliver_in};
+pub(crate) use returns::EARLIER_RETURNS;
+pub use returns::THROTTLES;
 pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};
@@ -294,6 +298,8 @@ impl JobOptions {
             (EXCHANGE, Some(ROUTING_KEY_BYTES_MAX)),
             (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
             (DEAD_LETTER, Some(0)),
+            (REDELIVER, Some(1)),
+            (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),
             (WORKFLOW, Some(Membership::BYTES_MAX)),
             (STREAM_OFFSET, Some(u64::MAX.ilog10() as usize + 1)),

@@ -126,6 +126,8 @@ pub struct StepCommand {
     pub(crate) action: StepAction,
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
+    /// Whether a save leaves the attempts of the job as they are. Defaults to `false`.
+    pub keeps_attempts: bool,
 }
 
 impl StepCommand {
@@ -166,7 +168,7 @@ impl StepCommand {
             _ => {}
         }
         action.value().map_or(Ok(()), validate_value)?;
-        Ok(StepCommand { name, action, stored: StoredSteps::new() })
+        Ok(StepCommand { name, action, stored: StoredSteps::new(), keeps_attempts: false })
     }
 
     /// Returns the names whose records the command needs.

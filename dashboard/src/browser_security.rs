@@ -29,13 +29,19 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// is only sent if this node itself uses TLS, and it excludes subdomains.
 const TLS_ONLY: HeaderValue = HeaderValue::from_static("max-age=15552000");
 
-const HEADERS: [(HeaderName, HeaderValue); 6] = [
-    (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+/// The headers of all responses. Their policy is enough for JSON, and short because programs must parse it.
+const HEADERS: [(HeaderName, HeaderValue); 4] = [
+    (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'")),
     (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+    (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
+];
+
+/// The headers of responses other than JSON. They take precedence over [`HEADERS`].
+const PAGE_HEADERS: [(HeaderName, HeaderValue); 3] = [
+    (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
     (header::X_FRAME_OPTIONS, HeaderValue::from_static("DENY")),
     (HeaderName::from_static("cross-origin-opener-policy"), HeaderValue::from_static("same-origin")),
-    (HeaderName::from_static("cross-origin-resource-policy"), HeaderValue::from_static("same-origin")),
 ];
 
 pub(crate) async fn guard(
@@ -64,7 +70,9 @@ pub(crate) async fn guard(
 pub(crate) fn add_headers(headers: &mut HeaderMap, options: &Options) {
     let tls_only = options.tls.then_some((header::STRICT_TRANSPORT_SECURITY, TLS_ONLY));
     let no_store = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    for (name, value) in HEADERS.into_iter().chain(tls_only).chain([no_store]) {
+    let is_json = text(headers, header::CONTENT_TYPE) == Some(windlass_core::job::JSON);
+    let of_pages = (!is_json).then_some(PAGE_HEADERS).into_iter().flatten();
+    for (name, value) in of_pages.chain(HEADERS).chain(tls_only).chain([no_store]) {
         if !headers.contains_key(&name) {
             headers.insert(name, value);
         }

@@ -255,7 +255,7 @@ pub const ROUTES: &[Route] = &[
     route!(Get Look "/api/v1/jobs/{id}/steps" => steps::list,
         doc("steps", "route.steps").query(query::STEPS).returns::<StepPage>().errors(&[404, 409, 422])),
     route!(Put Work "/api/v1/jobs/{id}/steps/{name}" => steps::save,
-        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<steps::StepSaved>()
+        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<calls::StepSaved>()
             .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
@@ -373,6 +373,8 @@ pub const ROUTES: &[Route] = &[
         doc("work", "route.leave").returns::<Count>().errors(&[404])),
     route!(Post Work "/api/v1/workers/{worker}/lost" => work::lose,
         doc("work", "route.worker_lost").body::<work::LostBody>().returns::<Count>().errors(&[404])),
+    call!(Post "/api/v1/workers/{worker}/stopping" => AnnounceStop,
+        doc("work", "route.worker_stopping").errors(&[404, 422])),
     request!(Get "/api/v1/connections" => ListConnections,
         doc("workers", "route.connections").returns_list::<ConnectionView>()),
     request!(Get "/api/v1/alerts" => ListAlerts,

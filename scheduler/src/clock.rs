@@ -105,6 +105,15 @@ impl StallTracker {
 struct ManualTime {
     wall: Timestamp,
     mono_extra_ms: u64,
+    /// The total time that an application's test has skipped.
+    skipped_ms: u64,
+}
+
+impl ManualTime {
+    fn skip(&mut self, ms: u64) {
+        self.wall = self.wall.plus_ms(ms);
+        self.skipped_ms = self.skipped_ms.saturating_add(ms);
+    }
 }
 
 impl Default for Clock {
@@ -141,7 +150,7 @@ impl Clock {
     /// Returns the clock of `windlass server --test`: a manual clock that is stopped at the current time, and
     /// that clients may advance.
     pub(crate) fn for_tests() -> Clock {
-        let time = ManualTime { wall: Clock::system().system_wall(), mono_extra_ms: 0 };
+        let time = ManualTime { wall: Clock::system().system_wall(), mono_extra_ms: 0, skipped_ms: 0 };
         let inner = Inner::new(Source::Manual(watch::Sender::new(time)));
         Clock { inner: Arc::new(Inner { test_lock: Some(tokio::sync::Mutex::default()), ..inner }) }
     }
@@ -205,6 +214,11 @@ impl Clock {
                 Now { wall: Timestamp(self.inner.floored(wall)), mono: Mono(pace.mono(elapsed)) }
             }
         }
+    }
+
+    /// Returns the total time that an application's test has skipped, or `None` if this is no manual clock.
+    pub(crate) fn skipped_ms(&self) -> Option<u64> {
+        self.manual().map(|time| time.borrow().skipped_ms)
     }
 
     /// Describes a jump of the system clock that this clock has not followed yet.
@@ -365,7 +379,7 @@ pub(crate) struct TestClockGuard<'a> {
 impl TestClockGuard<'_> {
     /// Moves the wall clock forward to `wall`.
     pub(crate) fn advance_to(&self, wall: Timestamp) {
-        self.time.send_modify(|time| time.wall = time.wall.max(wall));
+        self.time.send_modify(|time| time.skip(wall.since_ms(time.wall)));
     }
 }
 
@@ -379,7 +393,7 @@ impl ManualClock {
     /// Creates a clock that is stopped at `wall`.
     #[must_use]
     pub fn new(wall: Timestamp) -> ManualClock {
-        let moved = watch::Sender::new(ManualTime { wall, mono_extra_ms: 0 });
+        let moved = watch::Sender::new(ManualTime { wall, mono_extra_ms: 0, skipped_ms: 0 });
         ManualClock { clock: Clock::with(Source::Manual(moved)) }
     }
 
@@ -392,6 +406,11 @@ impl ManualClock {
     /// Moves the wall clock forward.
     pub fn advance_ms(&self, ms: u64) {
         self.change(|moved| moved.wall = moved.wall.plus_ms(ms));
+    }
+
+    /// Moves the wall clock forward, together with rate limits and throttles.
+    pub(crate) fn skip_ms(&self, ms: u64) {
+        self.change(|moved| moved.skip(ms));
     }
 
     /// Sets the wall clock back, as a time correction would.

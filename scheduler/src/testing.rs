@@ -100,16 +100,13 @@ impl TestServer {
         self.clock.as_ref().map(|clock| clock.clock().now().wall)
     }
 
-    /// Advances the wall clock, so that jobs that are due by the new time run now. Leases and heartbeats
-    /// continue in real time.
+    /// Advances the wall clock, so that jobs that are due by the new time run now. Rate limits and
+    /// throttles advance too. Leases and heartbeats continue in real time.
     ///
     /// # Panics
     /// Panics if the server uses the system clock.
     pub fn advance_ms(&self, ms: u64) {
-        self.clock
-            .as_ref()
-            .expect("advance_ms requires a server created with TestServer::start")
-            .advance_ms(ms);
+        self.clock.as_ref().expect("advance_ms requires a server created with TestServer::start").skip_ms(ms);
     }
 
     /// Stops gracefully.

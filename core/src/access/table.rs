@@ -298,4 +298,9 @@ operations! {
     UnknownCall "call.unknown" Known "Send a call whose name or arguments the server cannot read.";
     ReturnDeadLetters "dead_letter.return" Steer (ReturnDeadLetters -> ReturnedLetters, Once) [Stepwise]
         "Return dead letters to the queues that they came from.";
+    SaveValue "step.save.options" Work (SaveValue -> StepSaved, Repeat) "Save a step with further options.";
+    ExplainDelay "job.delay.explain" Work (ExplainDelay -> Accepted, Repeat)
+        "Give the reason for a snooze or throttle.";
+    AnnounceStop "worker.stopping" Work (AnnounceStop -> Accepted, Repeat)
+        "Announce that an HTTP worker is stopping.";
 }

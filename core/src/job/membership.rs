@@ -3,7 +3,7 @@
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{Job, JobOptions, JobSpec};
+use super::{EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
 use crate::id::WorkflowId;
 
 /// The header of a job that belongs to a workflow. See [`Membership`].
@@ -20,7 +20,7 @@ const AWAITS: &str = "windlass-awaits";
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
 pub(crate) fn is_set_by_server(header: &str) -> bool {
-    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS, super::returns::EARLIER_RETURNS].contains(&header)
+    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS, EARLIER_RETURNS, THROTTLES].contains(&header)
 }
 
 /// How far the cancellation of a job with compensation has come.

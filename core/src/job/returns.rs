@@ -1,9 +1,11 @@
-//! Counts how often AMQP consumers have given a job back, which can be more often than its history shows.
+//! Counts how often a job was given back or throttled, which can be more often than its history shows.
 
 use super::{AttemptOutcome, AttemptRecord, Job};
 
 /// The header with the number of returns that are no longer in the history.
-pub(super) const EARLIER_RETURNS: &str = "windlass-returns";
+pub(crate) const EARLIER_RETURNS: &str = "windlass-returns";
+/// The header with the number of runs that have ended in a throttle. Only the server sets it.
+pub const THROTTLES: &str = "windlass-throttles";
 
 impl AttemptRecord {
     pub(crate) fn is_return(&self) -> bool {
@@ -16,21 +18,20 @@ impl Job {
     #[must_use]
     pub fn returns(&self) -> u64 {
         let Some(past) = &self.past else { return 0 };
-        self.earlier_returns() + past.history.iter().filter(|attempt| attempt.is_return()).count() as u64
+        u64::from(self.count_in(EARLIER_RETURNS))
+            + past.history.iter().filter(|attempt| attempt.is_return()).count() as u64
     }
 
-    fn earlier_returns(&self) -> u64 {
+    fn count_in(&self, header: &str) -> u32 {
         let mut headers = self.options.iter().flat_map(|options| &options.headers);
-        let count = headers
-            .find(|(name, _)| name == EARLIER_RETURNS)
-            .and_then(|(_, count)| count.parse::<u32>().ok());
-        count.unwrap_or(0).into()
+        headers.find(|(name, _)| name == header).and_then(|(_, count)| count.parse().ok()).unwrap_or(0)
     }
 
-    pub(crate) fn count_earlier_return(&mut self) {
-        let count = (self.earlier_returns() + 1).min(u32::MAX.into());
+    /// Adds one to the count in a header.
+    pub(crate) fn increment(&mut self, header: &str) {
+        let count = self.count_in(header).saturating_add(1);
         let headers = &mut self.options.get_or_insert_default().headers;
-        headers.retain(|(name, _)| name != EARLIER_RETURNS);
-        headers.push((EARLIER_RETURNS.to_owned(), count.to_string()));
+        headers.retain(|(name, _)| name != header);
+        headers.push((header.to_owned(), count.to_string()));
     }
 }

@@ -279,6 +279,12 @@ impl Queue {
             let attempts = job.attempts();
             job.options.get_or_insert_with(Box::default).max_attempts = Some(attempts + 1);
         }
+        if let Some(options) =
+            job.options.as_mut().filter(|_| job.past.as_ref().is_some_and(|it| it.ended.is_some()))
+        {
+            // A handler that has given up after many throttles would otherwise give up at the next one.
+            options.headers.retain(|(name, _)| name != crate::job::THROTTLES);
+        }
         if let Some(options) = &mut job.options
             && options.expires_at.is_some_and(|at| at <= now.wall)
         {

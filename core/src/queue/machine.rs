@@ -334,6 +334,8 @@ impl Queue {
             Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),
             Command::Away { worker } => self.away(now, &worker),
             Command::Dismiss { worker } => self.dismiss(now, &worker, fx),
+            Command::Stopping { worker } => self.stopping(&worker),
+            Command::ExplainDelay { id, token, reason } => self.explain_delay(&id, token, reason),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),
             Command::Cancel { reply, id, known } => self.cancel(now, (reply, id, known), None, fx)?,
             Command::End { reply, id, known, how } => self.cancel(now, (reply, id, known), Some(how), fx)?,
@@ -388,6 +390,13 @@ impl Queue {
         if let Some((reply, change)) = change.into_settings() {
             self.change_settings(now, reply, change, fx);
         }
+    }
+
+    /// Makes rate limits and throttles act as if `ms` milliseconds had passed, but not leases. This is for
+    /// the clock of a test server.
+    pub fn skip_limits(&mut self, ms: u64) {
+        self.limiter.skip(ms);
+        self.ready.groups.skip_limits(ms);
     }
 
     /// Returns the latest time at which the caller must send [`Command::Tick`].

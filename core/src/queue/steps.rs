@@ -16,6 +16,7 @@ use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, Stepping};
 use crate::limits;
+use crate::queue::admin::Attempts;
 use crate::requests::{Forgotten, StepKind, StepState};
 use crate::step::{
     NOT_RUNNING, SAVED_AFTER_CANCELLATION, StepAction, StepCommand, StepRecord, StoredSteps, first_signal,
@@ -36,15 +37,16 @@ impl Queue {
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored } = step;
+        let StepCommand { name, action, stored, keeps_attempts } = step;
+        let attempts = if keeps_attempts { Attempts::Keep } else { Attempts::Reset };
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, None, fx)
+                self.save(now, (&records, &name), value, None, attempts, fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, Some(&forgotten), fx)
+                self.save(now, (&records, &name), value, Some(&forgotten), attempts, fx)
             }
             StepAction::Wait { token, timeout_ms } => {
                 let records = self.begin_step((id, token), stored, fx)?;
@@ -128,6 +130,7 @@ impl Queue {
         (records, name): (&Records, &str),
         value: Payload,
         forgotten: Option<&Forgotten>,
+        attempts: Attempts,
         fx: &mut EffectsBuilder,
     ) -> Reply {
         let (id, old) = (records.owner.job, self.find_step(records, name, StepKind::Step));
@@ -140,7 +143,7 @@ impl Queue {
             forgotten.filter(|_| old.as_ref().is_none_or(|old| old.value.as_ref() != Some(&value)));
         // The turn of a loop is progress too. Another value is not, because it may count the attempts.
         if old.is_none() || forgotten.is_some() {
-            self.count_progress(&id, fx);
+            self.count_progress(&id, attempts, fx);
         }
         for (name, kind) in forgotten.into_iter().flat_map(Forgotten::names) {
             if kind == StepKind::Wait {
@@ -156,13 +159,16 @@ impl Queue {
         self.release_without_room(now, id, fx).unwrap_or(saved)
     }
 
-    /// Makes the running attempt of a job its first one, and removes its expiry.
-    fn count_progress(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
+    /// Removes the expiry of a job, and makes its running attempt the first one unless `attempts` keeps them.
+    fn count_progress(&mut self, id: &JobId, attempts: Attempts, fx: &mut EffectsBuilder) {
         let Some(no) = self.lease_no(id) else { return };
         let lease = self.leases.get_mut(no);
         let has_crashed = lease.job.past.as_ref().is_some_and(|past| past.crashes > 0);
         if lease.attempt == 1 && !has_crashed && lease.job.expires_at().is_none() {
             return;
+        }
+        if attempts == Attempts::Keep {
+            return self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
         }
         lease.attempt = 1;
         self.save_lease(no, fx);

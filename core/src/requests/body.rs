@@ -22,7 +22,7 @@ use self::schedule_options::CatchUpBody;
 use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
-use crate::job::{GROUP, JobSpec, NEEDS, Payload, RunAt, validate_labels};
+use crate::job::{GROUP, JobSpec, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
 use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
@@ -248,6 +248,9 @@ with_common_fields! {
         #[serde(default, deserialize_with = "json::whole")]
         #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, minimum = 1, maximum = 10_000))]
         max_attempts: Option<i64>,
+        /// Whether the job runs again without using an attempt if its worker is lost or stopped. Defaults to
+        /// `false`.
+        redeliver: Option<bool>,
         /// The delay before a retry: an object, or a string such as `fixed:5s`, `exp:1s:2:1h~20` or
         /// `list:1s,5s,1m`.
         #[cfg_attr(feature = "openapi", schema(inline))]
@@ -434,12 +437,15 @@ impl JobBody<'_> {
         if let Some(headers) = self.headers {
             let header = |(key, value): (String, String)| Ok((name("name of the header", &key)?, value));
             let headers = headers.into_iter().map(header).collect::<Result<Vec<_>, BodyError>>()?;
-            // Replace the job's headers, but keep the two that store its group and its required labels.
+            // Replace the job's headers, but keep those that store other options.
             let options = spec.options_mut();
             options.headers.retain(|(key, _)| {
-                (key == GROUP || key == NEEDS) && headers.iter().all(|(new, _)| new != key)
+                [GROUP, NEEDS, REDELIVER].contains(&key.as_str()) && headers.iter().all(|(new, _)| new != key)
             });
             options.headers.extend(headers);
+        }
+        if let Some(redeliver) = self.redeliver {
+            spec.set_redeliver(redeliver);
         }
         if let Some(group) = self.group {
             let group = name("group", &group)?;

@@ -2,10 +2,12 @@
 //! port and over HTTP, so its types can gain members.
 
 mod encoding;
+mod runs;
 
 use std::collections::BTreeMap;
 
 pub use encoding::{CallOutput, UnknownCall};
+pub use runs::{AnnounceStop, ExplainDelay, SaveValue, StepSaved};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +35,12 @@ pub trait Callable {
     /// Returns the request for this call.
     fn into_request(self) -> Request;
 }
+
+/// The result of a call that has nothing to return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct Accepted {}
 
 /// Returns the ready dead letters of a queue to the queues that they came from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

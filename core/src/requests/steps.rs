@@ -41,7 +41,7 @@ impl StepState {
 }
 
 /// The steps that a loop no longer needs after a turn. Together they may have up to 1,000 names.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Forgotten {

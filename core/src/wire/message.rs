@@ -127,7 +127,7 @@ pub struct Subscription {
 }
 
 /// Identifies a lease in the frames between a worker and the server.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct LeaseRef {
     /// Queue of the job.
     pub queue: QueueName,

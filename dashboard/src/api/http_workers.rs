@@ -131,6 +131,8 @@ pub(crate) struct SnoozeBody {
     /// Whether to also start no other job of the same group during the delay.
     #[serde(default)]
     throttle: bool,
+    /// The reason for the delay. The job's history shows its first 512 bytes.
+    reason: Option<String>,
 }
 
 /// Reports the progress of a running job, and renews its lease.
@@ -356,8 +358,10 @@ pub(crate) async fn fail(dashboard: Dashboard, req: HttpRequest, payload: web::P
 }
 
 pub(crate) async fn snooze(request: SmallBody<SnoozeBody>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: SnoozeBody { lease, delay_ms, throttle } } = request;
-    report(&dashboard, &req, &lease, SnoozeOutcome { delay_ms, throttle }.verdict()).await
+    let JsonRequest { dashboard, req, body: SnoozeBody { lease, delay_ms, throttle, reason } } = request;
+    let held = HeldLease::from_text(path(&req, "id")?, &lease)?;
+    let verdict = SnoozeOutcome { delay_ms, throttle, reason }.verdict(&dashboard, &held).await;
+    report(&dashboard, &req, &lease, verdict).await
 }
 
 pub(crate) async fn release(request: SmallBody<LeaseBody>) -> HttpResult {

@@ -13,6 +13,7 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::body::{self, Object};
+use windlass_core::requests::calls::{Callable, ExplainDelay};
 use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, WorkRequest, WorkResponse};
 use windlass_core::wire::{ReportResult, Token, Verdict};
@@ -95,6 +96,8 @@ pub(super) struct SnoozeOutcome {
     /// Whether to also start no other job of the same group during the delay.
     #[serde(default)]
     pub(super) throttle: bool,
+    /// The reason for the delay. The job's history shows its first 512 bytes.
+    pub(super) reason: Option<String>,
 }
 
 /// The job is returned to its queue. This does not count as an attempt.
@@ -148,7 +151,12 @@ impl FailOutcome {
 }
 
 impl SnoozeOutcome {
-    pub(super) fn verdict(self) -> Verdict {
+    /// Passes the reason to the queue, because a verdict has no field for it, and returns the verdict.
+    pub(super) async fn verdict(self, dashboard: &Dashboard, held: &HeldLease) -> Verdict {
+        if let Some(reason) = self.reason {
+            // The outcome must be recorded even without its reason, and the report gets any lasting error too.
+            let _ = dashboard.call(ExplainDelay::new(held.lease.clone(), reason).into_request()).await;
+        }
         let Millis(ms) = self.delay_ms;
         if self.throttle { Verdict::Throttle { ms } } else { Verdict::Snooze { ms } }
     }
@@ -179,7 +187,7 @@ pub(crate) async fn report_all(dashboard: Dashboard, req: HttpRequest, payload: 
     let mut by_queue: BTreeMap<(WorkerId, QueueName), QueueReports> = BTreeMap::new();
     for (index, entry) in entries.into_iter().enumerate() {
         let mut status = ReportStatus { id: None, code: "recorded", detail: None };
-        match read_report(entry) {
+        match read_report(&dashboard, entry).await {
             Ok((HeldLease { worker, lease }, verdict)) => {
                 status.id = Some(lease.id);
                 let reports = by_queue.entry((worker, lease.queue)).or_default();
@@ -203,12 +211,14 @@ pub(crate) async fn report_all(dashboard: Dashboard, req: HttpRequest, payload: 
     Ok(json(StatusCode::OK, &ReportStatuses { reports: statuses }))
 }
 
-fn read_report(entry: &RawValue) -> Result<(HeldLease, Verdict), Problem> {
+async fn read_report(dashboard: &Dashboard, entry: &RawValue) -> Result<(HeldLease, Verdict), Problem> {
     let Report { id, lease, ack, fail, snooze, release } = body::object(entry.get().as_bytes())?;
     let verdict = match (ack, fail, snooze, release) {
         (Some(Object(ack)), None, None, None) => ack.verdict()?,
         (None, Some(Object(fail)), None, None) => fail.verdict()?,
-        (None, None, Some(Object(snooze)), None) => snooze.verdict(),
+        (None, None, Some(Object(snooze)), None) => {
+            snooze.verdict(dashboard, &HeldLease::from_text(id, &lease)?).await
+        }
         (None, None, None, Some(_)) => Verdict::Released,
         _ => {
             return Err(Problem::invalid(

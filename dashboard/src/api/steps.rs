@@ -3,15 +3,15 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
+use windlass_core::requests::calls::{Callable, SaveValue, StepSaved};
 use windlass_core::requests::json::millis;
 use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
-use windlass_core::step::SAVED_AFTER_CANCELLATION;
 
 use super::http_workers::LeaseBody;
 use super::jobs::{IdempotencyKey, queue_of};
@@ -39,17 +39,9 @@ pub(crate) struct SaveBody<'a> {
     value: Option<&'a RawValue>,
     /// The steps and waits to delete in the same commit, unless the value is unchanged.
     forget: Option<Forgotten>,
-}
-
-/// Confirms that a value is saved.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct StepSaved {
-    /// Always 1.
-    count: u64,
-    /// Present if the job was cancelled and has asked to be woken. Let its running steps finish, and
-    /// then release it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    cancelled: bool,
+    /// Whether the job's attempts stay as they are. By default a new step resets them.
+    #[serde(default)]
+    keep_attempts: bool,
 }
 
 /// Asks for a signal, and suspends the running job if the signal has not arrived.
@@ -87,15 +79,18 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let SaveBody { lease, value, forget } = body::object(&body.bytes)?;
+    let SaveBody { lease, value, forget, keep_attempts } = body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
     let (name, value) = (path(&req, "name")?, payload_of(value));
+    if keep_attempts {
+        return forward(&dashboard, SaveValue::keeping_attempts(lease, name, &value, forget).into_request())
+            .await;
+    }
     let request = match forget.map(Box::new) {
         Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
         None => Request::SaveStep { lease, name, value },
     };
-    let cancelled = dashboard.ask::<u64>(request).await? == SAVED_AFTER_CANCELLATION;
-    Ok(json(StatusCode::OK, &StepSaved { count: 1, cancelled }))
+    Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(request).await?)))
 }
 
 pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {

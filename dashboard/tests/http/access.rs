@@ -158,6 +158,7 @@ POST   /api/v1/jobs/{id}/heartbeat           wa
 POST   /api/v1/jobs/{id}/progress            wa
 DELETE /api/v1/workers/{worker}              wa
 POST   /api/v1/workers/{worker}/lost         wa
+POST   /api/v1/workers/{worker}/stopping     wa
 POST   /do                                   oa
 POST   /bulk                                 oa
 GET    /queues/{queue}/limits                oa

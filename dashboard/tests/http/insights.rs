@@ -42,6 +42,9 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
         },
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
         Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => Ok(super::made::settings()),
+        Request::Call(call) if call.operation().need() == windlass_core::access::Need::Work => {
+            Ok(Response::of_call(windlass_core::requests::calls::Accepted::default()))
+        }
         Request::Call(_) => Ok(Response::of_call(windlass_core::requests::calls::ReturnedLetters::default())),
         Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } => {
             Ok(Response::QueueDefaults(Box::default()))

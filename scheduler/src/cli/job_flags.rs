@@ -43,6 +43,9 @@ pub(crate) struct JobFlags {
     /// Maximum number of attempts, including the first [default: 20]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=ATTEMPTS_MAX), allow_negative_numbers = true)]
     pub(crate) max_attempts: Option<u32>,
+    /// Run the job again without using an attempt if its worker is lost or stopped
+    #[arg(long)]
+    pub(crate) redeliver: bool,
     /// Delay between attempts: fixed:5s, list:1s,5s,1m, or exp:1s:2:1h (first delay, factor, maximum); append
     /// ~20 for up to 20 % jitter [default: exp:2s:2:2days~20]
     #[arg(long, value_name = "POLICY", value_parser = value::backoff)]
@@ -90,6 +93,9 @@ impl JobFlags {
             headers: self.headers.clone(),
         };
         spec.options = (options != JobOptions::default()).then(|| Box::new(options));
+        if self.redeliver {
+            spec.set_redeliver(true);
+        }
         if let Some(group) = &self.group {
             spec.options_mut().set_group(Some(group.clone()));
         }

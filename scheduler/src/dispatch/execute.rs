@@ -6,7 +6,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending};
-use windlass_core::requests::calls::Call;
+use windlass_core::requests::calls::{Accepted, Call, ExplainDelay};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
     Response, ScheduleView, SettingsChange, WorkflowOptions,
@@ -21,7 +21,7 @@ use super::jobs::Wanted;
 use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
 use crate::amqp::return_dead_letters;
-use crate::queue::{Act, next_request};
+use crate::queue::{Act, Op, busy, next_request};
 
 type Reply = Result<Response, ApiError>;
 
@@ -267,6 +267,16 @@ impl DispatcherParts {
                 let returning = return_dead_letters(&self.router, &caller.grant, &from, wanted, is_stopping);
                 returning.await.map(Response::of_call)
             }
+            Call::SaveValue(call) => self.save_value(call).await.map(Response::of_call),
+            Call::ExplainDelay(ExplainDelay { lease, reason, .. }) => {
+                let command = Command::ExplainDelay { id: lease.id, token: lease.token, reason };
+                self.queue(&lease.queue)?.post(vec![Op::Tell(command)]).map_err(|_| busy())?;
+                Ok(Response::of_call(Accepted::default()))
+            }
+            Call::AnnounceStop(call) => self
+                .polls
+                .announce_stop(caller, &call.worker)
+                .map(|()| Response::of_call(Accepted::default())),
             Call::Unknown(call) => Err(call.error),
             _ => Err(wrong_response()),
         }

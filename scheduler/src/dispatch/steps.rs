@@ -1,9 +1,10 @@
 //! Handles the requests about the steps and signals of a job.
 
 use windlass_core::access::Grant;
-use windlass_core::job::{ON_CANCEL, signals_awaited_in, steps_in};
+use windlass_core::job::{ON_CANCEL, Payload, signals_awaited_in, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::Command;
+use windlass_core::requests::calls::{SaveValue, StepSaved};
 use windlass_core::requests::{
     ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState,
 };
@@ -52,6 +53,18 @@ impl DispatcherParts {
             true => queue.request(command).await.map(Response::Step),
             false => queue.request(command).await.map(|count| Response::Done { count }),
         }
+    }
+
+    pub(super) async fn save_value(&self, call: SaveValue) -> Result<StepSaved, ApiError> {
+        let (LeaseRef { queue, id, token }, value) = (call.lease, Payload::json(call.value));
+        let action = match call.forget {
+            Some(forgotten) => StepAction::SaveAndForget(token, value, forgotten),
+            None => StepAction::Save(token, value),
+        };
+        let mut step = step_command(call.name, action)?;
+        step.keeps_attempts = call.keep_attempts;
+        let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
+        queue.request(|reply| Command::Step { reply, id, known: None, step }).await.map(StepSaved::of_count)
     }
 
     /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier

@@ -120,6 +120,14 @@ impl Handler<ConnectionClosed> for SessionActor {
     type Result = Option<bool>;
 
     fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> Option<bool> {
+        // A worker is also quiet for a moment when it revokes credit, so only its last state counts. A newer
+        // session may already have resumed its leases.
+        if let Some(worker) = &self.worker
+            && self.link.is_quiet()
+            && self.parts.hub.is_last_session(&worker.id, self.link.session)
+        {
+            self.link.announce_stop(worker.id);
+        }
         let is_revoked = !self.parts.access.is_live(&self.caller);
         if let Some(worker) = self.worker.as_ref().map(|worker| worker.id).filter(|_| is_revoked) {
             // Cancel the worker's pending fetch first. Otherwise that fetch would immediately lease the

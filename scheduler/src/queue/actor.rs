@@ -46,6 +46,8 @@ pub(crate) struct QueueActor {
     /// The commit results that the writer has reported.
     pub(super) progress: watch::Sender<Progress>,
     pub(super) clock: Clock,
+    /// The skipped time of a test clock that the limits have followed, in milliseconds.
+    skipped_ms: u64,
     rng: Rng,
     figures: Arc<QueueFigures>,
     share: MemoryShare,
@@ -184,6 +186,7 @@ impl QueueActor {
             writer: parts.writer.clone(),
             progress: watch::Sender::default(),
             clock: parts.clock.clone(),
+            skipped_ms: parts.clock.skipped_ms().unwrap_or(0),
             rng: parts.chance.clone(),
             figures,
             gauges,
@@ -219,6 +222,11 @@ impl QueueActor {
             if std::mem::take(&mut self.answered_late) {
                 self.take_progress();
             }
+        }
+        if let Some(skipped_ms) = self.clock.skipped_ms().filter(|ms| *ms > self.skipped_ms)
+            && let Some(queue) = self.driver.queue_mut()
+        {
+            queue.skip_limits(skipped_ms - std::mem::replace(&mut self.skipped_ms, skipped_ms));
         }
         self.driver.set_room(self.lack_of_room());
         let now = self.clock.now();
@@ -451,11 +459,13 @@ impl QueueActor {
         }
         let due = next.is_due(self.clock.now());
         let clock = self.clock.clone();
+        // Any step of a test clock may end a limit.
+        let step = next.mono.and(clock.skipped_ms()).map(|_| clock.now().wall.plus_ms(1));
         let sleep = async move {
             if due {
                 tokio::time::sleep(TICK_MIN).await;
             }
-            clock.sleep_until(next.wall, next.mono).await;
+            clock.sleep_until(next.wall.into_iter().chain(step).min(), next.mono).await;
         };
         let handle = ctx.spawn(wrap_future::<_, Self>(sleep).map(|(), actor, ctx| {
             actor.timer = None;

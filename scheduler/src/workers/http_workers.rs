@@ -36,7 +36,7 @@ use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
     ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest,
-    WorkResponse, worker_to_text,
+    WorkResponse, worker_from_text, worker_to_text,
 };
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, LeaseRef, WorkerHello};
@@ -375,6 +375,15 @@ impl HttpWorkers {
         Ok(if view.cancel_requested { LeaseStatus::Cancelled } else { LeaseStatus::Held })
     }
 
+    /// Records that a worker is stopping, so that its loss does not count as a crash.
+    pub(crate) fn announce_stop(&self, caller: &Caller, id: &str) -> Result<(), ApiError> {
+        let id = worker_from_text(id).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
+        let worker =
+            self.find(&Arc::new(caller.clone()), &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
+        worker.link.announce_stop(id);
+        Ok(())
+    }
+
     /// Unregisters a worker. With the reason for a `crash`, its jobs count as lost.
     async fn leave(
         &self,
@@ -382,11 +391,7 @@ impl HttpWorkers {
         id: WorkerId,
         crash: Option<String>,
     ) -> Result<WorkResponse, ApiError> {
-        let unknown = || {
-            let text = format!("there is no HTTP worker {}", worker_to_text(id));
-            ApiError::new(ErrorCode::NotFound, text)
-        };
-        let worker = self.find(caller, &id).ok().flatten().ok_or_else(unknown)?;
+        let worker = self.find(caller, &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
         self.fail_timed_out(id).await;
         self.remove_worker(id);
         match crash {
@@ -519,6 +524,10 @@ fn has_room(whose: &Principal, count: usize, own: usize) -> bool {
         _ => limits::HTTP_WORKERS_MAX,
     };
     count < limits::HTTP_WORKERS_MAX && own < own_max
+}
+
+fn unknown_worker(id: WorkerId) -> ApiError {
+    ApiError::new(ErrorCode::NotFound, format!("there is no HTTP worker {}", worker_to_text(id)))
 }
 
 fn check(fetch: &FetchJobs) -> Result<(), ApiError> {

@@ -276,6 +276,13 @@ impl Outbound {
         lock(&self.leases).touched.values().cloned().collect()
     }
 
+    /// Notifies the queues that the worker is stopping, so that its loss does not count as a crash.
+    pub(crate) fn announce_stop(&self, worker: windlass_core::id::WorkerId) {
+        for handle in self.touched() {
+            handle.tell(vec![Op::Tell(windlass_core::queue::Command::Stopping { worker })]);
+        }
+    }
+
     /// Ends the jobs that must not run twice, before the jobs of a worker with an ended token are released.
     pub(crate) fn dismiss(&self, worker: windlass_core::id::WorkerId) {
         for handle in self.touched() {

@@ -5,7 +5,7 @@ use windlass_core::access::{Operation, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::calls::{Call, Callable, ReturnDeadLetters};
+use windlass_core::requests::calls::{Call, Callable, ExplainDelay, ReturnDeadLetters, SaveValue};
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
@@ -60,6 +60,13 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::SetMaintenance { node: "n".to_owned(), is_on: true }, "oa"),
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
+        (
+            Request::Call(Box::new(Call::named(
+                "worker.stopping".to_owned(),
+                r#"{"worker":"w"}"#.to_owned(),
+            ))),
+            "wa",
+        ),
         (ReturnDeadLetters::new(queue.clone()).into_request(), "oa"),
         (Request::Call(Box::new(Call::named("no.such".to_owned(), String::new()))), "pwvoa"),
         (Request::StartRestore(Box::default()), "a"),
@@ -247,6 +254,8 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (Request::ListWorkflows(WorkflowQuery::default()), "voa"),
         (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
         (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
+        (SaveValue::keeping_attempts(lease.clone(), name(), &value(), None).into_request(), "wa"),
+        (ExplainDelay::new(lease.clone(), name()).into_request(), "wa"),
         (
             Request::SaveAndForget {
                 lease: lease.clone(),

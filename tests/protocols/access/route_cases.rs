@@ -283,6 +283,7 @@ const ROUTE_CASES: &[RouteCases] = &[
         NOTHING,
         &[r#"{"reason":"x"}"#],
     ),
+    ("POST /api/v1/workers/{worker}/stopping", &["00000000-0000-4000-8000-000000000002"], NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/pause", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/resume", QUEUES, NOTHING, NOTHING),
     // Use `if_empty`, because later routes still need the jobs of the caller's queue.

@@ -164,3 +164,30 @@ fn jobs_that_a_dead_worker_took_at_different_times_are_lost_together() {
         assert_eq!(site.job(&id)["attempts"][0]["outcome"], "lost");
     }
 }
+
+#[test]
+fn job_with_redeliver_pays_nothing_for_a_kill_after_an_announced_stop() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k", "max_attempts": 1, "redeliver": true}));
+    for _ in 0..4 {
+        let worker = format!("/api/v1/workers/{}", site.take(json!({"lease_ms": 600_000})).worker);
+        assert_eq!(site.post(&format!("{worker}/stopping"), json!({})).status, 200);
+        assert_eq!(site.post(&format!("{worker}/lost"), json!({"reason": "killed"})).status, 200);
+        assert_eq!(site.until(&id, "ready", TIMEOUT)["crashes"], 0);
+    }
+}
+
+#[test]
+fn throttles_keep_their_reasons_and_are_counted_until_a_retry_of_the_dead_job() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k", "headers": {"windlass-throttles": "7"}}));
+    for count in 1..=2 {
+        site.report(&site.take(now()), "snooze", json!({"delay_ms": 0, "throttle": true, "reason": "429"}));
+        let job = site.job(&id);
+        assert_eq!(job["headers"]["windlass-throttles"], count.to_string());
+        assert_eq!(job["attempts"][count - 1]["error"], "429");
+    }
+    site.report(&site.take(now()), "fail", json!({"outcome": "dead"}));
+    site.post(&format!("/api/v1/jobs/{id}/retry"), json!({}));
+    assert_eq!(site.job(&id)["headers"], json!({}));
+}

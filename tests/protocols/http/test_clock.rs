@@ -200,3 +200,25 @@ fn job_without_a_timeout_raises_an_alert_after_twelve_hours() {
     advance(&site, 1);
     assert!(is_named());
 }
+
+#[test]
+fn rates_of_queues_groups_and_kinds_follow_the_clock() {
+    let site = site();
+    let rate = json!({"starts": 2, "per_ms": HOUR_MS, "burst": 2});
+    for (queue, limits, burst) in [
+        ("limits", json!({"rate": {"starts": 1, "per_ms": HOUR_MS}}), 1),
+        ("groups", json!({"groups": "*", "rate": rate}), 2),
+        ("kinds", json!({"kind": "k", "rate": rate}), 2),
+    ] {
+        let answer = site.ask("PUT", &format!("/api/v1/queues/{queue}/{queue}"), &limits);
+        assert_eq!(answer.status, 200, "{}", answer.body);
+        for _ in 0..5 {
+            site.enqueue(json!({"queue": queue, "kind": "k", "group": "acme"}));
+        }
+        let started = [0, HOUR_MS / 2, HOUR_MS].map(|ms| {
+            advance(&site, ms);
+            fetch_all(&site, queue).len()
+        });
+        assert_eq!(started, [burst, 0, burst], "{queue}");
+    }
+}

@@ -56,3 +56,18 @@ fn empty_bodies_cache_busters_and_parameters_of_an_enqueue_are_accepted() {
         assert_eq!(site.ask("POST", "/api/v1/queues/default/pause?_=17", &body).status, 200, "{body}");
     }
 }
+
+#[test]
+fn values_that_do_not_narrow_a_request_are_ignored() {
+    let site = Site::open();
+    let id = site.enqueue(json!({"kind": "k"}));
+    for (path, body, status) in [
+        ("queues/default/pause".to_owned(), json!({"reason": "deployment", "ticket": 7}), 200),
+        ("queues/default/resume?source=cron".to_owned(), json!({}), 200),
+        ("queues/default/pause".to_owned(), json!({"reason": "deployment", "kinds": ["k"]}), 400),
+        ("queues/default/dead/delete".to_owned(), json!({"older_than": "1d"}), 400),
+        (format!("jobs/{id}/cancel"), json!({"reason": "duplicate"}), 200),
+    ] {
+        assert_eq!(site.ask("POST", &format!("/api/v1/{path}"), &body).status, status, "{path} {body}");
+    }
+}

@@ -196,6 +196,17 @@ impl Groups {
         Ok(())
     }
 
+    /// Moves the counted starts and the throttles of all groups and kinds `ms` milliseconds into the past.
+    pub(crate) fn skip_limits(&mut self, ms: u64) {
+        self.classes.kinds.values_mut().for_each(|kind| kind.limiter.skip(ms));
+        for no in self.groups.numbers() {
+            let Some(group) = self.groups.get_mut(no) else { continue };
+            group.limiter.skip(ms);
+            group.throttle.until.0 = group.throttle.until.0.saturating_sub(ms);
+        }
+        self.review_all();
+    }
+
     /// Restores one stored setting. If the record holds limiter state instead, returns it for
     /// [`recover_state`](Groups::recover_state).
     ///

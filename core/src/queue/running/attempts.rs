@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::leases::Lease;
 use crate::attempt_log::without_log;
 use crate::id::RequestId;
-use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, Job, is_set_by_server};
+use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, Job, is_set_by_server};
 use crate::queue::effect::Reply;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::time::Now;
@@ -50,7 +50,7 @@ impl Queue {
             let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
             let dropped = past.history.remove(least.unwrap_or(0));
             if dropped.is_return() && dropped.worker.is_amqp() {
-                job.count_earlier_return();
+                job.increment(EARLIER_RETURNS);
             }
         }
         let past = job.past_mut();

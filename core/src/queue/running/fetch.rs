@@ -107,7 +107,7 @@ impl Queue {
         lease_batch: Token,
     ) -> LeasedJob {
         self.unwatch_expiry(&entry);
-        if self.reruns.started(&entry.job) || entry.job.max_attempts() == 1 {
+        if self.reruns.started(&entry.job) || entry.job.runs_at_most_once() {
             // Otherwise a crash or a full disk could lose the lease. A second job with the same key could
             // then start, or a job that must not run twice could start again.
             self.commits.hold_deliveries();
@@ -127,6 +127,8 @@ impl Queue {
             has_own_record: false,
             progress: None,
             recovered: false,
+            is_stopping: false,
+            delay_reason: None,
             held_since: now.mono,
             suspect,
         };

@@ -35,12 +35,20 @@ pub(crate) struct Lease {
     /// Whether the lease was recovered after a restart and its worker has not resumed it yet. If such a lease
     /// is lost, that does not count towards the job's limit of worker crashes.
     pub(crate) recovered: bool,
+    /// Whether the worker has announced its stop. A loss is then the work of its process manager.
+    pub(crate) is_stopping: bool,
+    /// The reason for the snooze or throttle that the worker is about to report.
+    pub(crate) delay_reason: Option<Box<str>>,
     /// When the lease was granted or recovered.
     pub(crate) held_since: Mono,
     pub(crate) suspect: Option<Box<SuspectPermit>>,
 }
 
 impl Lease {
+    pub(crate) fn take_delay_reason(&mut self) -> String {
+        self.delay_reason.take().unwrap_or_default().into()
+    }
+
     /// Returns the job's timeout in milliseconds if the attempt is so far beyond it that its worker must be
     /// stuck. The time before `outage_end` does not count, because the libraries pause a timeout in an
     /// outage.

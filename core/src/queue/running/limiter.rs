@@ -123,6 +123,14 @@ impl Limiter {
         }
     }
 
+    /// Moves all counted starts `ms` milliseconds into the past.
+    pub(crate) fn skip(&mut self, ms: u64) {
+        let skipped = micros(Mono(ms));
+        self.full_at = self.full_at.saturating_sub(skipped);
+        self.last_start = self.last_start.saturating_sub(skipped);
+        self.recent.skip(skipped);
+    }
+
     /// Returns how many jobs may start now, while `running` jobs are running.
     pub(crate) fn room(&self, now: Mono, running: usize) -> usize {
         let slots = self.limits.at_once.map_or(usize::MAX, |max| (max as usize).saturating_sub(running));

@@ -50,11 +50,16 @@ impl Queue {
     }
 
     pub(crate) fn dismiss(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {
-        let held = self.leases.held_by(worker).into_iter().filter(|(_, lease)| lease.job.max_attempts() == 1);
+        let held = self.leases.held_by(worker).into_iter().filter(|(_, lease)| lease.job.runs_at_most_once());
         for id in held.map(|(_, lease)| lease.job.id).collect::<Vec<_>>() {
             self.split_batch(fx);
             self.lose(now, &id, ("its access token has expired or was revoked", false), fx);
         }
+    }
+
+    pub(crate) fn stopping(&mut self, worker: &WorkerId) {
+        let held: Vec<_> = self.leases.held_by(worker).into_iter().map(|(no, _)| no).collect();
+        held.into_iter().for_each(|no| self.leases.get_mut(no).is_stopping = true);
     }
 
     fn stop_serving(&mut self, worker: &WorkerId) {
@@ -102,6 +107,7 @@ impl Queue {
             match self.lease_with_token(&id, token) {
                 Some(lease) if lease.worker == worker => {
                     lease.recovered = false;
+                    lease.is_stopping = false;
                     if lease.cancel {
                         fx.now(QueueOutput::CancelRun { worker, id, token });
                     }
@@ -145,12 +151,17 @@ impl Queue {
         fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
         self.totals.failed += 1;
         let is_in_doubt = lease.suspect.take().is_some_and(|permit| permit.lost());
-        // Do not count a recovered lease as a crash. After a server restart, the worker may be missing for
-        // reasons unrelated to the job.
-        let is_crash = !lease.recovered && !is_in_doubt;
+        let redeliver = lease.job.has_redeliver();
+        // After a server restart, the worker may be missing for reasons unrelated to the job. With `redeliver`
+        // that still counts, because nothing else would end a job that crashes the server's machine.
+        let is_crash = (!lease.recovered || redeliver) && !lease.is_stopping && !is_in_doubt;
         let is_spared = is_crash && has_neighbours && may_be_spared(&lease.job);
-        let is_free = is_in_doubt || is_spared;
-        let note = if is_free { "; no attempt was used, because another job may be the cause" } else { "" };
+        let is_free = redeliver || is_in_doubt || is_spared;
+        let note = match is_free {
+            true if redeliver => "; no attempt was used",
+            true => "; no attempt was used, because another job may be the cause",
+            false => "",
+        };
         self.record_attempt(now, &mut lease, AttemptOutcome::Lost, format!("{why}{note}"));
         let mut job = lease.job;
         let past = Arc::make_mut(&mut job).past_mut();
@@ -188,6 +199,36 @@ mod tests {
     use super::*;
     use crate::queue::Command;
     use crate::queue::tests::rules::{ANN, Rules};
+
+    /// Runs job 1 and loses its worker. Returns the state of the job.
+    fn lose(rules: &mut Rules, is_announced: bool) -> JobState {
+        rules.fetch(ANN, 1);
+        if is_announced {
+            rules.apply(Command::Stopping { worker: ANN });
+        }
+        rules.apply(Command::Lost { worker: ANN, why: String::new() });
+        rules.state(1).unwrap()
+    }
+
+    #[test]
+    fn announced_stop_is_no_crash_and_redeliver_saves_the_attempt() {
+        for (max_attempts, redeliver, is_announced, fatal_loss) in [
+            (1, false, false, Some(1)),
+            (1, false, true, Some(1)),
+            (1, true, false, Some(3)),
+            (1, true, true, None),
+            (5, false, false, Some(3)),
+            (5, false, true, Some(5)),
+        ] {
+            let mut rules = Rules::new();
+            rules.enqueue(1, |job| {
+                job.options_mut().max_attempts = Some(max_attempts);
+                job.set_redeliver(redeliver);
+            });
+            let found = (1..10).find(|_| lose(&mut rules, is_announced) == JobState::Dead);
+            assert_eq!(found, fatal_loss, "{max_attempts} {redeliver} {is_announced}");
+        }
+    }
 
     #[test]
     fn outage_does_not_count_towards_the_time_after_which_a_job_is_taken_back() {

@@ -8,7 +8,7 @@ use super::leases::Lease;
 use crate::attempt_log::without_log;
 use crate::failure;
 use crate::id::{JobId, RequestId};
-use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, clip, encode_job};
+use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, THROTTLES, clip, encode_job};
 use crate::limits;
 use crate::queue::admission::replace::replaced_reason;
 use crate::queue::effect::{QueueOutput, Reply};
@@ -44,6 +44,12 @@ impl Queue {
         fx.reply(reply, Reply::Reported(results));
     }
 
+    pub(crate) fn explain_delay(&mut self, id: &JobId, token: Token, reason: String) {
+        if let Some(lease) = self.lease_with_token(id, token) {
+            lease.delay_reason = Some(clip(reason, limits::PROGRESS_BYTES_MAX).into());
+        }
+    }
+
     pub(crate) fn end_attempt(&mut self, now: Now, id: &JobId, verdict: Verdict, fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
         if let Some(permit) = lease.suspect.take().filter(|_| verdict != Verdict::Released) {
@@ -51,6 +57,9 @@ impl Queue {
         }
         // An AMQP consumer cannot throttle a group. Its verdict is a delayed return that counts as a release.
         let is_return = matches!(verdict, Verdict::Throttle { .. }) && lease.worker.is_amqp();
+        if matches!(verdict, Verdict::Throttle { .. }) && !is_return {
+            Arc::make_mut(&mut lease.job).increment(THROTTLES);
+        }
         // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
             Verdict::Throttle { ms } if lease.job.group().is_some() && !is_return => {
@@ -89,12 +98,14 @@ impl Queue {
             Verdict::Throttle { ms } | Verdict::Snooze { ms }
                 if throttled_ms.is_some() || ms == 0 && !is_return && lease.worker.is_amqp() =>
             {
-                self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, String::new());
+                let reason = lease.take_delay_reason();
+                self.record_attempt(now, &mut lease, AttemptOutcome::Snoozed, reason);
                 self.make_ready_again(lease.place, lease.job, fx);
             }
             Verdict::Snooze { ms } | Verdict::Throttle { ms } => {
                 let outcome = if is_return { AttemptOutcome::Released } else { AttemptOutcome::Snoozed };
-                self.record_attempt(now, &mut lease, outcome, String::new());
+                let reason = lease.take_delay_reason();
+                self.record_attempt(now, &mut lease, outcome, reason);
                 Arc::make_mut(&mut lease.job).run_at = now.wall.plus_ms(ms.min(limits::DELAY_MS_MAX));
                 self.delay(lease.place, lease.job, fx);
             }

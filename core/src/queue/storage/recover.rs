@@ -275,6 +275,8 @@ impl Recovery {
             has_own_record,
             progress: None,
             recovered: true,
+            is_stopping: false,
+            delay_reason: None,
             held_since: Mono(0),
             suspect: None,
         });

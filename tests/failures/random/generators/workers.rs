@@ -331,6 +331,9 @@ pub(super) fn leave_over_http(world: &mut World) -> Result<()> {
     let Some(worker) = take_any(&mut world.dice, &mut world.sessions.http) else { return Ok(()) };
     if world.dice.chance(0.8) {
         let token = std::mem::replace(&mut world.token, worker.token);
+        if world.dice.chance(0.5) {
+            http::send(world, &Call::new("POST /api/v1/workers/{worker}/stopping", &[&worker.id]))?;
+        }
         let call = match world.dice.chance(0.3) {
             true => Call::new("POST /api/v1/workers/{worker}/lost", &[&worker.id])
                 .json(&json!({"reason": "killed"})),

@@ -35,6 +35,12 @@ impl RecentStarts {
         self.0.is_empty()
     }
 
+    pub(super) fn skip(&mut self, skipped: u64) {
+        for period in &mut self.0 {
+            period.last_start = period.last_start.saturating_sub_unsigned(skipped);
+        }
+    }
+
     fn in_window(&self, now: u64, window: u64) -> impl Iterator<Item = Period> {
         self.0.iter().copied().filter(move |period| period.counts_until(window) > now)
     }
