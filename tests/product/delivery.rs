@@ -2,7 +2,6 @@
 //! server, so that every guarantee is checked from outside.
 
 mod attempt_log;
-mod concurrent_steps;
 mod credit;
 mod enqueues;
 mod hooks;
@@ -17,6 +16,7 @@ mod messages;
 mod order;
 mod peer;
 mod prefetch;
+mod redelivery;
 mod restart;
 mod sagas;
 mod spread;

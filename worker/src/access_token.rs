@@ -9,6 +9,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::text;
 
 use crate::error::Error;
+use crate::log;
 
 /// Maximum size of a token file. A larger file is probably the wrong file.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -77,7 +78,7 @@ impl AccessToken {
             Ok(_) => "has a token of another namespace".to_owned(),
             Err(why) => why,
         };
-        tracing::warn!(why, "the access token was refused, and its file cannot be used");
+        log::warning!(why, "the access token was refused, and its file cannot be used");
         false
     }
 }

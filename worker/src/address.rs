@@ -13,6 +13,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::wire::Nodes;
 
 use crate::error::Error;
+use crate::log;
 use crate::tls::Tls;
 
 /// Maximum number of addresses in one list. A longer list is treated as a configuration error.
@@ -221,7 +222,7 @@ impl ConnectedTo {
             Ok(()) => Some(Address { name: native.to_owned(), tls: self.address.tls.clone() }),
             Err(why) => {
                 let shown: String = native.escape_debug().take(NODE_ADDRESS_BYTES_MAX).collect();
-                tracing::warn!(
+                log::warning!(
                     address = shown,
                     server = self.address.name,
                     why,

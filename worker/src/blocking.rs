@@ -2,11 +2,12 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tracing::Span;
 
 use crate::verdict::Verdict;
@@ -16,6 +17,19 @@ use crate::{attempt_log, spans};
 pub(crate) const BLOCKING_THREADS_DEFAULT: usize = 64;
 /// How long a job waits for a thread while all threads run handlers whose attempts have ended.
 const STUCK_WAIT: Duration = Duration::from_secs(5);
+
+/// Like `spawn_blocking`, on threads for which the shutdown of the caller's runtime does not wait.
+pub(crate) fn spawn_detached<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
+    static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
+        let built = Builder::new_current_thread().thread_name("windlass-job").build();
+        built.expect("a runtime without drivers needs nothing from the system")
+    });
+    let caller = Handle::current();
+    THREADS.spawn_blocking(move || {
+        let _runtime = caller.enter();
+        work()
+    })
+}
 
 /// A bounded thread pool. A job that waits for a thread keeps its worker slot, so the number of waiting jobs
 /// is bounded too.

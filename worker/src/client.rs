@@ -52,6 +52,7 @@ use crate::connection::connection_loop::CallInbox;
 use crate::context::RunningJob;
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
+use crate::log;
 use crate::spans::Span;
 use builder::not_connected;
 use calls::{ReturnedJobs, Submit};
@@ -168,7 +169,7 @@ impl EventSink {
         if let Some(sink) = &self.0
             && std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| sink(&event()))).is_err()
         {
-            tracing::error!("the callback of on_event has panicked");
+            log::error!("the callback of on_event has panicked");
         }
     }
 }
@@ -475,9 +476,9 @@ fn as_plain_timeout(error: Error) -> Error {
     let (attempt, max_attempts, text) = (job.attempt, job.max_attempts, "the job has not ended yet");
     // Many callers poll with short timeouts, so log a warning only if the job has an error.
     if reason.is_empty() {
-        tracing::debug!(%id, %state, attempt, max_attempts, reason, text);
+        tracing::debug!(%id, %state, attempt, max_attempts, reason, "{text}");
     } else {
-        tracing::warn!(%id, %state, attempt, max_attempts, reason, text);
+        log::warning!(%id, %state, attempt, max_attempts, reason, "{text}");
     }
     Error::Timeout(timeout)
 }

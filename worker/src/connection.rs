@@ -12,6 +12,7 @@ mod heartbeat;
 mod jobs;
 mod leases;
 mod prefetch;
+mod spare;
 mod watchdog;
 
 use std::sync::Arc;
@@ -22,10 +23,11 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument;
-use windlass_core::requests::{ErrorCode, Request, Subscribe};
+use windlass_core::requests::{Request, RetryAdvice, Subscribe};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::log;
 use crate::transport::ServerRoute;
 use crate::worker::WorkerSettings;
 use connection_loop::ConnectionLoop;
@@ -92,11 +94,11 @@ async fn subscribe(client: Client, wanted: Subscribe) {
                 None => return,
             },
             Err(Error::Closed | Error::RuntimeEnded) => return,
-            Err(Error::Unreachable { .. } | Error::BufferFull { .. }) => SUBSCRIBE_AGAIN,
-            Err(error) if error.code().is_some_and(ErrorCode::is_retryable) => SUBSCRIBE_AGAIN,
+            Err(Error::BufferFull { .. }) => SUBSCRIBE_AGAIN,
+            Err(error) if error.retry() != RetryAdvice::Never => SUBSCRIBE_AGAIN,
             Err(error) => {
                 let queue = &wanted.queue;
-                return tracing::error!(%queue, %error, "the queue could not subscribe to its topics");
+                return log::error!(%queue, %error, "the queue could not subscribe to its topics");
             }
         };
         tokio::time::sleep(pause).await;

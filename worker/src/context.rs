@@ -11,15 +11,17 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Payload, clip};
+use windlass_core::job::{Payload, THROTTLES, clip};
 use windlass_core::limits;
 use windlass_core::requests::Enqueued;
+use windlass_core::requests::calls::ExplainDelay;
 use windlass_core::time::{Timestamp, millis};
 use windlass_core::wire::{Delivery, LeaseRef, Token};
 
 use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
+use crate::json::strict::Strictness;
 use crate::room::JobClient;
 use crate::slots::Slots;
 use crate::steps::Steps;
@@ -105,9 +107,28 @@ impl JobCtx {
     }
 
     /// Returns `true` if the job becomes `dead` when this attempt fails.
+    ///
+    /// A new [step](JobCtx::step) resets the attempts, but not after this method has returned `true`, so the
+    /// handler can undo its work in steps. A wait that suspends the job still resets them.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
-        self.attempt() >= self.max_attempts()
+        if self.attempt() > 1 && self.has_no_attempt_left() {
+            self.0.steps.keep_attempts();
+        }
+        self.has_no_attempt_left()
+    }
+
+    /// Like [`JobCtx::is_last_attempt`], without its effect on later steps.
+    pub(crate) fn has_no_attempt_left(&self) -> bool {
+        let attempt = if self.0.steps.has_reset_attempts() { 1 } else { self.attempt() };
+        attempt >= self.max_attempts()
+    }
+
+    /// Returns how many earlier runs of the job have ended in a [throttle](JobCtx::throttle). They use no
+    /// attempts, so a handler needs this count to give up.
+    #[must_use]
+    pub fn throttles(&self) -> u32 {
+        self.header(THROTTLES).and_then(|count| count.parse().ok()).unwrap_or(0)
     }
 
     /// Returns the fencing token, which increases with every delivery of the same job. An external system
@@ -159,10 +180,11 @@ impl JobCtx {
         self.0.deadline().map(Instant::into_std)
     }
 
-    /// Runs blocking work with [`tokio::task::spawn_blocking`]. If the attempt fails, times out or is
-    /// cancelled, the job keeps its lease while the work runs, for up to 30 s, so that its retry does not run
-    /// at the same time. Long work should still call [`JobCtx::check`], because the runtime's shutdown waits
-    /// for it even after a stopping worker has released the job.
+    /// Runs blocking work on another thread. If the attempt fails, times out or is cancelled, the job keeps
+    /// its lease while the work runs, for up to 30 s, so that its retry does not run at the same time.
+    ///
+    /// Unlike [`tokio::task::spawn_blocking`], the work ends with `main`, so it does not go on beside the job
+    /// that a stopped worker has released. In a process that outlives its worker, call [`JobCtx::check`].
     ///
     /// ```
     /// async fn checksum(data: Vec<u8>, job: windlass_worker::JobCtx) -> Result<u64, std::io::Error> {
@@ -172,11 +194,11 @@ impl JobCtx {
     /// ```
     ///
     /// # Panics
-    /// Panics if `work` panics, or if the runtime shuts down before it has started.
+    /// Panics if `work` panics.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (guards, span) = (crate::many::thread_guards(self), tracing::Span::current());
         let work = attempt_log::inherit(work);
-        let done = tokio::task::spawn_blocking(move || {
+        let done = crate::blocking::spawn_detached(move || {
             let _guards = guards;
             span.in_scope(work)
         });
@@ -352,6 +374,19 @@ impl JobCtx {
         self.0.stop.throttled_ms.store(millis(wait), Ordering::Release);
         Verdict::Snooze(wait)
     }
+
+    /// Gives the reason for the snooze or [throttle](JobCtx::throttle) that the handler is about to return.
+    /// The job's history shows its first 512 bytes. It is dropped if the server is unreachable or older than
+    /// 0.1.3.
+    pub async fn explain_delay(&self, reason: impl Display) {
+        let call = ExplainDelay::new(lease_of(&self.0.delivery), format!("{reason:#}"));
+        let client = self.own_client();
+        if client.connection().is_up()
+            && let Err(error) = client.invoke(call).await
+        {
+            tracing::debug!(%error, "the reason for the delay was not stored");
+        }
+    }
 }
 
 /// Returns the lease of a delivery.
@@ -420,6 +455,7 @@ type ErrorCallback = Box<dyn Fn(&(dyn Error + 'static), &JobCtx) -> Option<Verdi
 pub(crate) struct StateMap {
     values: HashMap<TypeId, Box<dyn Any + Send + Sync>>,
     error_callbacks: Vec<ErrorCallback>,
+    pub(crate) strictness: Strictness,
 }
 
 impl StateMap {

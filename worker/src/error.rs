@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::{InvalidName, JobId};
 use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull, WorkflowView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull, RetryAdvice, WorkflowView};
 
 /// An error from a client or a worker.
 #[derive(Debug, thiserror::Error)]
@@ -210,6 +210,16 @@ impl Error {
         QueueFull::of(&error).map_or(Error::Server(error), Error::QueueFull)
     }
 
+    /// Returns when the failed request can succeed.
+    pub(crate) fn retry(&self) -> RetryAdvice {
+        match self {
+            Error::Server(error) => error.meaning().retry,
+            Error::QueueFull(_) => RetryAdvice::AfterRoom,
+            Error::Unreachable { .. } => RetryAdvice::AfterOutage,
+            _ => RetryAdvice::Never,
+        }
+    }
+
     /// Returns the server's error code, or `None` if the error did not come from the server.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
@@ -224,5 +234,34 @@ impl Error {
 impl From<InvalidName> for Error {
     fn from(e: InvalidName) -> Error {
         Error::Invalid(e.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn errors_have_the_same_meaning_as_in_the_other_libraries() {
+        let vectors: Vec<Value> = serde_json::from_str(include_str!("../conformance/errors.json")).unwrap();
+        let mut checked = 0;
+        for vector in vectors {
+            let (body, expected) = (&vector["body"], &vector["expect"]);
+            let code = if body["code"] == "queue_full" { json!("busy") } else { body["code"].clone() };
+            // The native protocol has no proxies or routes, and derives each meaning from the error.
+            let Ok(code) = serde_json::from_value(code) else { continue };
+            if body["reason"].is_null() && expected["reason"] != "unknown_route" {
+                let error = ApiError::new(code, body["detail"].as_str().unwrap());
+                let (meaning, retry) = (error.meaning(), Error::of_response(error).retry());
+                assert_eq!(
+                    json!({"reason": meaning.reason, "effect": meaning.effect, "retry": retry}),
+                    *expected
+                );
+                checked += 1;
+            }
+        }
+        assert!(checked >= 15, "{checked}");
     }
 }

@@ -20,6 +20,7 @@ use windlass_core::wire;
 use crate::attempt_log::capture;
 use crate::context::JobCtx;
 use crate::handler::JobService;
+use crate::log;
 use crate::spans::Span;
 use crate::stop::StopLevel;
 use crate::verdict::Verdict;
@@ -93,7 +94,7 @@ impl HandlerRegistry {
             .map(|known| known.warned_at)
             .filter(|warned_at| now.duration_since(*warned_at) < NO_HANDLER_WAIT_MAX);
         if warned_at.is_none() {
-            tracing::warn!(
+            log::warning!(
                 kind,
                 "this worker has no handler for the kind; jobs of this kind are returned to the queue \
                  without using an attempt, until a worker with a handler takes them; register a \
@@ -314,13 +315,13 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
         _ if stop.reason() >= Some(StopLevel::LeaseLost) => {
             match stop.reason() {
                 Some(StopLevel::Suspended) => tracing::debug!("the job is suspended"),
-                _ => tracing::warn!("the lease was lost; the handler's outcome is not reported"),
+                _ => log::warning!("the lease was lost; the handler's outcome is not reported"),
             }
             return None;
         }
         Ending::Returned(verdict) => verdict,
         Ending::TimedOut if stop.never_started() => {
-            tracing::warn!(
+            log::warning!(
                 "no thread or slot was free for the handler before the job's timeout, so the job is \
                  returned to the queue without using an attempt; raise blocking_threads or concurrency, or \
                  look for handlers that keep running after their timeout"
@@ -371,15 +372,15 @@ fn cancelled(verdict: Verdict) -> Verdict {
 fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
     match &verdict {
         wire::Verdict::Dead { error } => {
-            tracing::error!(error, "the handler rejected the job; the job is dead");
+            log::error!(in job, error, "the handler rejected the job; the job is dead");
         }
-        wire::Verdict::Retry { error, .. } if job.is_last_attempt() => {
-            tracing::error!(error, "the last attempt failed; the job is dead");
+        wire::Verdict::Retry { error, .. } if job.has_no_attempt_left() => {
+            log::error!(in job, error, "the last attempt failed; the job is dead");
         }
-        wire::Verdict::Retry { error, .. } => tracing::warn!(error, "the attempt failed"),
+        wire::Verdict::Retry { error, .. } => log::warning!(in job, error, "the attempt failed"),
         wire::Verdict::Done(Some(result)) => {
             if let Some(note) = result.as_note() {
-                tracing::warn!(note, "the job succeeded, but its result could not be stored");
+                log::warning!(note, "the job succeeded, but its result could not be stored");
             }
         }
         _ => {}
@@ -400,7 +401,7 @@ pub(crate) fn not_started() -> Verdict {
 
 /// Returns the verdict for a job that cannot get a thread, and logs why.
 pub(crate) fn without_thread() -> Verdict {
-    tracing::error!(
+    log::error!(
         "all blocking threads run handlers that did not stop after a timeout or cancellation, so the job is \
          returned to the queue without using an attempt; restart the worker"
     );

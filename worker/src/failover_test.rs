@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
 use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::client::{Client, Connection};
@@ -231,4 +231,32 @@ async fn client_waits_for_pending_responses_from_a_server_that_is_shutting_down(
     assert_eq!(within(caller).await.expect("no panic").expect("answered"), Response::Queues(Vec::new()));
     drop(conn);
     let _talk = accept_soon(&second).await;
+}
+
+#[tokio::test]
+async fn call_leaves_a_silent_connection_at_a_single_address() {
+    let server = MockServer::bind().await;
+    let (client, mut silent) = connect_to(&server.address(), &server).await;
+    let enqueuing = tokio::spawn(async move { client.enqueue(job(1)).await });
+    let (.., first) = silent.enqueue().await;
+    let _silent_too = server.accept_silent().await;
+    let mut working = accept_soon(&server).await;
+    let (request, _, again) = working.enqueue().await;
+    assert_eq!(first, again);
+    let stored = vec![Enqueued { id: again[0].id.unwrap(), duplicate: true }];
+    working.send(ServerFrame::Reply { request, result: Ok(Response::Enqueued(stored)) }).await;
+    assert!(!within(enqueuing).await.unwrap().unwrap().duplicate);
+}
+
+#[tokio::test]
+async fn slow_response_counts_while_a_second_connection_is_being_opened() {
+    let server = MockServer::bind().await;
+    let (client, mut slow) = connect_to(&server.address(), &server).await;
+    let enqueuing = tokio::spawn(async move { client.enqueue(job(1)).await });
+    let (request, _, jobs) = slow.enqueue().await;
+    let mut spare = server.accept_silent().await;
+    let stored = vec![Enqueued { id: jobs[0].id.unwrap(), duplicate: false }];
+    slow.send(ServerFrame::Reply { request, result: Ok(Response::Enqueued(stored)) }).await;
+    within(enqueuing).await.unwrap().unwrap();
+    assert_eq!(spare.try_next().await, None);
 }

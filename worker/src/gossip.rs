@@ -18,6 +18,7 @@ use windlass_core::id::WorkerId;
 use windlass_core::wire::Welcome;
 
 use crate::job::now;
+use crate::log;
 use crate::worker::{WorkerSettings, gossip_id, hex};
 
 /// Time between two rounds of gossip.
@@ -104,7 +105,7 @@ impl WorkerGossip {
         let joining = member(id, name, target.clone(), servers);
         let task = tokio::spawn(async move {
             if let Err(e) = joining.await {
-                tracing::warn!(
+                log::warning!(
                     error = %format!("{e:#}"),
                     "gossip has failed; the server can now detect the loss of this worker only by its \
                      missing heartbeats"

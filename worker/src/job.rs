@@ -12,6 +12,7 @@ use windlass_core::retry::Backoff;
 use windlass_core::time::{Timestamp, millis};
 use windlass_core::unique::{Unique, UniqueOption};
 
+use crate::defaults::Defaults;
 use crate::error::Error;
 
 /// A job to be enqueued. Every option has a default. Invalid options are reported when the job is enqueued.
@@ -39,6 +40,8 @@ pub struct Job {
     problem: Option<String>,
     /// Whether the caller gave a payload. If not, a job in a workflow gets the results of earlier nodes.
     has_payload: bool,
+    /// Whether the caller has turned `redeliver` on or off, which takes precedence over [`Defaults`].
+    has_chosen_redeliver: bool,
 }
 
 impl Job {
@@ -187,6 +190,21 @@ impl Job {
         self
     }
 
+    /// Sets whether the job runs again without using an attempt if its worker is lost, or a stop interrupts
+    /// it. A job with one attempt then survives a deployment, but can run twice. A job that crashes three
+    /// workers still becomes dead. Off by default, except with [`Defaults`].
+    pub fn redeliver(mut self, redeliver: bool) -> Job {
+        self.spec.set_redeliver(redeliver);
+        self.has_chosen_redeliver = true;
+        self
+    }
+
+    pub(crate) fn apply_defaults(&mut self, defaults: Defaults) {
+        if !self.has_chosen_redeliver && defaults.redelivers(&self.spec) {
+            self.spec.set_redeliver(true);
+        }
+    }
+
     /// Sets the delay between attempts. By default it starts at 2 s and doubles up to 2 days, with 20 %
     /// jitter.
     pub fn backoff(mut self, backoff: Backoff) -> Job {
@@ -276,7 +294,7 @@ impl Job {
     }
 
     pub(crate) fn from_parts(queue: QueueName, spec: JobSpec) -> Job {
-        Job { queue, spec, key: None, problem: None, has_payload: true }
+        Job { queue, spec, key: None, problem: None, has_payload: true, has_chosen_redeliver: false }
     }
 
     /// Validates the job, and returns its queue and the form that is sent to the server.
@@ -325,6 +343,9 @@ pub trait JobKind: Serialize + DeserializeOwned {
     /// Former names of this job kind. [`register`](crate::WorkerBuilder::register) registers the handler
     /// under these names too.
     const ALIASES: &'static [&'static str] = &[];
+    /// Whether the type has `#[job(strict)]`.
+    #[doc(hidden)]
+    const HAS_STRICT_VALUES: bool = false;
 
     /// Applies the default options of this type to a new job. The provided implementation sets none.
     fn with_defaults(job: Job) -> Job {

@@ -14,6 +14,8 @@ use serde::ser::Error as _;
 
 use self::inspector::{Finding, Inspector};
 use self::sorted::Sorted;
+use crate::context::JobCtx;
+use crate::log;
 
 /// The maximum number of unused keys that a process warns about.
 const WARNED_KEYS_MAX: usize = 1_000;
@@ -36,7 +38,7 @@ pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, serde_
 fn warn_of_nested_none(of_type: &'static str) {
     static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
     if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(of_type) {
-        tracing::warn!(
+        log::warning!(
             of_type,
             "a value contains Some(None), which is written as null and normally arrives as None; use an enum, \
              or serde_with::rust::double_option"
@@ -44,9 +46,23 @@ fn warn_of_nested_none(of_type: &'static str) {
     }
 }
 
+/// Returns the [hidden error](hidden_error) in a value of a strict job. For other jobs it is data, and gets
+/// one warning for each type.
+pub(crate) fn failure_in<T: Serialize + ?Sized>(job: &JobCtx, value: &T, json: &[u8]) -> Option<String> {
+    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
+    let error = hidden_error(value, json)?;
+    if job.running().states.strictness.covers(job.kind()) {
+        return Some(error);
+    }
+    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(type_name::<T>()) {
+        log::warning!(in job, error, "a value with an error counts as a success, because the job is not strict");
+    }
+    None
+}
+
 /// Returns an error message if `value`, whose JSON is `json`, is a `Result::Err` or a list with one. This is
 /// what a missing `?` after `timeout`, `spawn` or `join_all` leaves. Fields of structs and maps are data.
-pub(crate) fn hidden_error<T: Serialize + ?Sized>(value: &T, json: &[u8]) -> Option<String> {
+fn hidden_error<T: Serialize + ?Sized>(value: &T, json: &[u8]) -> Option<String> {
     if !contains(json, b"{\"Err\":") {
         return None;
     }
@@ -88,7 +104,7 @@ fn warn_of_unused_key(kind: &str, path: &serde_ignored::Path<'_>) {
     let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
     let key = windlass_core::job::clip(key.clone(), 100);
     if warned.len() < WARNED_KEYS_MAX && warned.insert((kind.to_owned(), key.clone())) {
-        tracing::warn!(
+        log::warning!(
             kind,
             key,
             "the payload has a key that the handler's type ignores; was a field renamed?"

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use crate::job::{Job, JobKind};
+use crate::log;
 
 /// Records the kind of a type that is registered with a worker.
 pub(crate) fn note_kind<J: JobKind>() {
@@ -18,7 +19,7 @@ pub fn note_derived_kind(kind: &'static str, type_name: &'static str) {
     static TYPES: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
     let other = *TYPES.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_insert(type_name);
     if other != type_name {
-        tracing::warn!(
+        log::warning!(
             kind,
             "{other} and {type_name} have the same job kind, so one handler would get the jobs of both; \
              rename one with #[job(kind = \"…\")]"

@@ -174,6 +174,7 @@ mod blocking;
 mod client;
 mod connection;
 mod context;
+mod defaults;
 mod environment;
 mod error;
 mod executor;
@@ -184,6 +185,7 @@ pub mod handler;
 mod job;
 mod json;
 mod kind_names;
+mod log;
 mod many;
 mod message;
 mod namespaces;
@@ -223,6 +225,7 @@ pub use client::{
     IntoSchedule, JobHandle, Schedule, WorkflowHandle,
 };
 pub use context::{JobCtx, StopReason, Stopped};
+pub use defaults::Defaults;
 pub use error::Error;
 pub use handler::{
     BlockingHandler, BlockingJobHandler, BoxError, FromJob, Handler, JobHandler, JobService, RawPayload,
@@ -261,11 +264,12 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// | `kind = "send_email"`: the job kind, which selects the handler | the name of the type in snake case |
 /// | `aliases("mail.send")`: former kinds, which `register` also handles | none |
 /// | `queue = "mail"` | `default` |
-/// | `priority = 5`, `max_attempts = 3` | as in [`Job`](struct@Job) |
+/// | `priority = 5`, `max_attempts = 3`, `redeliver = true` | as in [`Job`](struct@Job) |
 /// | `backoff = Backoff::fixed(WAIT)`, `unique = Unique::by(["to"])` | as in [`Job`](struct@Job) |
 /// | `delay`, `expires_in`, `timeout`, `retention`: `"90s"`, `"1h 30m"` or a `Duration` | none |
 /// | `tags("a", "b")`, `needs("gpu")` | none |
 /// | `strict`: [refuse](Job::strict) a payload that would not arrive equal; needs `PartialEq` | off |
+/// | `strict` also makes a registered handler [fail](IntoVerdict) for an `Err` inside `Ok` | |
 /// | `result = Receipt`: the type that [`Client::result_of`] returns | none |
 /// | `crate = "path"`: the path of this crate, if it is renamed | `::windlass_worker` |
 ///

@@ -17,8 +17,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
 use windlass_core::job::{Payload, steps_in};
+use windlass_core::requests::calls::{SaveValue, StepSaved};
 use windlass_core::requests::{ErrorCode, Forgotten, Request, StepKind, StepState};
-use windlass_core::step::SAVED_AFTER_CANCELLATION;
 
 pub use failures::StepRetries;
 pub(crate) use run_state::Steps;
@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{derived_id, now};
 use crate::json;
+use crate::log;
 use crate::stop::StopLevel;
 
 /// How long a wait stays pending after the job was suspended. The executor drops the handler's future long
@@ -72,8 +73,9 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::Step`] if `work` fails. Its source is the error of `work`, which
     /// [`on_error`](crate::WorkerBuilder::on_error) can match. Errors are not saved, and the name can be used
-    /// again. A value that is itself a `Result::Err`, or a list with one, counts as such an error. Steps that
-    /// run beside this one can finish before the error is returned. To end the job from a step, return
+    /// again. In a [strict](crate::IntoVerdict) job, a value that is itself a `Result::Err`, or a list with
+    /// one, counts as such an error. Steps that run beside this one can finish before the error is returned.
+    /// To end the job from a step, return
     /// [`Verdict::into_error`](crate::Verdict::into_error).
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
@@ -88,7 +90,7 @@ impl JobCtx {
             Some(value) => value,
             None => {
                 self.run_step(state, name, async {
-                    let value = call(state, name, work).await?;
+                    let value = call(self, name, work).await?;
                     self.check_not_stopped_early()?;
                     self.store(state, name, value.clone(), None).await.map(|()| value)
                 })
@@ -185,16 +187,13 @@ impl JobCtx {
     ) -> Result<(), Error> {
         self.check_lease()?;
         state.check_room(name, value.data.len())?;
-        let lease = lease_of(&self.running().delivery);
-        let (own_name, own_value) = (name.to_owned(), value.clone());
-        let request = match forgotten.clone().map(Box::new) {
-            Some(forgotten) => Request::SaveAndForget { lease, name: own_name, value: own_value, forgotten },
-            None => Request::SaveStep { lease, name: own_name, value: own_value },
-        };
-        if self.ask_under_lease(request, "save").await? == SAVED_AFTER_CANCELLATION {
+        let is_progress = forgotten.is_some() || state.saved(name).is_none();
+        let keeps_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
+        let saved = Box::pin(self.send_save(name, &value, forgotten.as_ref(), keeps_attempts)).await;
+        if self.note_lost_lease(saved)?.cancelled {
             state.is_cancelled.store(true, Ordering::Release);
         }
-        if forgotten.is_some() || state.saved(name).is_none() {
+        if is_progress {
             crate::room::set_has_enqueued(Some(self), false);
         }
         forgotten.iter().for_each(|forgotten| state.forget(forgotten));
@@ -205,8 +204,36 @@ impl JobCtx {
         Ok(())
     }
 
+    async fn send_save(
+        &self,
+        name: &str,
+        value: &Payload,
+        forgotten: Option<&Forgotten>,
+        keeps_attempts: bool,
+    ) -> Result<StepSaved, Error> {
+        let (lease, name) = (lease_of(&self.running().delivery), name.to_owned());
+        if keeps_attempts {
+            let call = SaveValue::keeping_attempts(lease.clone(), name.clone(), value, forgotten.cloned());
+            let client = self.own_client();
+            match self.outlast_outage(|| client.invoke(call.clone())).await {
+                // A server before 0.1.3 cannot keep the attempts, but the step must still be saved.
+                Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
+                saved => return saved,
+            }
+        }
+        let value = value.clone();
+        let request = match forgotten.cloned().map(Box::new) {
+            Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
+            None => Request::SaveStep { lease, name, value },
+        };
+        self.ask(request, "save").await.map(StepSaved::of_count)
+    }
+
     async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<u64, Error> {
-        let answer = Box::pin(self.ask::<u64>(request, what)).await;
+        self.note_lost_lease(Box::pin(self.ask(request, what)).await)
+    }
+
+    fn note_lost_lease<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
         if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::StaleLease)) {
             self.running().stop.raise(StopLevel::LeaseLost);
         }
@@ -274,13 +301,13 @@ struct UnsavedStep<'a>(Option<(&'a JobCtx, &'a str)>);
 impl Drop for UnsavedStep<'_> {
     fn drop(&mut self) {
         if let Some((_, step)) = self.0.filter(|(job, _)| job.running().stop.reason().is_none()) {
-            tracing::warn!(step, "the step was dropped before it was saved, so its effect may be repeated");
+            log::warning!(step, "the step was dropped before it was saved, so its effect may be repeated");
         }
     }
 }
 
 /// Calls the function of a step, and encodes its value.
-async fn call<T, E, F>(state: &RunState, name: &str, work: impl FnOnce() -> F) -> Result<Payload, Error>
+async fn call<T, E, F>(job: &JobCtx, name: &str, work: impl FnOnce() -> F) -> Result<Payload, Error>
 where
     T: Serialize + DeserializeOwned,
     E: Into<BoxError> + 'static,
@@ -288,7 +315,7 @@ where
 {
     // Each enclosing future would hold a copy of the function's, so nested steps would overflow the stack.
     match CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await }).await {
-        Ok(value) => encode_outcome(state, name, &value),
+        Ok(value) => encode_outcome(job, name, &value),
         Err(error) => Err(Error::Step { name: name.to_owned(), source: boxed(error) }),
     }
 }
@@ -300,12 +327,13 @@ fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Res
 }
 
 /// Encodes the value of a step's function. A value that no run could read is not saved.
-fn encode_outcome<T>(state: &RunState, name: &str, value: &T) -> Result<Payload, Error>
+fn encode_outcome<T>(job: &JobCtx, name: &str, value: &T) -> Result<Payload, Error>
 where
     T: Serialize + DeserializeOwned,
 {
+    let state = job.running().steps.state();
     let encoded = encode(state, name, value)?;
-    if let Some(error) = json::hidden_error(value, &encoded.data) {
+    if let Some(error) = json::failure_in(job, value, &encoded.data) {
         return Err(Error::Step { name: name.to_owned(), source: error.into() });
     }
     decode::<T>(name, Some(&encoded)).map_err(|error| state.misuse(error.to_string()))?;

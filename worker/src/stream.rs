@@ -13,6 +13,7 @@ use windlass_core::time::millis;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::log;
 
 /// The interval at which a consumer stores its position.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -254,7 +255,7 @@ impl StreamReader {
         };
         let mut page = self.read_page(Box::new(read)).await?;
         if page.missed > 0 {
-            tracing::warn!(
+            log::warning!(
                 stream = self.handle.name,
                 missed = page.missed,
                 "messages were deleted before they were read"

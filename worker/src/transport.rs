@@ -27,6 +27,10 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// TCP connect timeout if there are several addresses, so that an unresponsive address does not delay the
 /// next for long.
 const CONNECT_AMONG_MAX: Duration = Duration::from_secs(1);
+/// The number of short tries at a single address. It may be a load balancer that still lists a silent node.
+const QUICK_TRIES: u32 = 2;
+/// Timeout for such a try, including its handshake.
+const QUICK_TRY_MAX: Duration = Duration::from_millis(1_500);
 /// Timeout for a DNS lookup.
 const LOOKUP_MAX: Duration = Duration::from_secs(3);
 /// Timeout for the handshake.
@@ -294,7 +298,8 @@ pub(crate) async fn connect(route: &ServerRoute) -> Result<FramedStream, Connect
         };
         for address in resolved {
             let Candidate { address: server, cluster, .. } = candidate;
-            match reach(server, address, connect_max, handshake_timeout, *cluster, route).await {
+            let attempt = || reach(server, address, connect_max, handshake_timeout, *cluster, route);
+            match limit_first_tries(if is_alone { QUICK_TRIES } else { 0 }, attempt).await {
                 Ok(link) => {
                     candidate.index.into_iter().for_each(|index| route.addresses.mark_used(index));
                     return Ok(link);
@@ -310,6 +315,16 @@ pub(crate) async fn connect(route: &ServerRoute) -> Result<FramedStream, Connect
     }
     Err(failed
         .unwrap_or_else(|| ConnectError::Unreachable("there is no server address to connect to".to_owned())))
+}
+
+/// Makes up to `count` tries that end after [`QUICK_TRY_MAX`], and then one with the usual timeouts.
+async fn limit_first_tries<F: Future>(count: u32, attempt: impl Fn() -> F) -> F::Output {
+    for _ in 0..count {
+        if let Ok(outcome) = tokio::time::timeout(QUICK_TRY_MAX, attempt()).await {
+            return outcome;
+        }
+    }
+    attempt().await
 }
 
 /// Tries to connect directly to the node that owns the queues. The current connection, `here`, stays open.

@@ -15,6 +15,7 @@ use windlass_core::wire;
 use crate::context::JobCtx;
 use crate::handler::BoxError;
 use crate::json;
+use crate::log;
 
 /// The outcome of an attempt.
 ///
@@ -137,11 +138,11 @@ impl Verdict {
     }
 }
 
-/// Returns the verdict for the value in a handler's `Ok`, which is a failure if that value is an error.
-fn returned<T: Serialize>(value: &T) -> Verdict {
+/// Returns the verdict for the value in a handler's `Ok`.
+fn returned<T: Serialize>(value: &T, job: &JobCtx) -> Verdict {
     let verdict = Verdict::result(value);
     let Verdict::Done(Some(result)) = &verdict else { return verdict };
-    json::hidden_error(value, &result.data).map_or(verdict, Verdict::retry)
+    json::failure_in(job, value, &result.data).map_or(verdict, Verdict::retry)
 }
 
 /// The error of [`Verdict::into_error`].
@@ -234,7 +235,7 @@ fn failed_with(verdict: Verdict, job: &JobCtx) -> Verdict {
 
 fn retry_or_delay(error: String, delay: Option<Duration>) -> Verdict {
     let Some(delay) = delay else { return Verdict::Retry { error, retry_in: None } };
-    tracing::warn!(error, "the job is delayed without using an attempt until there is room");
+    log::warning!(error, "the job is delayed without using an attempt until there is room");
     Verdict::Snooze(delay)
 }
 
@@ -256,8 +257,10 @@ where
 /// - `Result<T, E>`, where `T` implements `Serialize` and `E` is any error or string
 /// - `Result<Verdict, E>` or `Result<T, Verdict>`
 ///
-/// The attempt fails if `T` is itself a `Result::Err`, or a list or tuple with one. To keep such a value as
-/// the result, return [`Verdict::result`].
+/// If `T` is itself a `Result::Err`, or a list or tuple with one, it is the job's result, and a warning is
+/// logged. It fails the attempt if the job is *strict*: if its type has `#[job(strict)]` and is
+/// [registered](crate::WorkerBuilder::register), or the worker has [`Defaults`](crate::Defaults). To keep it
+/// in any case, return [`Verdict::result`].
 ///
 /// `Via` only distinguishes the implementations and is always inferred.
 #[diagnostic::on_unimplemented(
@@ -323,21 +326,21 @@ impl<E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaVerdict> for Result<Verdi
 
 impl<T: Serialize, E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaResult> for Result<T, E> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(Verdict::from, |value| returned(&value))
+        self.map_or_else(Verdict::from, |value| Verdict::result(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| returned(&value))
+        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| returned(&value, job))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaVerdictError> for Result<T, Verdict> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|verdict| verdict, |value| returned(&value))
+        self.map_or_else(|verdict| verdict, |value| Verdict::result(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|verdict| failed_with(verdict, job), |value| returned(&value))
+        self.map_or_else(|verdict| failed_with(verdict, job), |value| returned(&value, job))
     }
 }
 
@@ -353,21 +356,21 @@ impl IntoVerdict<ViaBoxError> for Result<Verdict, BoxError> {
 
 impl<T: Serialize> IntoVerdict<ViaBoxError> for Result<T, BoxError> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| returned(&value))
+        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value, job))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaSendError> for Result<T, Box<dyn Error + Send>> {
     fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| returned(&value))
+        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
     }
 
     fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value, job))
     }
 }
 

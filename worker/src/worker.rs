@@ -214,6 +214,7 @@ impl Worker {
     /// Returns the errors of [`Worker::start`], and [`Error::Refused`] if the server rejects the worker.
     /// These errors are also logged, because the result of a spawned future is easily overlooked.
     pub async fn run(self) -> Result<(), Error> {
+        crate::log::worker_starts();
         until_signal::run(self.id, logged(self.settings)?).await
     }
 

@@ -1,4 +1,4 @@
-//! Tests how a process reacts to signals after its worker has exited.
+//! Tests how a process reacts to signals after its worker has exited, and what it prints.
 #![cfg(unix)]
 
 use std::io::{BufRead, BufReader, Write};
@@ -42,6 +42,9 @@ fn child_process_entry_point() {
         // This listener never responds, so the worker has no jobs and stops immediately on a signal.
         let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = silent.local_addr().expect("bound").to_string();
+        if role == "alone" {
+            drop(silent);
+        }
         let worker = Worker::builder(address).gossip(false).handle("k", async || ()).build();
         let ended = tokio::spawn(worker.run());
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -78,6 +81,7 @@ impl Subject {
             .env(ROLE, role)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .spawn()
             .expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
@@ -157,4 +161,13 @@ fn existing_signal_handler_keeps_working_after_the_worker_has_exited() {
     subject.signal("-TERM");
     subject.expect_line("caught");
     assert_eq!(subject.terminating_signal(Duration::from_millis(300)), None);
+}
+
+#[test]
+fn worker_without_a_subscriber_prints_its_warnings() {
+    let mut subject = Subject::start("alone");
+    let (stderr, (sender, first)) = (subject.child.stderr.take().unwrap(), std::sync::mpsc::sync_channel(1));
+    std::thread::spawn(move || sender.send(BufReader::new(stderr).lines().next()));
+    let line = first.recv_timeout(TIMEOUT).expect("a warning").unwrap().unwrap();
+    assert!(line.contains("WARN windlass: no server is reachable") && line.contains("127.0.0.1:"), "{line}");
 }

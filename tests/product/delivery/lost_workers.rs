@@ -195,3 +195,18 @@ async fn worker_list_shows_status_and_running_jobs() {
     };
     assert_eq!(away[0].status, "away");
 }
+
+#[tokio::test]
+async fn loss_of_a_quiet_worker_is_no_crash() {
+    let server = quick();
+    let mut client = Peer::client(server.native_addr()).await;
+    let id = client.enqueue("q", vec![job("a")]).await[0].id;
+    let mut stopping = Peer::worker_of(server.native_addr(), 1, "q", 1).await;
+    stopping.jobs(1).await;
+    stopping.send(ClientFrame::Quiet).await;
+    stopping.heartbeat().await;
+    drop(stopping);
+    let mut successor = Peer::worker_of(server.native_addr(), 2, "q", 1).await;
+    assert_eq!(successor.jobs(1).await[0].attempt, 2);
+    assert_eq!(client.view(id).await.crashes, 0);
+}

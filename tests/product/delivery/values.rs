@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use windlass_core::job::JobState;
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{BoxError, Error, Job, JobCtx, JobView, Many, Verdict, WorkerBuilder};
+use windlass_worker::{BoxError, Defaults, Error, Job, JobCtx, JobView, Many, Verdict, WorkerBuilder};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
@@ -19,11 +19,25 @@ async fn first_attempt(add_handler: impl FnOnce(WorkerBuilder) -> WorkerBuilder)
 }
 
 #[tokio::test]
-async fn error_inside_ok_fails_the_attempt_or_the_step() {
+async fn error_inside_ok_is_data_unless_the_job_is_strict() {
+    #[derive(PartialEq, serde::Serialize, serde::Deserialize, Job)]
+    #[job(strict, kind = "k")]
+    struct Pay;
+
     let declined = async || anyhow::Ok(Err::<u32, _>("card declined".to_owned()));
-    let in_step = async move |job: JobCtx| job.step("pay", declined).await.map(drop);
-    let handled = first_attempt(|worker| worker.handle("k", declined)).await;
-    for job in [handled, first_attempt(|worker| worker.handle("k", in_step)).await] {
+    let in_step = async move |job: JobCtx| job.step("pay", declined).await.map(|paid| [paid]);
+    let dropped = async move |job: JobCtx| in_step(job).await.map(drop);
+    for (job, result) in [
+        (first_attempt(|worker| worker.handle("k", declined)).await, r#"{"Err":"card declined"}"#),
+        (first_attempt(|worker| worker.handle("k", in_step)).await, r#"[{"Err":"card declined"}]"#),
+    ] {
+        assert_eq!(job.result.unwrap().data, result);
+    }
+    for job in [
+        first_attempt(|worker| worker.defaults(Defaults::V2027).handle("k", declined)).await,
+        first_attempt(|worker| worker.defaults(Defaults::V2027).handle("k", dropped)).await,
+        first_attempt(|worker| worker.register(async move |_: Pay| declined().await)).await,
+    ] {
         assert_eq!(job.state, JobState::Retrying);
         assert!(job.attempts[0].error.contains("card declined"), "{}", job.attempts[0].error);
     }

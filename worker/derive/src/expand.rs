@@ -33,6 +33,8 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
     let queue = queue.map(|queue| quote!(const QUEUE: &'static str = #queue;));
     let strict = is_strict.then(|| {
         quote! {
+            const HAS_STRICT_VALUES: bool = true;
+
             fn job_without_defaults(&self) -> ::core::result::Result<#library::Job, #library::Error> {
                 #library::Job::strict(<Self as #library::JobKind>::KIND, self)
             }

@@ -10,9 +10,11 @@ use windlass_core::requests::{
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
 
-use super::Client;
+use super::{Client, Hooks};
+use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::job::{IntoJob, Job, timestamp};
+use crate::log;
 
 /// Management of jobs, queues, workers and schedules.
 ///
@@ -182,7 +184,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the schedule's job is invalid, and [`Error::Server`] if the cron
     /// expression or the time zone is invalid.
     pub async fn put_schedule(&self, schedule: impl IntoSchedule) -> Result<ScheduleView, Error> {
-        let spec = schedule.into_spec()?;
+        let spec = schedule.into_spec_with_defaults(self.hooks().defaults)?;
         self.ask::<Box<_>>(Request::PutSchedule(spec), "put schedule").await.map(|view| *view)
     }
 
@@ -407,6 +409,16 @@ pub trait IntoSchedule {
     /// # Errors
     /// Returns [`Error::Invalid`] if the schedule's job is invalid.
     fn into_spec(self) -> Result<ScheduleSpec, Error>;
+
+    /// Like `into_spec`, and applies the client's defaults to the jobs.
+    #[doc(hidden)]
+    fn into_spec_with_defaults(self, defaults: Option<Defaults>) -> Result<ScheduleSpec, Error>
+    where
+        Self: Sized,
+    {
+        let _ = defaults;
+        self.into_spec()
+    }
 }
 
 impl IntoSchedule for ScheduleSpec {
@@ -417,8 +429,13 @@ impl IntoSchedule for ScheduleSpec {
 
 impl IntoSchedule for Schedule {
     fn into_spec(self) -> Result<ScheduleSpec, Error> {
+        self.into_spec_with_defaults(None)
+    }
+
+    fn into_spec_with_defaults(self, defaults: Option<Defaults>) -> Result<ScheduleSpec, Error> {
+        let hooks = Hooks::of_defaults(defaults);
         let ((queue, mut job), workflow) = match self.work {
-            Work::Job(job) => (job.into_parts()?, None),
+            Work::Job(job) => (hooks.apply(*job)?.into_parts()?, None),
             Work::Workflow(_) if self.topic.is_some() => {
                 return Err(Error::Invalid("a schedule with a workflow cannot publish a message".to_owned()));
             }
@@ -427,7 +444,7 @@ impl IntoSchedule for Schedule {
         if job.id.is_some() || job.run_at != windlass_core::job::RunAt::Now {
             let text =
                 "a schedule ignores the id, the idempotency key, the delay and the start time of its job";
-            tracing::warn!(schedule = self.name, "{text}");
+            log::warning!(schedule = self.name, "{text}");
         }
         if let Some(topic) = &self.topic {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);

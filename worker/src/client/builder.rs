@@ -10,12 +10,13 @@ use tracing::Instrument;
 
 use super::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Client, Connection, ConnectionEvent, EventSink,
-    GIVE_UP_AFTER_DEFAULT, PendingLimit,
+    GIVE_UP_AFTER_DEFAULT, Hooks, PendingLimit,
 };
 use crate::access_token::TokenOptions;
 use crate::address::Addresses;
 use crate::backoff::ReconnectBackoff;
 use crate::connection::connection_loop::{CallInbox, ConnectionLoop};
+use crate::defaults::Defaults;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::namespaces::{NamespaceOptions, Target};
@@ -37,6 +38,7 @@ impl Client {
             buffer_jobs: BUFFER_JOBS_DEFAULT,
             buffer_bytes: BUFFER_BYTES_DEFAULT,
             lazy: false,
+            defaults: None,
             follow: true,
             give_up_after: None,
             events: EventSink::default(),
@@ -56,6 +58,7 @@ pub struct ClientBuilder {
     buffer_jobs: usize,
     buffer_bytes: usize,
     lazy: bool,
+    defaults: Option<Defaults>,
     follow: bool,
     give_up_after: Option<Duration>,
     events: EventSink,
@@ -76,6 +79,12 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn simulated(mut self, machine: Arc<dyn SimulatedPlatform>) -> ClientBuilder {
         self.platform = Platform::simulated(machine);
+        self
+    }
+
+    /// Turns on the recommended options of this version. By default none is on.
+    pub fn defaults(mut self, defaults: Defaults) -> ClientBuilder {
+        self.defaults = Some(defaults);
         self
     }
 
@@ -208,7 +217,7 @@ impl ClientBuilder {
         let targets = self.namespaces.targets(addresses, &self.token)?;
         let connecting: Vec<_> = targets.iter().map(|target| self.connect_to(target)).collect();
         let members = try_join_all(connecting).await?;
-        Ok(Client::of_members(&targets, members))
+        Ok(Client::of_members(&targets, members).with_hooks(&Hooks::of_defaults(self.defaults)))
     }
 
     async fn connect_to(&self, target: &Target) -> Result<Client, Error> {

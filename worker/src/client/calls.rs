@@ -39,6 +39,9 @@ pub(super) const BUSY_WAIT_MS: u64 = 100;
 /// the other half remains for the calls that do not wait.
 const WAITS_IN_FLIGHT_MAX: usize = 4_096;
 
+/// The maximum size of the calls that leave a silent connection before it has timed out.
+const MOVED_BYTES_MAX: usize = 64 * 1024;
+
 /// Jobs that were not enqueued. They are returned to the caller together with the error.
 #[derive(Debug)]
 pub(crate) struct ReturnedJobs {
@@ -243,8 +246,10 @@ impl Calls {
             && let Some(PendingCall::Enqueue { parts, busy_since, .. }) = self.waiting.get_mut(&number)
         {
             let is_full = QueueFull::of(e).is_some();
-            let busy = matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable) && !is_full;
-            if busy && now.duration_since(*busy_since.get_or_insert(now)) < BUSY_RETRY_TIMEOUT {
+            if is_busy(e)
+                && !is_full
+                && now.duration_since(*busy_since.get_or_insert(now)) < BUSY_RETRY_TIMEOUT
+            {
                 let wait = Duration::from_millis(e.retry_after_ms.unwrap_or(BUSY_WAIT_MS));
                 self.delayed.insert((now + wait, number));
                 return;
@@ -328,6 +333,13 @@ impl Calls {
         self.waiting.iter().all(|(number, waiting)| unwritten.contains(number) || waiting.is_wait())
     }
 
+    /// Returns whether the calls can move to another connection without a loss. A large upload stays, because
+    /// it explains the server's silence, and would begin again on each new connection.
+    pub(crate) fn can_move(&self) -> bool {
+        self.waiting.values().all(PendingCall::may_be_repeated)
+            && self.waiting.values().map(PendingCall::bytes).sum::<usize>() <= MOVED_BYTES_MAX
+    }
+
     /// Returns whether every pending call, sent or not, is a request to wait for a job to end.
     pub(crate) fn has_only_waits(&self) -> bool {
         self.waiting.values().all(PendingCall::is_wait)
@@ -377,6 +389,13 @@ impl Calls {
 }
 
 impl PendingCall {
+    fn bytes(&self) -> usize {
+        match self {
+            PendingCall::Enqueue { bytes, .. } => *bytes,
+            PendingCall::Call { hold, .. } => hold.bytes(),
+        }
+    }
+
     /// Returns whether the call may be sent again after a lost connection.
     fn may_be_repeated(&self) -> bool {
         match self {
@@ -457,6 +476,11 @@ fn for_older_server(request: &Request, protocol: u16) -> Result<Request, ApiErro
         request.first_protocol()
     );
     Err(ApiError::new(ErrorCode::Unsupported, text))
+}
+
+/// Returns whether the server is overloaded or hands over its queues, which usually passes within seconds.
+pub(super) fn is_busy(error: &ApiError) -> bool {
+    matches!(error.code, ErrorCode::Busy | ErrorCode::Unavailable)
 }
 
 /// Returns whether a single job can cause the server to refuse a whole frame with this error code.

@@ -11,6 +11,7 @@ use windlass_core::unique::Unique;
 
 use super::{Client, LOOKUP_TIMEOUT};
 use crate::error::Error;
+use crate::log;
 
 /// A job that was enqueued with an id chosen by the caller.
 pub(super) struct ExpectedJob {
@@ -85,7 +86,7 @@ impl Client {
             if let Ok(Ok(Response::Job(known))) = tokio::time::timeout(LOOKUP_TIMEOUT, asked).await
                 && !expected.is_like(&known)
             {
-                tracing::warn!(
+                log::warning!(
                     id = %expected.id, queue = %expected.queue, kind = expected.kind, known_kind = known.kind,
                     "the id or idempotency key belongs to a job with another kind or payload; the existing \
                      job is kept, and the new job was not stored"

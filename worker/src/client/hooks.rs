@@ -4,31 +4,44 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use super::Client;
+use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{IntoJob, Job};
 
 type Hook = dyn Fn(Job) -> Result<Job, BoxError> + Send + Sync;
 
-/// The hooks of a client, in the order in which they run.
-// The wrapper keeps the auto traits of `Client` independent of the closures.
+/// The changes that a client makes to each job.
 #[derive(Clone, Default)]
-pub(crate) struct Hooks(Vec<Arc<AssertUnwindSafe<Box<Hook>>>>);
+pub(crate) struct Hooks {
+    // The wrapper keeps the auto traits of `Client` independent of the closures.
+    in_order: Vec<Arc<AssertUnwindSafe<Box<Hook>>>>,
+    pub(crate) defaults: Option<Defaults>,
+}
 
 impl Hooks {
+    pub(crate) fn of_defaults(defaults: Option<Defaults>) -> Hooks {
+        Hooks { in_order: Vec::new(), defaults }
+    }
+
     pub(crate) fn add(&mut self, hook: impl Fn(Job) -> Result<Job, BoxError> + Send + Sync + 'static) {
-        self.0.push(Arc::new(AssertUnwindSafe(Box::new(hook))));
+        self.in_order.push(Arc::new(AssertUnwindSafe(Box::new(hook))));
     }
 
     /// Converts a value into a job, and passes it through all hooks.
     pub(crate) fn apply(&self, job: impl IntoJob) -> Result<Job, Error> {
-        self.0.iter().try_fold(job.into_job()?, |job, hook| (hook.0)(job)).map_err(Error::Hook)
+        let mut job =
+            self.in_order.iter().try_fold(job.into_job()?, |job, hook| (hook.0)(job)).map_err(Error::Hook)?;
+        if let Some(defaults) = self.defaults {
+            job.apply_defaults(defaults);
+        }
+        Ok(job)
     }
 }
 
 impl std::fmt::Debug for Hooks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hooks({})", self.0.len())
+        write!(f, "Hooks({})", self.in_order.len())
     }
 }
 

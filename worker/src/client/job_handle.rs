@@ -17,6 +17,7 @@ use super::calls::BUSY_WAIT_MS;
 use super::{Client, Connection, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::error::Error;
 use crate::job::{HasResult, IntoJob, now};
+use crate::log;
 
 /// The longest time for which the first request waits, in milliseconds. The server does not learn that a
 /// caller has dropped its wait, so the request keeps its place until it ends.
@@ -283,7 +284,7 @@ impl JobHandle<'_> {
                 biased;
                 answer = tokio::time::timeout(limit, asked) => answer,
                 reason = self.away_after(timeout.saturating_sub(began.elapsed())) => {
-                    tracing::warn!(id = %self.id, reason, "cannot wait for the job, because the server is unreachable");
+                    log::warning!(id = %self.id, reason, "cannot wait for the job, because the server is unreachable");
                     return Err(Error::Timeout(timeout));
                 }
             };

@@ -8,6 +8,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{Request, Response};
 
 use super::Client;
+use crate::log;
 use crate::namespaces::Target;
 
 #[derive(Debug)]
@@ -54,7 +55,7 @@ impl Client {
             }
         };
         if is_unread {
-            tracing::warn!(
+            log::warning!(
                 "the server reads no outbox, so its rows will not become jobs; start it with --outbox"
             );
         }

@@ -21,7 +21,13 @@ pub(crate) struct PendingLimit {
 #[derive(Debug)]
 pub(crate) struct PendingPermit {
     _jobs: OwnedSemaphorePermit,
-    _bytes: OwnedSemaphorePermit,
+    bytes: OwnedSemaphorePermit,
+}
+
+impl PendingPermit {
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.num_permits()
+    }
 }
 
 impl PendingLimit {
@@ -55,7 +61,7 @@ impl PendingLimit {
             // Acquiring cannot fail, because the semaphores are never closed.
             let jobs = Arc::clone(&self.jobs).acquire_many_owned(jobs).await.expect("never closed");
             let bytes = Arc::clone(&self.bytes).acquire_many_owned(bytes).await.expect("never closed");
-            PendingPermit { _jobs: jobs, _bytes: bytes }
+            PendingPermit { _jobs: jobs, bytes }
         };
         let away = async {
             // This cannot fail, because the borrowed sender outlives this future.

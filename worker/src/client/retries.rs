@@ -3,16 +3,74 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{Enqueued, ErrorCode, Request, Response};
+use windlass_core::requests::{Enqueued, Request, Response, RetryAdvice};
 
 use super::Client;
-use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs};
+use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs, is_busy};
 use crate::context::{JobCtx, RunningJob};
 use crate::error::Error;
 use crate::room::{keyed_kind, note_enqueue, repeats_keys};
+
+/// Says how long a request is repeated. The request must be safe to repeat.
+#[derive(Default)]
+struct Retries {
+    /// The job that sends the request. It waits through an outage, until it is asked to stop.
+    job: Option<JobCtx>,
+    /// Whether the job also waits at a quota. Handlers that wait to enqueue could block the jobs that free
+    /// space, so this is only for requests that the job needs in order to end.
+    waits_for_room: bool,
+    /// How long the request is repeated in any case while the server is busy or hands over its queues.
+    busy_timeout: Duration,
+}
+
+impl Retries {
+    async fn run<T, F>(&self, request: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.run_with((), |()| request().map_err(|error| (error, ()))).await.map_err(|(error, ())| error)
+    }
+
+    /// Repeats a request that returns its input when it fails, so that the input need not be copied.
+    async fn run_with<I, T, F>(&self, mut input: I, request: impl Fn(I) -> F) -> Result<T, (Error, I)>
+    where
+        F: Future<Output = Result<T, (Error, I)>>,
+    {
+        let _waiting = self.job.as_ref().map(PausedTimeouts::of);
+        let mut failing_since = None;
+        loop {
+            let error;
+            (error, input) = match request(input).await {
+                Ok(answer) => return Ok(answer),
+                Err(failed) => failed,
+            };
+            if !self.continues(&error, failing_since.get_or_insert_with(Instant::now).elapsed()) {
+                return Err((error, input));
+            }
+            let advised_ms = if let Error::Server(error) = error { error.retry_after_ms } else { None };
+            // The box keeps the future of each enqueue small.
+            Box::pin(tokio::time::sleep(Duration::from_millis(advised_ms.unwrap_or(BUSY_WAIT_MS)))).await;
+        }
+    }
+
+    fn continues(&self, error: &Error, elapsed: Duration) -> bool {
+        let job_waits = self.job.as_ref().is_some_and(|job| job.running().stop.reason().is_none());
+        if matches!(error, Error::Server(error) if is_busy(error)) {
+            return job_waits || elapsed < self.busy_timeout;
+        }
+        match error.retry() {
+            RetryAdvice::Soon | RetryAdvice::AfterOutage => job_waits,
+            RetryAdvice::AfterRoom => {
+                job_waits && self.waits_for_room && !matches!(error, Error::QueueFull(_))
+            }
+            RetryAdvice::Never => false,
+        }
+    }
+}
 
 impl Client {
     /// Like [`Client::ask`], for a request that can be repeated without harm.
@@ -20,21 +78,12 @@ impl Client {
     where
         T: TryFrom<Response>,
     {
-        let (job, mut busy_since) = (self.job.upgrade().map(JobCtx::new), None);
-        let _waiting = job.as_ref().map(PausedTimeouts::of);
-        loop {
-            let wait_ms = match self.ask(request.clone(), what).await {
-                Err(Error::Server(e))
-                    if matches!(e.code, ErrorCode::Busy | ErrorCode::Unavailable)
-                        && busy_since.get_or_insert_with(Instant::now).elapsed() < BUSY_RETRY_TIMEOUT =>
-                {
-                    e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
-                }
-                Err(error) if waits_after(job.as_ref(), &error) => BUSY_WAIT_MS,
-                answer => return answer,
-            };
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        }
+        let retries = Retries { busy_timeout: BUSY_RETRY_TIMEOUT, ..self.retries() };
+        retries.run(|| self.ask(request.clone(), what)).await
+    }
+
+    fn retries(&self) -> Retries {
+        Retries { job: self.job.upgrade().map(JobCtx::new), ..Retries::default() }
     }
 
     pub(crate) fn of_job(&self, job: &Arc<RunningJob>) -> Client {
@@ -46,25 +95,22 @@ impl Client {
         &self,
         member: &Client,
         queue: &QueueName,
-        mut jobs: Vec<JobSpec>,
+        jobs: Vec<JobSpec>,
     ) -> Result<Vec<Enqueued>, ReturnedJobs> {
-        let job = self.job.upgrade().map(JobCtx::new);
-        let _waiting = job.as_ref().map(PausedTimeouts::of);
-        let keyed_kind = job.as_ref().and_then(|_| keyed_kind(&jobs));
-        let answers = loop {
-            match member.submit_jobs(queue.clone(), jobs).await {
-                Err(returned) if waits_after(job.as_ref(), &returned.error) => jobs = returned.jobs,
-                answers => break answers,
-            }
-            Box::pin(tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS))).await;
+        let retries = self.retries();
+        let job = retries.job.as_ref();
+        let keyed_kind = job.and_then(|_| keyed_kind(&jobs));
+        let submit = |jobs| {
+            member.submit_jobs(queue.clone(), jobs).map_err(|returned| (returned.error, returned.jobs))
         };
+        let answers = retries.run_with(jobs, submit).await;
         let has_stored = answers.as_ref().map(|answers| {
             let is_repeatable =
-                job.as_ref().zip(keyed_kind).is_some_and(|(job, kind)| repeats_keys(job, kind, answers));
+                job.zip(keyed_kind).is_some_and(|(job, kind)| repeats_keys(job, kind, answers));
             !is_repeatable && answers.iter().any(|answer| !answer.duplicate)
         });
-        note_enqueue(job.as_ref(), has_stored.map_err(|returned| &returned.error));
-        answers
+        note_enqueue(job, has_stored.map_err(|(error, _)| error));
+        answers.map_err(|(error, jobs)| ReturnedJobs { error, jobs })
     }
 
     /// Sends messages. They must have ids, which make the request safe to repeat.
@@ -73,19 +119,12 @@ impl Client {
         request: Request,
         what: &'static str,
     ) -> Result<T, Error> {
-        let job = self.job.upgrade().map(JobCtx::new);
-        let _waiting = job.as_ref().map(PausedTimeouts::of);
-        let answer = loop {
-            if job.is_none() {
-                break self.ask(request, what).await;
-            }
-            match self.ask(request.clone(), what).await {
-                Err(error) if waits_after(job.as_ref(), &error) => {}
-                answer => break answer,
-            }
-            tokio::time::sleep(Duration::from_millis(BUSY_WAIT_MS)).await;
+        let retries = self.retries();
+        let answer = match retries.job {
+            Some(_) => retries.run(|| self.ask(request.clone(), what)).await,
+            None => self.ask(request, what).await,
         };
-        note_enqueue(job.as_ref(), answer.as_ref().map(|_| true));
+        note_enqueue(retries.job.as_ref(), answer.as_ref().map(|_| true));
         answer
     }
 }
@@ -107,23 +146,6 @@ impl Drop for PausedTimeouts {
     }
 }
 
-fn waits_after(job: Option<&JobCtx>, error: &Error) -> bool {
-    ends_with_outage(error) && job.is_some_and(|job| job.running().stop.reason().is_none())
-}
-
-/// A failed store counts too, because a restart or another node takes over with the same leases.
-fn is_outage(code: ErrorCode) -> bool {
-    code.is_retryable() || code == ErrorCode::StoreFailed
-}
-
-/// Whether an enqueue was refused for a reason that passes without anybody freeing space.
-fn ends_with_outage(error: &Error) -> bool {
-    match error {
-        Error::Server(e) => e.is_outage() || e.code != ErrorCode::StoreFull && is_outage(e.code),
-        other => matches!(other, Error::Unreachable { .. }),
-    }
-}
-
 impl JobCtx {
     /// Repeats a request of this job until the server can handle it or the job is asked to stop. The lease
     /// outlasts an outage, whereas an error would cost an attempt and run a finished step again.
@@ -131,17 +153,7 @@ impl JobCtx {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let _waiting = PausedTimeouts::of(self);
-        loop {
-            let wait_ms = match request().await {
-                Err(Error::Server(e)) if is_outage(e.code) && self.running().stop.reason().is_none() => {
-                    e.retry_after_ms.unwrap_or(BUSY_WAIT_MS)
-                }
-                Err(Error::Unreachable { .. }) if self.running().stop.reason().is_none() => BUSY_WAIT_MS,
-                answer => return answer,
-            };
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-        }
+        Retries { job: Some(self.clone()), waits_for_room: true, ..Retries::default() }.run(request).await
     }
 
     /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].

@@ -18,12 +18,14 @@ use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 use super::alarm::Alarm;
 use super::heartbeat::Heartbeat;
 use super::jobs::{JobsEvent, WorkerJobs, next_event};
+use super::spare::Spare;
 use crate::address::ConnectedTo;
 use crate::backoff::ReconnectBackoff;
 use crate::client::calls::{Calls, Submit};
 use crate::client::{CLOSED, Connection, ConnectionEvent, EventSink};
 use crate::context::ProgressNote;
 use crate::error::Error;
+use crate::log;
 use crate::redirect::Redirect;
 use crate::transport::{
     ConnectError, DirectAttempt, FrameReader, FrameWriter, FramedStream, OUT_BYTES_HIGH, ServerRoute,
@@ -189,9 +191,9 @@ impl ConnectionLoop {
     fn lost(&mut self, error: &TransportError, here: &ConnectedTo) {
         match &self.jobs {
             Some(jobs) => {
-                tracing::warn!(%error, running = jobs.running(), "the connection to the server is lost");
+                log::warning!(%error, running = jobs.running(), "the connection to the server is lost");
             }
-            None => tracing::warn!(%error, "the connection to the windlass server is lost"),
+            None => log::warning!(%error, "the connection to the windlass server is lost"),
         }
         self.was_lost = true;
         if matches!(error, TransportError::Silent(_)) {
@@ -232,7 +234,7 @@ impl ConnectionLoop {
                     Ok(link) => Ok(Some(link)),
                     Err(ConnectError::Refused(e)) => {
                         if self.jobs.is_none() {
-                            tracing::error!(error = %e, "the windlass server rejected this client");
+                            log::error!(error = %e, "the windlass server rejected this client");
                         }
                         Err(Error::Refused(e))
                     }
@@ -315,6 +317,7 @@ impl ConnectionLoop {
         };
         self.learn_nodes(nodes, &here);
         let mut alarm = Alarm::default();
+        let mut spare = Spare::default();
         loop {
             let now = Instant::now();
             self.calls.wake(now);
@@ -345,9 +348,18 @@ impl ConnectionLoop {
                 // Poll for incoming frames first. A process that was suspended then reads the responses that
                 // arrived in the meantime, instead of concluding that the server is silent.
                 biased;
-                frame = reader.next() => self.handle_frames(frame?, &mut reader, &mut heartbeat, &here)?,
+                frame = reader.next() => {
+                    spare.cancel();
+                    self.handle_frames(frame?, &mut reader, &mut heartbeat, &here)?;
+                }
                 wrote = writer.push(&mut out), if writer.has_work(&out) => wrote?,
-                () = heartbeat.due(), if beats => heartbeat.beat(&mut out)?,
+                () = heartbeat.due(), if beats => {
+                    if heartbeat.silence_of_client().is_some() && !writer.has_work(&out) && self.calls.can_move() {
+                        spare.open(&self.route);
+                    }
+                    heartbeat.beat(&mut out)?;
+                }
+                link = spare.opened() => self.leave_for(link, &heartbeat)?,
                 event = next_event(&mut self.jobs, room) => self.handle_jobs_event(event, &mut out, &mut heartbeat),
                 count = self.inbox.submitted.recv_many(&mut batch, INBOX_BATCH), if room && !self.closing => {
                     self.take_together(&mut batch, count).await;
@@ -356,6 +368,15 @@ impl ConnectionLoop {
                 probe = self.redirect.probe_result() => self.handle_probe(probe, &here, &mut out, &mut heartbeat),
             }
         }
+    }
+
+    /// Ends a silent connection with an error, so that its calls are sent again on `link`.
+    fn leave_for(&mut self, link: Box<FramedStream>, heartbeat: &Heartbeat) -> Result<(), TransportError> {
+        let Some(silence) = heartbeat.silence_of_client().filter(|_| self.calls.can_move()) else {
+            return Ok(());
+        };
+        self.pending_redirect = Some(PendingRedirect { link: Some(link), until: Instant::now() });
+        Err(TransportError::Silent(silence))
     }
 
     /// Returns the earliest deadline at which the loop must wake up without any I/O.
@@ -500,7 +521,7 @@ async fn attempts(
                 attempts = attempts.saturating_add(1);
                 // Log at exponentially growing intervals, because an outage may last for hours.
                 if route.hello.worker.is_some() && attempts.is_power_of_two() {
-                    tracing::warn!(
+                    log::warning!(
                         reason,
                         attempts,
                         "no server is reachable; the worker keeps trying to connect"

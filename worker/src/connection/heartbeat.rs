@@ -13,9 +13,9 @@ use crate::transport::TransportError;
 /// The shortest heartbeat interval that a worker accepts from a server.
 const BEAT_MIN: Duration = Duration::from_millis(50);
 /// A client with pending calls sends a heartbeat after receiving nothing for this long.
-const QUIET_MAX: Duration = Duration::from_secs(5);
+const QUIET_MAX: Duration = Duration::from_millis(600);
 /// A client drops the connection if its heartbeat gets no response within this time.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const SILENCE_MAX: Duration = Duration::from_secs(14);
 
 /// The heartbeat state of one connection.
 pub(super) struct Heartbeat {
@@ -70,6 +70,11 @@ impl Heartbeat {
         }
     }
 
+    /// Returns how long a client has received nothing, if a heartbeat is unanswered.
+    pub(super) fn silence_of_client(&self) -> Option<Duration> {
+        (self.every.is_none() && self.unanswered_since.is_some()).then(|| self.last_received.elapsed())
+    }
+
     /// Sends the heartbeat that is due.
     ///
     /// # Errors
@@ -93,7 +98,7 @@ impl Heartbeat {
         let now = Instant::now();
         self.unanswered_since.get_or_insert(now);
         self.seq += 1;
-        self.next = now + self.every.unwrap_or(SILENCE_MAX);
+        self.next = now + self.every.unwrap_or(QUIET_MAX);
         encode_frame(out, &ClientFrame::Heartbeat { seq: self.seq });
         self.seq
     }

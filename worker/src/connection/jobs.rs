@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
+use windlass_core::job::redeliver_in;
 use windlass_core::limits;
 use windlass_core::wire::{
     ClientFrame, Delivery, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_LABELS, ServerFrame, Verdict, Welcome,
@@ -26,6 +27,7 @@ use crate::client::Client;
 use crate::context::{JobCtx, ProgressNote, RunningJob};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute, spawn_all};
 use crate::gossip::WorkerGossip;
+use crate::log;
 use crate::slots::{Slots, Usage};
 use crate::steps::Steps;
 use crate::stop::{Stop, StopLevel};
@@ -191,9 +193,10 @@ impl WorkerJobs {
             if finished.verdict == Some(Verdict::Released)
                 && finished.job.max_attempts() == 1
                 && !self.settings.release_on_stop
+                && !redeliver_in(finished.job.headers())
                 && finished.job.running().stop.was_interrupted()
             {
-                tracing::error!(id = %finished.job.id(), "{INTERRUPTED}; the job is dead");
+                log::error!(id = %finished.job.id(), "{INTERRUPTED}; the job is dead");
                 finished.verdict = Some(Verdict::Dead { error: INTERRUPTED.to_owned() });
             }
             // A job that was returned for lack of a slot must not make the worker look fast.
@@ -233,7 +236,7 @@ impl WorkerJobs {
     fn start_prefetch(&mut self, welcome: &Welcome) {
         let is_supported = welcome.protocol >= PROTOCOL_CREDIT_AFTER_QUIET;
         if self.settings.prefetch && !is_supported {
-            tracing::warn!(
+            log::warning!(
                 server = welcome.server,
                 "this server does not support prefetch; upgrade the server"
             );
@@ -254,7 +257,7 @@ impl WorkerJobs {
             encode_frame(out, &ClientFrame::Labels(labels.clone()));
         } else if !std::mem::replace(&mut self.warned_of_labels, true) {
             let server = &welcome.server;
-            tracing::warn!(
+            log::warning!(
                 server,
                 ?labels,
                 "this server does not support labels, so any worker may get any job; upgrade the server"
@@ -448,7 +451,7 @@ impl WorkerJobs {
             && now >= stopping.until
         {
             stopping.handlers_notified = true;
-            tracing::warn!(
+            log::warning!(
                 running = self.leases.running(),
                 "the stop deadline has passed; running jobs are returned to the queue"
             );
@@ -482,7 +485,7 @@ impl WorkerJobs {
     pub(super) fn log_unrecorded(&self) {
         if !self.leases.is_settled() {
             let (running, ended) = (self.leases.running(), self.leases.unrecorded());
-            tracing::warn!(
+            log::warning!(
                 running,
                 ended,
                 "the worker is exiting before the server has recorded the outcomes of some jobs; these \

@@ -22,6 +22,7 @@ use super::credit_pool::Load;
 use crate::client::{ConnectionEvent, EventSink};
 use crate::context::{JobCtx, lease_of};
 use crate::executor::FinishedAttempt;
+use crate::log;
 use crate::slots::Usage;
 use crate::stop::StopLevel;
 
@@ -236,7 +237,7 @@ impl WorkerLeases {
             return;
         };
         if outcomes.len() != results.len() {
-            tracing::error!(
+            log::error!(
                 sent = outcomes.len(),
                 answered = results.len(),
                 "the server's response does not have one result per reported outcome"
@@ -248,7 +249,7 @@ impl WorkerLeases {
                     self.delayed.push_back((now + BUSY_WAIT, outcome));
                     continue;
                 }
-                ReportResult::Refused(code) => tracing::warn!(
+                ReportResult::Refused(code) => log::warning!(
                     id = %outcome.id, queue = %outcome.queue, code = code.name(),
                     "the server rejected a job's outcome; the job will run again, or has already been \
                      given to another worker"
@@ -329,7 +330,7 @@ impl WorkerLeases {
             (false, true) => {
                 let waiting = self.in_order().into_iter().filter(|(_, job)| job.running().stop.withdraw());
                 let waiting: Vec<_> = waiting.map(|(_, job)| job.clone()).collect();
-                tracing::warn!(
+                log::warning!(
                     released = waiting.len(),
                     "the runtime has been blocked for seconds, so the worker takes no jobs; run blocking work \
                      with `register_blocking` or `job.blocking`"

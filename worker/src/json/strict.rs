@@ -5,6 +5,8 @@ use std::any::type_name;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 
+use crate::job::JobKind;
+
 /// A value that fails to serialise unless it is read back equal from its JSON.
 ///
 /// It does for results, steps, signals and messages what [`Job::strict`](crate::Job::strict) does for a
@@ -40,6 +42,25 @@ pub(crate) fn check_unchanged<T: DeserializeOwned + PartialEq>(
         Err(error) => format!("cannot be read from its own JSON: {error}"),
     };
     Err(serde::ser::Error::custom(format!("this {} {problem}", type_name::<T>())))
+}
+
+/// The kinds of jobs for which an `Err` inside the value of a handler or step is a failure.
+#[derive(Debug, Default)]
+pub(crate) struct Strictness {
+    pub(crate) covers_all: bool,
+    kinds: Vec<&'static str>,
+}
+
+impl Strictness {
+    pub(crate) fn add<J: JobKind>(&mut self) {
+        if J::HAS_STRICT_VALUES {
+            self.kinds.extend([J::KIND].iter().chain(J::ALIASES));
+        }
+    }
+
+    pub(super) fn covers(&self, kind: &str) -> bool {
+        self.covers_all || self.kinds.contains(&kind)
+    }
 }
 
 #[cfg(test)]

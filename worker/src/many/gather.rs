@@ -185,7 +185,7 @@ fn join<M: 'static, H: ManyHandler<M>>(
 ) {
     let mut open = gatherer.open.lock().unwrap_or_else(PoisonError::into_inner);
     // The jobs of a failed call are retried at the same time, so one bad job would make all of them dead.
-    let runs_alone = member.job.attempt() > 1 && member.job.is_last_attempt();
+    let runs_alone = member.job.attempt() > 1 && member.job.has_no_attempt_left();
     let left_over = match open.upgrade().filter(|_| !runs_alone) {
         Some(call) => call.add(member, gatherer.limits),
         None => Some(member),

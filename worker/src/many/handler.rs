@@ -6,6 +6,7 @@ use windlass_core::time::millis;
 
 use crate::context::JobCtx;
 use crate::handler::{BoxError, FromJob, Probe, State};
+use crate::log;
 use crate::verdict::{
     IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaVerdict, ViaVerdictError, failed, with_error,
 };
@@ -191,7 +192,7 @@ fn all_failed(error: &(dyn Error + 'static), jobs: &[JobCtx]) -> Vec<Verdict> {
 fn share_seen_stop(jobs: &[JobCtx]) {
     let others = jobs.iter().filter(|job| job.running().stop.observe().is_none()).count();
     if others > 0 {
-        tracing::warn!(
+        log::warning!(
             others,
             "a job of the call was stopped, and the others count as done; if the handler skips them too, it \
              must return one outcome for each job"

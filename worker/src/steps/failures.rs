@@ -149,7 +149,7 @@ impl JobCtx {
                 }
             }
             self.run_step(state, name, async {
-                let outcome = call(state, name, &mut work).await;
+                let outcome = call(self, name, &mut work).await;
                 self.check_not_stopped_early()?;
                 let value = match outcome {
                     Ok(value) => value,

@@ -56,6 +56,15 @@ impl Steps {
         }
     }
 
+    /// Keeps the later steps of this run from resetting the attempts, unless a step has already done that.
+    pub(crate) fn keep_attempts(&self) {
+        self.state().keeps_attempts.get_or_init(|| true);
+    }
+
+    pub(crate) fn has_reset_attempts(&self) -> bool {
+        self.state.get().is_some_and(|state| state.keeps_attempts.get() == Some(&false))
+    }
+
     pub(super) fn state(&self) -> &RunState {
         self.state.get_or_init(Box::default)
     }
@@ -95,6 +104,8 @@ pub(super) struct RunState {
     /// The waits that have not returned yet.
     pub(super) pending: Mutex<BTreeMap<String, Wait>>,
     pub(super) has_on_cancel: AtomicBool,
+    /// Decided by the first new step, or by an earlier call of `is_last_attempt` that returns true.
+    pub(super) keeps_attempts: OnceLock<bool>,
     /// Whether a save has shown that the job must be released for its compensation.
     pub(super) is_cancelled: AtomicBool,
     /// The number of calls of `try_step`.

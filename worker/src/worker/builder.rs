@@ -19,12 +19,14 @@ use crate::address::Addresses;
 use crate::blocking::{BLOCKING_THREADS_DEFAULT, BlockingPool};
 use crate::client::{ConnectionEvent, EventSink, Hooks};
 use crate::context::{JobCtx, StateMap};
+use crate::defaults::Defaults;
 use crate::environment::Environment;
 use crate::error::Error;
 use crate::executor::HandlerRegistry;
 use crate::handler::{BlockingHandler, BlockingJobHandler, BoxError, Handler, JobHandler, JobService, Probe};
 use crate::job::{Job, JobKind};
 use crate::kind_names::note_kind;
+use crate::log;
 use crate::many::{self, Many, ManyHandler};
 use crate::namespaces::NamespaceOptions;
 use crate::platform::{Platform, SimulatedPlatform};
@@ -295,6 +297,7 @@ impl WorkerBuilder {
     /// The other arguments and the return type are the same as for [`WorkerBuilder::handle`].
     pub fn register<M: 'static, H: JobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
         note_kind::<H::Job>();
+        self.states.strictness.add::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add(kind, H::Job::QUEUE, handler.clone());
         }
@@ -305,6 +308,7 @@ impl WorkerBuilder {
     /// [`WorkerBuilder::handle_blocking`].
     pub fn register_blocking<M: 'static, H: BlockingJobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
         note_kind::<H::Job>();
+        self.states.strictness.add::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add_blocking(kind, H::Job::QUEUE, handler.clone());
         }
@@ -368,11 +372,12 @@ impl WorkerBuilder {
     /// Like [`WorkerBuilder::handle_many`], but takes the kind and the queue from the payload type, as
     /// [`WorkerBuilder::register`] does.
     pub fn register_many<M: 'static, H: ManyHandler<M, Item: JobKind>>(
-        self,
+        mut self,
         limits: Many,
         handler: H,
     ) -> WorkerBuilder {
         note_kind::<H::Item>();
+        self.states.strictness.add::<H::Item>();
         let kinds = [&[H::Item::KIND], H::Item::ALIASES].concat();
         self.add_many(&kinds, H::Item::QUEUE, limits, handler)
     }
@@ -551,6 +556,14 @@ impl WorkerBuilder {
         self
     }
 
+    /// Turns on the recommended options of this version, also for the jobs that handlers enqueue. By default
+    /// none is on.
+    pub fn defaults(mut self, defaults: Defaults) -> WorkerBuilder {
+        self.hooks.defaults = Some(defaults);
+        self.states.strictness.covers_all = true;
+        self
+    }
+
     /// Sets how long a handler has to return after its job was cancelled or has
     /// [timed out](JobCtx::deadline), before its future is dropped. Defaults to 5 s, and to 30 s for blocking
     /// work. The job's retry and the next job of an ordered group wait meanwhile.
@@ -668,7 +681,7 @@ fn warn_of_unserved(defaults: &[(String, u32)], weighted: &[(String, u32)]) {
     let is_unserved = |name: &&String| weighted.iter().all(|(other, _)| other != *name);
     let queues: Vec<_> = defaults.iter().map(|(name, _)| name).filter(is_unserved).collect();
     if (1..defaults.len()).contains(&queues.len()) {
-        tracing::warn!(
+        log::warning!(
             ?queues,
             "the worker has handlers for these queues, but serves only those of queue_weight; list all queues \
              that it should serve with queues"

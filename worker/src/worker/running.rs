@@ -6,6 +6,7 @@ use windlass_core::id::WorkerId;
 use super::WorkerSettings;
 use crate::connection::{self, CONTROL_CAPACITY, Control};
 use crate::error::Error;
+use crate::log;
 
 /// A handle to a running worker, returned by [`Worker::start`](super::Worker::start). Dropping it stops the
 /// worker immediately and returns all running jobs to the queue.
@@ -23,6 +24,7 @@ impl RunningWorker {
         id: WorkerId,
         settings: Result<WorkerSettings, Error>,
     ) -> Result<RunningWorker, Error> {
+        crate::log::worker_starts();
         let (control, commands) = mpsc::channel(CONTROL_CAPACITY);
         let (ended, end) = oneshot::channel();
         logged(settings.and_then(|settings| connection::start(settings, commands, ended)))?;
@@ -82,5 +84,5 @@ impl RunningWorker {
 
 /// Logs the error in `result`, because applications rarely check the result of a spawned worker.
 pub(super) fn logged<T>(result: Result<T, Error>) -> Result<T, Error> {
-    result.inspect_err(|error| tracing::error!(%error, "the worker cannot run"))
+    result.inspect_err(|error| log::error!(%error, "the worker cannot run"))
 }

@@ -16,6 +16,7 @@ use super::signals::Signals;
 use super::{RunningWorker, WorkerSettings};
 use crate::connection::Control;
 use crate::error::Error;
+use crate::log;
 
 /// A runtime that runs no task for this long counts as blocked.
 const PROBE_WAIT: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ pub(super) async fn run(id: WorkerId, settings: WorkerSettings) -> Result<(), Er
         let blocked = has_signal.load(Ordering::Relaxed).then(|| unanswered_probe(&probed)).flatten();
         let _ = ended.send(result.unwrap_or_else(|error| logged(Err(setup(&error)))));
         if blocked.is_some_and(|probe| probe.recv_timeout(EXIT_WAIT) == Err(RecvTimeoutError::Timeout)) {
-            tracing::error!("the worker has stopped, but its runtime is still blocked; ending the process");
+            log::error!("the worker has stopped, but its runtime is still blocked; ending the process");
             std::process::exit(1);
         }
     };
@@ -88,7 +89,7 @@ async fn supervise(
     tokio::select! {
         biased;
         ended = running.ended() => return ended,
-        name = signals.next() => tracing::warn!(
+        name = signals.next() => log::warning!(
             signal = name,
             "the worker is stopping immediately; running jobs are returned to the queue"
         ),

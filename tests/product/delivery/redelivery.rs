@@ -1,0 +1,77 @@
+//! Tests the runs of Rust handlers that use no attempt: interrupted and throttled ones.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use windlass_core::job::{JobState, redeliver_in};
+use windlass_scheduler::testing::TestServer;
+use windlass_worker::{Client, Defaults, Job, JobCtx, JobKind, Schedule, Verdict};
+
+use super::library::{TIMEOUT, client, start, wait_until, worker};
+
+#[tokio::test]
+async fn defaults_turn_redeliver_on_for_several_attempts_unless_the_job_has_chosen() {
+    #[derive(serde::Serialize, serde::Deserialize, Job)]
+    #[job(redeliver, max_attempts = 1)]
+    struct Export;
+
+    let server = TestServer::start();
+    let client =
+        Client::builder(server.native_addr().to_string()).defaults(Defaults::V2027).connect().await.unwrap();
+    for (job, expected) in [
+        (Job::of_kind("k"), true),
+        (Job::of_kind("k").max_attempts(1), false),
+        (Job::of_kind("k").redeliver(false), false),
+        (Export.job(), true),
+        (Export.job().redeliver(false), false),
+    ] {
+        let id = client.enqueue(job.clone()).await.unwrap().id;
+        assert_eq!(redeliver_in(&client.status(id).await.unwrap().unwrap().headers), expected, "{job:?}");
+        let schedule = client.put_schedule(Schedule::cron("s", "@daily", job)).await.unwrap();
+        assert_eq!(redeliver_in(&schedule.spec.job.options.unwrap_or_default().headers), expected);
+    }
+}
+
+#[tokio::test]
+async fn throttle_has_a_reason_and_a_count_and_follows_the_test_clock() {
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let _worker = start(worker(&server).handle("k", async |job: JobCtx| {
+        if job.throttles() == 1 {
+            return Verdict::dead("gave up");
+        }
+        job.explain_delay("status 429").await;
+        job.throttle(Duration::from_secs(3_600))
+    }));
+    let id = client.enqueue(Job::of_kind("k").group("acme")).await.unwrap().id;
+    wait_until(&client, id, |job| job.attempts.iter().any(|run| run.error == "status 429")).await;
+    server.advance_ms(3_600_000);
+    assert_eq!(client.wait_end(id, TIMEOUT).await.unwrap().state, JobState::Dead);
+}
+
+#[test]
+fn blocking_work_of_a_released_job_does_not_keep_the_runtime_alive() {
+    let (server, runtime) = (TestServer::start(), tokio::runtime::Runtime::new().unwrap());
+    let (finish, finished) = std::sync::mpsc::sync_channel::<()>(0);
+    let (finished, begun) = (Arc::new(Mutex::new(finished)), Arc::new(Notify::new()));
+    let has_begun = Arc::clone(&begun);
+    let handler = move |job: JobCtx| {
+        let (finished, begun) = (Arc::clone(&finished), Arc::clone(&begun));
+        async move {
+            let work = move || {
+                begun.notify_one();
+                let _ = finished.lock().unwrap().recv_timeout(TIMEOUT);
+            };
+            job.blocking(work).await;
+        }
+    };
+    runtime.block_on(async {
+        let running = start(worker(&server).stop_deadline(Duration::ZERO).handle("k", handler));
+        client(&server).await.enqueue(Job::of_kind("k")).await.unwrap();
+        has_begun.notified().await;
+        running.stop().await.unwrap();
+    });
+    drop(runtime);
+    finish.send(()).expect("the work still runs, so the runtime has not waited for it");
+}

@@ -1,0 +1,55 @@
+//! Logs warnings and errors through `tracing`. A process that runs a worker and has no subscriber gets them
+//! on standard error.
+//!
+//! The worker installs no subscriber of its own. That would keep the application from installing one later,
+//! and would end the forwarding of events to the crate `log`.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static HAS_WORKER: AtomicBool = AtomicBool::new(false);
+
+/// Turns the output on. A client alone does not need it, because it returns its errors to its callers.
+pub(crate) fn worker_starts() {
+    HAS_WORKER.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn print(level: tracing::Level, text: impl FnOnce() -> String) {
+    if HAS_WORKER.load(Ordering::Relaxed) && !tracing::dispatcher::has_been_set() {
+        let (time, text) = (crate::job::now().to_rfc3339(), text());
+        // The test harness captures only this macro, which panics if the stream is closed.
+        let _ = std::panic::catch_unwind(|| eprintln!("{time} {level} windlass: {text}"));
+    }
+}
+
+/// Formats the arguments of a `tracing` macro: the message, and then the fields from last to first.
+macro_rules! text {
+    ($message:literal $(,)?) => { format!($message) };
+    (% $name:ident, $($rest:tt)+) => { $crate::log::text!($name = %$name, $($rest)+) };
+    ($(?)? $name:ident, $($rest:tt)+) => { $crate::log::text!($name = $name, $($rest)+) };
+    ($name:ident = % $value:expr, $($rest:tt)+) => { $crate::log::text!($name = $value.to_string(), $($rest)+) };
+    ($name:ident = $(?)? $value:expr, $($rest:tt)+) => {
+        format!("{} {}={:?}", $crate::log::text!($($rest)+), stringify!($name), $value)
+    };
+}
+
+/// Logs an event. `in JOB,` adds the fields to standard error that a subscriber gets from the job's span.
+macro_rules! event {
+    ($level:ident, $(in $job:ident,)? @ $($fields:tt)+) => {{
+        tracing::event!(tracing::Level::$level, $($fields)+);
+        $crate::log::print(tracing::Level::$level, || {
+            $crate::log::text!($(id = %$job.id(), kind = $job.kind(),)? $($fields)+)
+        });
+    }};
+}
+
+macro_rules! warning {
+    (in $job:ident, $($fields:tt)+) => { $crate::log::event!(WARN, in $job, @ $($fields)+) };
+    ($($fields:tt)+) => { $crate::log::event!(WARN, @ $($fields)+) };
+}
+
+macro_rules! error {
+    (in $job:ident, $($fields:tt)+) => { $crate::log::event!(ERROR, in $job, @ $($fields)+) };
+    ($($fields:tt)+) => { $crate::log::event!(ERROR, @ $($fields)+) };
+}
+
+pub(crate) use {error, event, text, warning};
