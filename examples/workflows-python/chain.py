@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from windlass_queue import Windlass
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass(strict_values=True)
+jobs = Windlass(defaults=2027)
 
 
 @dataclass

@@ -6,7 +6,7 @@ from collections import Counter
 from windlass_queue import Windlass
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass(strict_values=True)
+jobs = Windlass(defaults=2027)
 
 
 @jobs.job

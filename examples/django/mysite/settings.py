@@ -20,7 +20,11 @@ DATABASES = {
 }
 
 TASKS = {
-    "default": {"BACKEND": "windlass_queue.django.Backend", "QUEUES": ["default", "mail"]},
+    "default": {
+        "BACKEND": "windlass_queue.django.Backend",
+        "QUEUES": ["default", "mail"],
+        "OPTIONS": {"defaults": 2027, "redeliver": True},
+    },
 }
 
 MAILERS = {"default": {"BACKEND": "django.core.mail.backends.console.EmailBackend"}}

@@ -9,7 +9,7 @@ from proxy import Proxy
 from support import DEADLINE, ServerProcess, WorkerProcess
 
 from windlass_queue import Windlass
-from windlass_queue._backend import redirect
+from windlass_queue._client.backend import redirect
 
 # Every run generates the same examples. For a longer search, pass `--hypothesis-profile long`.
 _UNTIMED = {"deadline": None, "database": None, "suppress_health_check": list(hypothesis.HealthCheck)}

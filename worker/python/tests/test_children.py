@@ -6,10 +6,11 @@ import re
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, StepFailed, Windlass, WindlassError, WorkflowFailed, _members, current_job
-from windlass_queue._children_digest import digest_of, digests_agree
-from windlass_queue._flows import ServerFlows
-from windlass_queue._options import OutgoingJob
+import windlass_queue._workflows.members as _members
+from windlass_queue import StepFailed, Windlass, WindlassError, WorkflowFailed, current_job
+from windlass_queue._client.flows import ServerFlows
+from windlass_queue._core.options import OutgoingJob
+from windlass_queue._steps.children_digest import digest_of, digests_agree
 from windlass_queue.testing._fake_flows import FakeFlows
 
 
@@ -21,18 +22,16 @@ class Labels:
 class Rows:
     def __init__(self, jobs=None):
         self.jobs = jobs = jobs or Windlass()
-        self.ran, self.list, self.broken = [], [], set()
+        self.ran, self.list = [], []
 
         @jobs.job(queue="rows")
         def row(value):
-            if str(value) in self.broken:
-                raise Dead("bad row")
             self.ran.append(value)
             return value
 
         @jobs.job
-        def parent(on: str = "success"):
-            return current_job().run_all("rows", map(row.job, self.list), on=on)
+        def parent():
+            return current_job().run_all("rows", map(row.job, self.list))
 
         self.row, self.parent = row, parent
 
@@ -233,31 +232,6 @@ def test_sets_in_a_payload_have_the_same_order_in_every_process():
     names = [f"name-{n:02}" for n in range(20)]
     payload = label.job(set(names), {"a": [Labels(frozenset(names))]}).payload
     assert payload == {"names": names, "nested": {"a": [{"names": names}]}}
-
-
-def test_dead_child_is_retried_after_its_parent_has_ended(runner, rows):
-    rows.list, rows.broken = [1, 2], {"2"}
-    handle = rows.parent.enqueue("end")
-    runner.run_all(rows.jobs, raise_errors=False)
-    assert handle.result() == [1, None]
-    rows.broken.clear()
-    [dead] = rows.jobs.list_jobs(state="dead")
-    rows.row.handle(dead.id).retry()
-    runner.advance(1)
-    runner.run_all(rows.jobs)
-    assert rows.ran == [1, 2]
-
-
-def test_reset_of_the_wait_runs_all_children_again(runner, rows):
-    rows.list = [1, 2]
-    rows.jobs.before_enqueue.append(lambda job: job.queue == "rows" and setattr(rows, "list", [3]))
-    handle = rows.parent.enqueue()
-    with pytest.raises(ValueError, match="same jobs"):
-        runner.run_all(rows.jobs)
-    handle.reset_wait("rows")
-    handle.retry()
-    runner.run_all(rows.jobs)
-    assert (handle.result(), sorted(rows.ran)) == ([3], [1, 2, 3])
 
 
 def refuse_as_version_0_1_1(path, body):

@@ -11,18 +11,10 @@ import pytest
 from proxy import CUT
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import (
-    Job,
-    JobFailed,
-    QueueFull,
-    ResultGone,
-    Unique,
-    Unreachable,
-    Windlass,
-    _merger,
-    _node,
-    _watcher,
-)
+import windlass_queue._client.merger as _merger
+import windlass_queue._client.watcher as _watcher
+import windlass_queue._transport.node as _node
+from windlass_queue import JobFailed, QueueFull, ResultGone, Unique, Unreachable, Windlass
 
 
 def double(n: int) -> int:
@@ -272,7 +264,7 @@ def test_waits_continue_after_a_restart_of_the_server(start_server, tmp_path):
 
 def test_ending_a_call_takes_linear_time_in_its_jobs(jobs, monkeypatch):
     checks = []
-    monkeypatch.setattr(Job, "_can_notice_stop", lambda job: checks.append(job) or False)
+    monkeypatch.setattr("windlass_queue._core.RunningJob.can_notice_stop", lambda job: checks.append(job) or False)
 
     @jobs.many(max_jobs=100, max_wait="1m", retention="1h")
     def ignore(numbers: list[int]) -> None: ...

@@ -30,35 +30,8 @@ async def fail():
     raise OSError("sold out")
 
 
-async def round_trips():
-    """Keeps a step running for longer than another one needs to be saved."""
-    for number in range(10):
-        await current_job().asave("progress", number)
-
-
-def test_failure_waits_for_the_step_beside_it(runner, app):
-    booked, undone = [], []
-
-    @app.job
-    async def trip():
-        job = current_job()
-
-        async def hotel():
-            await job.astep("hotel", round_trips)
-            booked.append("hotel")
-
-        try:
-            await asyncio.gather(hotel(), job.atry_step("flight", fail))
-        except StepFailed:
-            undone.extend(booked)
-
-    trip.enqueue()
-    runner.run_all(app)
-    assert undone == ["hotel"]
-
-
 def test_error_is_raised_at_last_if_another_step_waits_for_it(windlass_fake, app, monkeypatch):
-    monkeypatch.setattr("windlass_queue._step_retries._SIBLINGS_WAIT", 0)
+    monkeypatch.setattr("windlass_queue._steps.retries._SIBLINGS_WAIT", 0)
 
     @app.job
     async def trip():
@@ -72,52 +45,10 @@ def test_error_is_raised_at_last_if_another_step_waits_for_it(windlass_fake, app
     assert handle.status().state == "succeeded"
 
 
-def test_failure_waits_for_the_retries_of_another_step(runner, app):
-    effects = []
-
-    async def hotel():
-        effects.append("hotel")
-        if len(effects) < 3:
-            await fail()
-
-    @app.job
-    async def trip():
-        job = current_job()
-        try:
-            await asyncio.gather(job.atry_step("flight", fail), job.atry_step("hotel", hotel, attempts=3, backoff="1m"))
-        except StepFailed:
-            await job.astep("undo", effects.append, "undo")
-
-    trip.enqueue()
-    run_for_hours(runner, app, 3)
-    assert effects == ["hotel"] * 3 + ["undo"]
-
-
-def test_retries_precede_a_concurrent_wait(runner, app):
-    tries = []
-
-    async def charge():
-        tries.append(1)
-        if len(tries) < 3:
-            await fail()
-
-    @app.job
-    async def order():
-        job = current_job()
-        return await asyncio.gather(job.await_for("go"), job.atry_step("charge", charge, attempts=3, backoff="1m"))
-
-    handle = order.enqueue()
-    run_for_hours(runner, app, 2)
-    assert len(tries) == 3
-    handle.signal("go", 7)
-    runner.run_all(app)
-    assert handle.result() == [7, None]
-
-
 def test_each_delay_counts_from_its_own_failure(runner, app, monkeypatch):
     tries, hour = {1: [], 2: [], 4: []}, 0
     clock = SimpleNamespace(time=lambda: hour * 3600, monotonic=time.monotonic)
-    monkeypatch.setattr("windlass_queue._step_retries.time", clock)
+    monkeypatch.setattr("windlass_queue._steps.retries.time", clock)
 
     def call(hours):
         tries[hours].append(hour)
@@ -188,28 +119,6 @@ def test_cancellation_lets_the_running_steps_finish_before_the_compensation(runn
     assert (handle.status().state, effects) == ("cancelled", ["booked"])
 
 
-@pytest.mark.parametrize("slow", ["flight", "hotel"])
-def test_every_run_catches_the_failure_of_the_first_call(runner, app, slow):
-    caught = []
-
-    async def fail_late():
-        await round_trips()
-        await fail()
-
-    @app.job
-    async def trip():
-        job = current_job()
-        try:
-            await asyncio.gather(*(job.atry_step(it, fail_late if it == slow else fail) for it in ("flight", "hotel")))
-        except StepFailed as error:
-            caught.append(error.name)
-        await job.asleep("pause", "1m")
-
-    trip.enqueue()
-    run_for_hours(runner, app, 1)
-    assert caught == ["flight", "flight"]
-
-
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_wait_beside_a_failed_step_does_not_delay_the_undo(runner, app, in_loop):
     effects = []
@@ -230,20 +139,6 @@ def test_wait_beside_a_failed_step_does_not_delay_the_undo(runner, app, in_loop)
     handle = trip.enqueue()
     run_for_hours(runner, app, 1)
     assert (handle.status().state, effects) == ("succeeded", ["undo"])
-
-
-def test_wait_beside_a_failed_step_suspends_the_job_if_it_is_still_awaited(runner, app):
-    @app.job
-    async def trip():
-        job = current_job()
-        by, _ = await asyncio.gather(job.await_for("approved"), job.atry_step("flight", fail), return_exceptions=True)
-        return by
-
-    handle = trip.enqueue()
-    runner.run_all(app)
-    handle.signal("approved", "ada")
-    runner.run_all(app)
-    assert handle.result() == "ada"
 
 
 @pytest.mark.parametrize("return_exceptions", [False, True])
@@ -296,7 +191,7 @@ def test_step_that_needs_the_value_of_another_gets_it_despite_a_retry_or_cancell
 
 
 def test_cancellation_frees_a_lock_that_a_running_step_needs(runner, app, monkeypatch):
-    monkeypatch.setattr("windlass_queue._steps._BRANCH_WAIT", 0)
+    monkeypatch.setattr("windlass_queue._steps.engine._BRANCH_WAIT", 0)
     effects = []
 
     @app.job

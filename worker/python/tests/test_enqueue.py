@@ -201,7 +201,7 @@ def test_failing_before_hook_aborts_and_failing_after_hook_is_only_logged(jobs, 
 
 @pytest.mark.parametrize(("first", "expected"), [("store_full", StoreFull), ("unavailable", Unreachable)])
 def test_full_store_says_that_nothing_was_stored_unless_a_try_may_have_arrived(proxy, monkeypatch, first, expected):
-    monkeypatch.setattr("windlass_queue._http._TIMEOUT_MIN", DEADLINE)
+    monkeypatch.setattr("windlass_queue._transport.connection._TIMEOUT_MIN", DEADLINE)
     codes = [first]
     proxy.fault = lambda path, body: (503, {"code": codes.pop() if codes else "store_full", "detail": "no room"})
     with pytest.raises(Unreachable, match="no room") as caught:

@@ -15,7 +15,7 @@ import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
 from windlass_queue import Windlass, current_job
-from windlass_queue._codec import Codec
+from windlass_queue._values.codec import Codec
 
 CLASSES = {
     "model": lambda hint: pydantic.create_model("Box", rows=(hint, ...)),
@@ -112,7 +112,7 @@ def test_value_with_many_cycles_is_refused():
     # A regression would allocate without end, in code that no signal interrupts.
     program = """
 import faulthandler, pathlib, pytest, typing
-from windlass_queue._codec import Codec
+from windlass_queue._values.codec import Codec
 faulthandler.dump_traceback_later(5, exit=True)
 for leaf in (1, pathlib.Path()):
     nodes = [[leaf] for _ in range(20)]
@@ -190,7 +190,7 @@ def test_payload_whose_items_are_gone_is_refused(windlass_fake):
 
 def test_rest_of_an_iterator_can_be_sent():
     next((invoice := Invoice(lines=[1, 2])).lines)
-    assert Codec(Invoice, "value").encode(invoice, refuses_used=True) == {"lines": [2]}
+    assert Codec(Invoice, "value").encode_payload(invoice, None)[0] == {"lines": [2]}
 
 
 @pytest.mark.parametrize("form", [list, set])

@@ -29,7 +29,9 @@ def code_of_docstrings(*modules):
 def write_apps(folder):
     # The examples of the classes and methods continue the manual's first example.
     pages = [code_of(PACKAGE / f"../../docs/{page}.md") for page in ("python", "python-worker")]
-    (folder / "app.py").write_text("\n".join([*pages, code_of_docstrings(*sorted(SOURCE.glob("_[a-z]*.py")))]))
+    (folder / "app.py").write_text(
+        "\n".join([*pages, code_of_docstrings(*sorted([*SOURCE.glob("_[a-z]*.py"), *SOURCE.glob("_*/*.py")]))])
+    )
     (folder / "overview.py").write_text(code_of_docstrings(SOURCE / "__init__.py"))
     (folder / "readme.py").write_text(code_of(PACKAGE / "README.md"))
     (folder / "traced.py").write_text(code_of(PACKAGE / "../../docs/tracing.md"))

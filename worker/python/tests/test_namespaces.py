@@ -9,7 +9,7 @@ import pytest
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Windlass, WindlassError, current_job
-from windlass_queue._http import Settings
+from windlass_queue._transport.settings import Settings
 from windlass_queue._worker.connection import WorkerConnection
 
 

@@ -11,8 +11,9 @@ import pytest
 from apps import neighbours, sample
 from support import DEADLINE, is_running, running_worker, started, until
 
-from windlass_queue import JobFailed, StoreFull, Unreachable, Windlass, _outages, current_job
-from windlass_queue._http import Connection
+import windlass_queue._transport.outages as _outages
+from windlass_queue import JobFailed, StoreFull, Unreachable, Windlass, current_job
+from windlass_queue._transport.connection import Connection
 
 SAMPLE, NEIGHBOURS = "apps.sample:jobs", "apps.neighbours:jobs"
 uses_sample = pytest.mark.usefixtures("sample_uses_the_server")

@@ -10,17 +10,17 @@ import pytest
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Dead, QueueFull, Retry, Snooze, StepFailed, StoreFull, Throttle, Windlass, current_job
+from windlass_queue._core import RunningJob
+from windlass_queue._core.handler_errors import room_delay_ms
 from windlass_queue._errors import in_doubt
-from windlass_queue._handler_errors import room_delay_ms
-from windlass_queue._job import Job
-from windlass_queue._outcome import outcomes_of
+from windlass_queue._execution.outcome import outcomes_of
 
 needs_groups = pytest.mark.skipif(sys.version_info < (3, 11), reason="exception groups")
 
 
 def make_job():
     delivery = {"id": "1", "queue": "q", "kind": "k", "payload": None, "attempt": 1, "max_attempts": 3}
-    return Job(delivery | {"tags": [], "headers": {}, "enqueued_at": time.time() * 1000})
+    return RunningJob(delivery | {"lease": "", "tags": [], "headers": {}, "enqueued_at": time.time() * 1000}, None)
 
 
 def test_handler_that_meets_a_length_limit_loses_no_attempt(jobs, server, caplog):
@@ -87,7 +87,7 @@ def test_try_step_does_not_save_a_lack_of_room(runner, max_attempts, expected):
 
 @pytest.mark.parametrize(("age", "delay"), [(-60, 5), (1, 5), (400, 100), (86_400, 600)])
 def test_delay_is_a_quarter_of_the_age(age, delay):
-    job = types.SimpleNamespace(_delivery={"enqueued_at": (time.time() - age) * 1000})
+    job = types.SimpleNamespace(delivery={"enqueued_at": (time.time() - age) * 1000})
     assert room_delay_ms(job) / 1000 == pytest.approx(delay, abs=1)
 
 

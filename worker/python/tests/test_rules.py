@@ -6,7 +6,9 @@ from datetime import datetime, timedelta, timezone
 import pytest
 from support import DEADLINE, running_worker
 
-from windlass_queue import OutgoingJob, Unique, Windlass, WindlassError, _backend, _options
+import windlass_queue._client.backend as _backend
+import windlass_queue._core.options as _options
+from windlass_queue import OutgoingJob, Unique, Windlass, WindlassError
 from windlass_queue.testing import windlass_fake
 
 NOW = datetime.now(timezone.utc)

@@ -13,7 +13,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, JobFailed, QueueFull, Retry, Snooze, _spans, current_job
+import windlass_queue._client.spans as _spans
+from windlass_queue import Dead, JobFailed, QueueFull, Retry, Snooze, current_job
 
 TRACE_ID, SPAN_ID = 0x0AF7651916CD43DD8448EB211C80319C, 0xB9C7C989F97918E1
 PARENT = {"traceparent": f"00-{TRACE_ID:032x}-{SPAN_ID:016x}-01", "tracestate": "rojo=1"}

@@ -10,7 +10,7 @@ from proxy import Proxy
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Unique, Unreachable, Windlass, WindlassError, current_job
-from windlass_queue._rendezvous import Rendezvous, job_bytes
+from windlass_queue._client.rendezvous import Rendezvous, job_bytes
 
 NAMES = ["orders-0", "orders-1"]
 #: A group of each namespace.

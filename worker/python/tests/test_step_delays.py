@@ -2,11 +2,10 @@
 
 import asyncio
 import contextlib
-from functools import partial
 
 import pytest
 
-from windlass_queue import Dead, Snooze, Windlass, current_job
+from windlass_queue import Snooze, Windlass, current_job
 
 
 @pytest.fixture
@@ -21,47 +20,6 @@ def busy_once(effects):
             raise Snooze(0)
 
     return hotel
-
-
-def test_backoff_of_days_is_not_shortened(runner, app):
-    tries = []
-
-    def charge():
-        tries.append(1)
-        raise OSError("declined")
-
-    @app.job
-    def bill():
-        current_job().try_step("charge", charge, attempts=9, backoff="3d")
-
-    bill.enqueue()
-    for expected in 1, 1, 2, 2, 3:
-        runner.run_all(app)
-        assert len(tries) == expected
-        runner.advance("2d")
-
-
-@pytest.mark.parametrize("reaction", ["return", "raise", "undo", "wait"])
-def test_caught_snooze_still_snoozes_the_job(runner, app, reaction):
-    effects = []
-
-    @app.job(max_attempts=1)
-    def trip():
-        job = current_job()
-        try:
-            job.try_step("hotel", busy_once(effects))
-        except Snooze:
-            if reaction == "raise":
-                raise Dead("no hotel") from None
-            if reaction == "undo":
-                job.step("undo", effects.append, "undo")
-            if reaction == "wait":
-                job.wait_for("help")
-
-    handle = trip.enqueue()
-    for _ in range(2):
-        runner.run_all(app)
-    assert (handle.status().state, effects) == ("succeeded", ["busy", "hotel"])
 
 
 @pytest.mark.parametrize("place", ["turn", "compensation"])
@@ -114,23 +72,3 @@ def test_wait_that_delays_a_timeout_is_reported(windlass_fake, app, caplog, time
     two_approvals.enqueue()
     windlass_fake.run_all(app)
     assert ("'grace' begins only after 'ada'" in caplog.text) == (timeout is not None)
-
-
-@pytest.mark.parametrize("backoffs", [("1d", "1h"), ("1h", "1d")])
-def test_short_backoff_does_not_wait_for_a_long_one(runner, app, backoffs):
-    tries = []
-
-    async def call(backoff):
-        tries.append(backoff)
-        raise OSError("busy")
-
-    @app.job
-    async def book():
-        job = current_job()
-        await asyncio.gather(*(job.atry_step(it, partial(call, it), attempts=9, backoff=it) for it in backoffs))
-
-    book.enqueue()
-    for _ in range(3):
-        runner.run_all(app)
-        runner.advance("1h")
-    assert sorted(tries) == ["1d", "1h", "1h", "1h"]

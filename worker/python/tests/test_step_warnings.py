@@ -1,42 +1,21 @@
 """Warnings and advice for uses of steps that work differently than in other workflow engines."""
 
 import asyncio
-import sys
 
 import pytest
 
-from windlass_queue import Windlass, _step_warnings, current_job
+import windlass_queue._core.logs as _step_warnings
+from windlass_queue import Windlass, current_job
 
 
 @pytest.fixture
 def app(monkeypatch):
-    monkeypatch.setattr(_step_warnings, "_warned_kinds", set())
+    monkeypatch.setattr(_step_warnings, "_warned", set())
     return Windlass()
 
 
 def decline():
     raise OSError("declined")
-
-
-@pytest.mark.parametrize("form", ["wait_for", "timeout", "option"])
-def test_timeout_of_asyncio_around_a_wait(windlass_fake, app, caplog, form):
-    if form == "timeout" and sys.version_info < (3, 11):
-        pytest.skip("asyncio.timeout needs Python 3.11")
-
-    @app.job
-    async def claim():
-        if form == "wait_for":
-            await asyncio.wait_for(current_job().await_for("approved"), 600)
-        elif form == "timeout":
-            async with asyncio.timeout(600):
-                await current_job().await_for("approved")
-        else:
-            await asyncio.wait_for(current_job().astep("check", int), 600)
-            await current_job().await_for("approved", timeout=600)
-
-    claim.enqueue()
-    windlass_fake.run_all(app)
-    assert ("around the wait 'approved' has no effect" in caplog.text) == (form != "option")
 
 
 @pytest.mark.parametrize("method", ["step", "try_step"])

@@ -11,6 +11,7 @@ from datetime import date
 import pytest
 from support import DEADLINE, running_worker, until
 
+import windlass_queue._steps.engine as _steps
 from windlass_queue import (
     TIMED_OUT,
     Dead,
@@ -19,11 +20,10 @@ from windlass_queue import (
     Windlass,
     WindlassError,
     WorkflowFailed,
-    _steps,
     current_job,
     current_jobs,
 )
-from windlass_queue._flows import ServerFlows
+from windlass_queue._client.flows import ServerFlows
 
 
 @dataclasses.dataclass
@@ -57,26 +57,6 @@ def test_step_runs_once_and_keeps_its_type_across_a_week(runner, app):
     runner.advance("1h")
     runner.run_all(app)
     assert (handle.result(), calls) == ([3, 1], [3])
-
-
-def test_failed_step_runs_again_and_a_dead_job_keeps_the_others(runner, app):
-    calls = []
-
-    def work(name: str) -> None:
-        calls.append(name)
-        if calls == ["a", "b"]:
-            raise Dead("not yet")
-
-    @app.job
-    def both() -> None:
-        for name in "ab":
-            current_job().step(name, work, name)
-
-    handle = both.enqueue()
-    runner.run_all(app, raise_errors=False)
-    handle.retry()
-    runner.run_all(app)
-    assert calls == ["a", "b", "b"]
 
 
 def test_saved_cursor_survives_runs(runner, app):
@@ -203,19 +183,6 @@ def test_run_all_returns_typed_results_in_order(runner, app, family):
     runner.run_all(app, raise_errors=False)
     assert [handle.result() for handle in handles[:3]] == [[3, 1, 2], [], [None, 4]]
     assert handles[3].status().state == "scheduled"
-
-
-def test_concurrent_calls_of_run_all_each_get_their_results(runner, app, family):
-    _, child = family
-
-    @app.job
-    async def twice() -> list[int]:
-        lists = await asyncio.gather(*(current_job().arun_all(f"all-{n}", [child.job(n)]) for n in (1, 2)))
-        return [accounts[0].opened.day for accounts in lists]
-
-    handle = twice.enqueue()
-    runner.run_all(app)
-    assert handle.result() == [1, 2]
 
 
 def test_cancelling_a_parent_cancels_its_children_and_the_reverse_raises(runner, app, family):

@@ -259,6 +259,15 @@ def test_stop_signal_to_every_process_uses_no_attempt(server, start_worker, trac
     assert (worker.wait(), handle.status().state, handle.status().attempt) == (0, "ready", 0)
 
 
+def test_killed_subprocess_fails_the_attempt_during_a_stop(server, start_worker, trace):
+    worker, handle = start_worker(server, SAMPLE), sample.check_subprocess.using(backoff="fixed:1h").enqueue(trace)
+    subprocess = started(trace, 2)[1]
+    worker.process.terminate()
+    until(lambda: "stopping" in worker.log())
+    os.kill(subprocess, signal.SIGKILL)
+    assert (worker.wait(), handle.status().state) == (0, "retrying")
+
+
 def test_subprocess_that_ends_without_a_stop_fails_the_attempt(server, start_worker, trace):
     start_worker(server, SAMPLE)
     handle = sample.check_subprocess.using(backoff="fixed:1h").enqueue(trace)

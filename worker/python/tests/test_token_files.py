@@ -9,7 +9,7 @@ from apps import sample
 from support import DEADLINE, running_worker, started
 
 from windlass_queue import Windlass, WindlassError
-from windlass_queue._backend import redirect
+from windlass_queue._client.backend import redirect
 
 ADMIN_TOKEN = "the-admin-token-of-this-test-server"
 

@@ -24,8 +24,8 @@ from sqlalchemy.ext import asyncio as sqlalchemy_asyncio
 from support import DEADLINE, until
 
 from windlass_queue import Unique, Windlass, WindlassError, current_job
-from windlass_queue._outboxes import find_problem
-from windlass_queue._statements import Statement
+from windlass_queue._checks.statements import Statement
+from windlass_queue._transactions.readers import find_problem
 from windlass_queue.testing import windlass_server
 
 TEXT = "nul \u0000, 订单, '); DROP TABLE windlass_outbox; -- %s :ids $1 \\ \" {NULL}"
@@ -407,7 +407,7 @@ def test_outbox_that_no_server_reads_gets_the_row_and_a_warning(database, jobs, 
 def test_outbox_of_another_database_than_the_server_reads_gets_a_warning(
     database, create_database, start_server, caplog, monkeypatch
 ):
-    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    monkeypatch.setattr("windlass_queue._transactions.readers._TIMEOUT", DEADLINE)
     server, name = start_server("--outbox", create_database()), database.rpartition("/")[2].partition("?")[0]
     for driver in SYNC_DRIVERS.values():
         with driver(database) as (tx, _):
@@ -426,7 +426,7 @@ def test_outbox_of_another_database_than_the_server_reads_gets_a_warning(
 
 
 def test_producer_token_is_enough_for_the_warning(database, create_database, start_server, caplog, monkeypatch):
-    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    monkeypatch.setattr("windlass_queue._transactions.readers._TIMEOUT", DEADLINE)
     read = create_database()
     server = start_server("--outbox", read, env={"WINDLASS_ADMIN_TOKEN": "the-admin-token-of-this-test-server"})
     token = server.request("POST", "/tokens", {"name": "app", "role": "producer", "queues": ["default"]})["secret"]

@@ -14,8 +14,10 @@ from hypothesis import strategies as st
 from proxy import Proxy
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Unreachable, Windlass, WindlassError, _node, _response, current_job
-from windlass_queue._response import ProtocolError, Response
+import windlass_queue._transport.node as _node
+import windlass_queue._transport.response as _response
+from windlass_queue import Unreachable, Windlass, WindlassError, current_job
+from windlass_queue._transport.response import ProtocolError, Response
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"

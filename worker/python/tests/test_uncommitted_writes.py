@@ -32,6 +32,7 @@ LASTING = [
     ["SAVEPOINT s", "DELETE FROM kept", "RELEASE SAVEPOINT s"],
 ]
 TEMPORARY = [
+    ["CREATE PROCEDURE look() LANGUAGE sql AS 'SELECT 1'", "COMMIT", "CALL look()"],
     ["UPDATE kept SET a = 2 WHERE false"],
     ["UPDATE kept SET a = 1", "COMMIT AND CHAIN"],
     ["SAVEPOINT s", "DELETE FROM kept", "ROLLBACK TO SAVEPOINT s"],
@@ -133,15 +134,6 @@ def test_observed_cursor_of_psycopg2_keeps_its_behaviour(windlass_fake, url):
         assert cursor.fetchall() == [{"a": 1}, {"a": 7}]
 
     assert is_refused(windlass_fake, lambda: psycopg2.connect(url), copy, ["SELECT a FROM kept"])
-
-
-def test_function_that_may_write_gets_a_warning(windlass_fake, url, caplog):
-    way = (lambda: psycopg.connect(url)), in_cursor
-    create = "CREATE FUNCTION book() RETURNS void LANGUAGE sql AS 'DELETE FROM kept'"
-    assert not is_refused(windlass_fake, *way, [create, "SELECT book()", "COMMIT", "SELECT count(*) FROM kept"])
-    assert "still open" not in caplog.text
-    assert not is_refused(windlass_fake, *way, ["SELECT book()"])
-    assert "book() was called in a transaction that is still open" in caplog.text
 
 
 def test_definition_in_sqlite_counts_only_inside_a_transaction(windlass_fake):

@@ -38,8 +38,8 @@ from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
 from windlass_queue import JobFailed, ResultGone, Windlass, current_job
-from windlass_queue._codec import Codec
-from windlass_queue._options import encode_json
+from windlass_queue._core.options import encode_json
+from windlass_queue._values.codec import Codec
 
 
 class Patch(BaseModel):
@@ -531,7 +531,10 @@ def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):
         windlass_fake.run_all(jobs)
     jobs.publish("news", Row(1))
     Windlass().publish("news", Patch(name="Ada"))
-    assert windlass_fake.published() == [{"id": 1, "path": ".", "body": "", "tags": []}, {"name": "Ada"}]
+    assert windlass_fake.published() == [
+        {"id": 1, "path": ".", "body": "", "tags": []},
+        {"name": "Ada", "active": True, "tags": [], "shopId": 0},
+    ]
 
 
 @pytest.mark.parametrize("strict", [False, True])

@@ -191,7 +191,7 @@ def test_stopping_worker_finishes_the_running_step_and_begins_no_other(jobs, ser
     def turn(n):
         runs.append(n)
         if n == 1:
-            until(lambda: current_job()._is_worker_stopping)
+            until(lambda: current_job()._run.is_worker_stopping)
 
     def in_thread():
         for n in range(3):
@@ -227,7 +227,7 @@ def test_handler_that_cannot_notice_the_stop_succeeds_if_it_returns_in_time(jobs
     @jobs.job(max_attempts=1)
     def send() -> str:
         runs.append(1)
-        current_job()._stop.wait(DEADLINE)
+        current_job()._run.stop.wait(DEADLINE)
         return "sent"
 
     handle = send.enqueue()

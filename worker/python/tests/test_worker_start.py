@@ -4,7 +4,6 @@ import pytest
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import Windlass
-from windlass_queue._worker import worker
 
 FULL = {"code": "store_full", "detail": "the quota is used"}
 
@@ -22,7 +21,7 @@ def start(app):
 
 
 def test_worker_takes_jobs_while_a_declaration_has_no_room(app, proxy, server, monkeypatch, caplog):
-    monkeypatch.setattr(worker, "DECLARE_PAUSE", 0.02)
+    monkeypatch.setattr("windlass_queue._worker.declarer.DECLARE_PAUSE", 0.02)
     report = app.job(kind="report")(lambda: 7)
     app.schedule("nightly", report.job(), every="1d")
     app.limit("mail", at_once=3)

@@ -3,7 +3,7 @@
 ```python
 from windlass_queue import Windlass
 
-jobs = Windlass(strict_values=True)
+jobs = Windlass(defaults=2027)
 
 @jobs.job(queue="mail")
 def send_receipt(order: int) -> str:
@@ -39,8 +39,15 @@ and results, and "The Python worker" describes the command `windlass-worker`.
 
 from typing import Final
 
-from . import _quantities, _stream
+from . import _quantities
 from ._app import Windlass
+from ._client import stream as _stream
+from ._client.handle import Handle, Published, PublishedMany, Status
+from ._client.job_type import Enqueueable, JobType, ManyJobType
+from ._client.search import ListedJob
+from ._client.stream import Stream, StreamConsumer, StreamStatus
+from ._client.stream_reader import StreamMessage
+from ._core.options import Options, OutgoingJob, Unique
 from ._errors import (
     Dead,
     JobFailed,
@@ -56,22 +63,16 @@ from ._errors import (
     WindlassError,
     WorkflowFailed,
 )
-from ._handle import Handle, Published, PublishedMany, Status
-from ._http import VERSION
-from ._job import Job, current_job, current_jobs
-from ._job_type import Enqueueable, JobType, ManyJobType
-from ._log_handler import AttemptLogHandler
-from ._nodes import Batch, BatchCounts, Node
-from ._options import Options, OutgoingJob, Unique
-from ._search import ListedJob
-from ._step_signals import Signal
-from ._step_values import TimedOut
-from ._stream import Stream, StreamConsumer, StreamStatus
-from ._stream_reader import StreamMessage
-from ._transaction import Row
+from ._execution.job import Job, current_job, current_jobs
+from ._execution.log_handler import AttemptLogHandler
+from ._steps.signals import Signal
+from ._transactions.outbox import Row
+from ._transport.connection import VERSION
+from ._values.stored import TimedOut
 from ._worker.worker import Worker
-from ._workflow import Workflow
-from ._workflow_handle import NodeStatus, WorkflowHandle, WorkflowStatus
+from ._workflows.handle import NodeStatus, WorkflowHandle, WorkflowStatus
+from ._workflows.nodes import Batch, BatchCounts, Node
+from ._workflows.workflow import Workflow
 
 # pdoc finds the docstring of a variable only in the module that exports it.
 Duration = _quantities.Duration

@@ -8,41 +8,66 @@ import os
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from datetime import datetime
-from functools import partial
 from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
-from zoneinfo import ZoneInfo
 
 from typing_extensions import Unpack
 
-from ._backend import Backend, Server, redirected
-from ._backup import save_backup
-from ._codec import ManySignature, MessageSignature, Signature
-from ._declarations import Declarations, Retention, Timing, prune_schedules, schedule_name, timing_body
-from ._execute import Around
-from ._foreign import ForeignTask
-from ._handle import Handle, Published, PublishedMany
-from ._handlers import Handler, Many, Registry
-from ._hints import CeleryHints
-from ._http import Settings, in_thread
-from ._inserts_in_flight import wait_for_inserts
-from ._job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
-from ._options import DEFAULT_QUEUE, JobOptions, MessageOptions, OutgoingJob, normalized_paths, refuse_unknown
-from ._origin import Origin
+from ._client import (
+    AfterEnqueue,
+    Backend,
+    BeforeEnqueue,
+    Enqueueable,
+    ForeignTask,
+    Handle,
+    JobDecorator,
+    JobType,
+    ListedJob,
+    ManyDecorator,
+    ManyJobType,
+    Published,
+    PublishedMany,
+    Search,
+    SearchOptions,
+    Server,
+    Spread,
+    Stream,
+    StreamStatus,
+    Submission,
+    listed,
+    namespace_names,
+    open_backend,
+    redirected,
+    save_backup,
+    status_of,
+)
+from ._core import (
+    DEFAULT_QUEUE,
+    CeleryHints,
+    JobOptions,
+    MessageOptions,
+    Origin,
+    OutgoingJob,
+    PublishOptions,
+    async_form,
+    check_flag,
+    check_string,
+    in_thread,
+    must_be_awaited,
+    normalized_paths,
+    queue_name,
+    refuse_unknown,
+    without_none,
+)
+from ._declarations import Declarations, Retention, Timing, prune_schedules, schedule_name
+from ._errors import ignoring
+from ._execution import Around, Handler, Many, Registry
 from ._quantities import Duration, names, seconds
-from ._rules import queue_name
-from ._search import ListedJob, Search, SearchOptions, listed
-from ._spread import Spread, namespace_names, open_backend
-from ._step_values import codec_for
-from ._stream import Stream, StreamStatus, status_of
-from ._submission import AfterEnqueue, BeforeEnqueue, Submission
-from ._tokens import Secret
-from ._transaction import InsertedByCaller, Row, row_of
-from ._unawaited import must_be_awaited
+from ._transactions import Row, wait_for_inserts
+from ._transport import Secret, Settings, segment
+from ._values import ManySignature, MessageSignature, Signature, codec_for
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
 from ._worker.worker import Worker
-from ._workflow import Link, Workflow
-from ._workflow_handle import WorkflowHandle
+from ._workflows import Link, Workflow, WorkflowHandle
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -70,12 +95,13 @@ class Windlass(CeleryHints):
         self,
         url: str | Sequence[str] | None = None,
         *,
+        defaults: Literal[2027] | None = None,
         name: str | None = None,
         spread: str | Sequence[str] | None = None,
         token: str | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
         timeout: Duration = 5,
-        strict_values: bool = False,
+        strict_values: bool | None = None,
         lifespan: Callable[..., AbstractAsyncContextManager[Any]] | None = None,
         around: Around | Sequence[Around] = (),
         before_enqueue: BeforeEnqueue | Sequence[BeforeEnqueue] = (),
@@ -84,8 +110,9 @@ class Windlass(CeleryHints):
         """Creates the object without sending a request.
 
         - `url`: one or more nodes, as a list or with commas. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
-          The path `/n/shop` selects the namespace `shop`. A node that refuses or does not accept the connection is
-          skipped. A suspended node uses up the timeout of one call, and the next call skips it.
+          The path `/n/shop` selects the namespace `shop`. A node that is down or silent is skipped.
+        - `defaults`: `2027` selects the recommended behaviour, which the manual's page "Python" lists. An explicit option
+          takes precedence.
         - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it
           no longer declares.
         - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves
@@ -99,11 +126,17 @@ class Windlass(CeleryHints):
         - `timeout`: how long a request is retried before it fails with `Unreachable`. A number is in seconds.
         - `strict_values`: refuses every argument, result, step and message that would not arrive equal, including those
           that the package otherwise converts, and fails an attempt whose payload has a key that no parameter takes.
+          It is off unless `defaults` is set.
         - `lifespan`, `around`, `before_enqueue`, `after_enqueue`: the hooks, which the attributes of the same names
           describe. The last three take a function or a list, and their attributes are lists that can be extended later.
         """
-        if not isinstance(strict_values, bool):
-            raise TypeError(f"strict_values must be True or False, not {strict_values!r}")
+        if defaults not in (None, 2027):
+            raise ValueError(f"defaults must be the number 2027, not {defaults!r}")
+        self.defaults: int | None = defaults
+        """The version of the recommended defaults, or `None`."""
+        if strict_values is None:
+            strict_values = defaults is not None
+        check_flag("strict_values", strict_values)
         self.strict_values = strict_values
         """Whether values that would be converted are refused. See "Values" on the manual's page "Python"."""
         self.lifespan = lifespan
@@ -137,7 +170,7 @@ class Windlass(CeleryHints):
             raise ValueError("timeout must be longer than zero")
         self._spread = None if spread is None else namespace_names(spread)
         self._origin = Origin(functools.partial(_namespaces, self._settings, self._spread))
-        self.declarations = Declarations(name, self._origin)
+        self.declarations = Declarations(name, self._origin, defaults)
         self._backend: Server | Spread | None = None
         instances.add(self)
 
@@ -147,7 +180,8 @@ class Windlass(CeleryHints):
         if (replacement := redirected()) is not None:
             return replacement
         if self._backend is None:
-            self._backend = open_backend(_resolve(self._settings), self._spread)
+            settings = dataclasses.replace(_resolve(self._settings), waits_for_room=self.defaults is None)
+            self._backend = open_backend(settings, self._spread)
         return self._backend
 
     @property
@@ -227,11 +261,11 @@ class Windlass(CeleryHints):
 
         The attempt also fails and is retried with backoff in these cases, because the work may not be done:
 
-        - The handler returns a generator, a future, an awaitable that it has not awaited, a lazy `map`, a running
-          thread, a job such as `reindex.job(1)`, an unstarted workflow or an unentered `@contextmanager`, also inside a
-          list, dict or model.
-        - It returns exceptions inside a result, as from `gather(return_exceptions=True)`.
-        - It has dropped a call such as `aenqueue`, `apublish`, `astart` or `astep` without awaiting it.
+        - The handler returns a generator, a future, an awaitable or a lazy `map`, also inside a list, dict or model.
+        - It has dropped a call such as `astep` without awaiting it. The development checks also find `aenqueue`.
+        - With `strict_values` or the development checks, its result contains an exception, as from
+          `gather(return_exceptions=True)`, a running thread, a job such as `reindex.job(1)`, an unstarted workflow or
+          an unentered `@contextmanager`. Otherwise the job succeeds without its result, and a warning is logged.
         """
 
         def declare(function: Callable[..., Any]) -> Any:
@@ -377,12 +411,14 @@ class Windlass(CeleryHints):
           into the empty queue is halved, so a later call with the remaining jobs makes progress.
         - A batch that a proxy refuses for its size is halved too.
         """
-        return self._submission(tx).send(jobs)
+        return Submission(self, tx).send(jobs)
+
+    _enqueue_many = enqueue_many
 
     @must_be_awaited
     async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
-        return await self._submission(tx).asend(jobs)
+        return await Submission(self, tx).asend(jobs)
 
     def workflow(
         self, name: str | None = None, *, retention: Duration | None = None, deadline: Duration | None = None
@@ -413,19 +449,10 @@ class Windlass(CeleryHints):
 
     def workflow_handle(self, name: str) -> WorkflowHandle:
         """Returns the handle of a workflow that was started earlier. It sends no request."""
-        if not isinstance(name, str):
-            raise TypeError(f"the name of a workflow must be a string, not {name!r}")
+        check_string("the name of a workflow", name)
         return WorkflowHandle(self, self.backend.flows(name), name)
 
-    def publish(
-        self,
-        topic: str,
-        payload: object = None,
-        *,
-        exchange: str | None = None,
-        must_route: bool = False,
-        **options: Unpack[MessageOptions],
-    ) -> Published:
+    def publish(self, topic: str, payload: object = None, **options: Unpack[PublishOptions]) -> Published:
         """Publishes a message to every queue and stream that subscribes to its topic, and returns once it is stored.
 
         - `exchange`: defaults to `amq.topic`.
@@ -435,38 +462,22 @@ class Windlass(CeleryHints):
 
         The errors are those of `Enqueueable.enqueue`.
         """
-        published: Published = self._submission().send([_message(self, topic, payload, exchange, must_route, options)])[
-            0
-        ]
+        message = _message(self, topic, payload, options)
+        published: Published = Submission(self).send([message])[0]
         return published
 
     @must_be_awaited
-    async def apublish(
-        self,
-        topic: str,
-        payload: object = None,
-        *,
-        exchange: str | None = None,
-        must_route: bool = False,
-        **options: Unpack[MessageOptions],
-    ) -> Published:
+    async def apublish(self, topic: str, payload: object = None, **options: Unpack[PublishOptions]) -> Published:
         """Like `publish`, without blocking the event loop."""
         try:
-            message = _message(self, topic, payload, exchange, must_route, options)
+            message = _message(self, topic, payload, options)
         except Exception:
             await wait_for_inserts([options.get("tx")])
             raise
-        published: Published = (await self._submission().asend([message]))[0]
+        published: Published = (await Submission(self).asend([message]))[0]
         return published
 
-    def publish_many(
-        self,
-        messages: Iterable[MessageTuple],
-        *,
-        exchange: str | None = None,
-        must_route: bool = False,
-        **options: Unpack[MessageOptions],
-    ) -> PublishedMany:
+    def publish_many(self, messages: Iterable[MessageTuple], **options: Unpack[PublishOptions]) -> PublishedMany:
         """Publishes up to 10,000 messages and 16 MiB in one request, all or none.
 
         It takes the options of `publish`. A message is `(topic, payload)`, or `(topic, payload, options)` to replace
@@ -476,19 +487,12 @@ class Windlass(CeleryHints):
         The call cannot be part of a transaction; inside Django's `atomic()`, pass `tx=False`. A client with `spread`
         refuses it.
         """
-        return self._submission().publish_many(_messages(self, messages, exchange, must_route, options))
+        return Submission(self).publish_many(_messages(self, messages, options))
 
     @must_be_awaited
-    async def apublish_many(
-        self,
-        messages: Iterable[MessageTuple],
-        *,
-        exchange: str | None = None,
-        must_route: bool = False,
-        **options: Unpack[MessageOptions],
-    ) -> PublishedMany:
+    async def apublish_many(self, messages: Iterable[MessageTuple], **options: Unpack[PublishOptions]) -> PublishedMany:
         """Like `publish_many`, without blocking the event loop."""
-        return await self._submission().apublish_many(_messages(self, messages, exchange, must_route, options))
+        return await Submission(self).apublish_many(_messages(self, messages, options))
 
     def stream(self, name: str) -> Stream:
         """Returns the handle of a stream, which need not exist yet. It sends no request."""
@@ -498,44 +502,16 @@ class Windlass(CeleryHints):
         """Lists the streams, sorted by name."""
         return [status_of(view) for view in self.server.request("GET", "/streams")]
 
-    async def astreams(self) -> list[StreamStatus]:
-        """Like `streams`, without blocking the event loop."""
-        return await in_thread(self.streams)
+    astreams = async_form(streams)
 
     def message_row(
         self, topic: str, payload: object = None, *, exchange: str | None = None, **options: Unpack[MessageOptions]
     ) -> Row:
         """Like `Enqueueable.row`, for a message with the arguments of `publish`."""
-        return self._row(_message(self, topic, payload, exchange, False, options))
-
-    def _row(self, job: OutgoingJob[Any]) -> Row:
-        if job.tx is not None:
-            raise ValueError("a row is inserted by the caller, so it cannot have the option tx")
-        # The hooks and the id change a copy of the job, which the last hook captures.
-        submitted: list[OutgoingJob[Any]] = []
-        before = [*self.before_enqueue, submitted.append]
-        submission = Submission(self.backend, self._origin, before, self.after_enqueue)
-        submission.send([dataclasses.replace(job, tx=InsertedByCaller())])
-        backend = self.backend
-        return row_of(submitted[0], backend.settings.namespace if isinstance(backend, Server) else None)
-
-    def _submission(self, tx: object = None) -> Submission:
-        return Submission(self.backend, self._origin, self.before_enqueue, self.after_enqueue, tx, self.strict_values)
+        return Submission(self).row(_message(self, topic, payload, {**options, "exchange": exchange}))
 
     def schedule(
-        self,
-        name: str,
-        job: OutgoingJob[Any] | Workflow[Any] | ForeignTask,
-        *,
-        cron: str | None = None,
-        every: Duration | None = None,
-        zone: str | ZoneInfo | None = None,
-        catch_up: Literal["latest", "skip", "all"] | None = None,
-        catch_up_max: int | None = None,
-        overlap: Literal["allow", "skip", "queue", "cancel"] | None = None,
-        spread: Duration | None = None,
-        from_: datetime | None = None,
-        until: datetime | None = None,
+        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, **timing: Unpack[Timing]
     ) -> None:
         """Declares that the server enqueues `job` periodically.
 
@@ -556,7 +532,6 @@ class Windlass(CeleryHints):
         The schedule is stored when a worker starts, or by `apply`. Declaring a name twice raises `ValueError`. For
         schedules that are made at run time, use `put_schedule`.
         """
-        timing = timing_body(cron, every, zone, catch_up, catch_up_max, overlap, spread, from_, until)
         self.declarations.schedule(name.strip(), job, timing)
 
     def put_schedule(
@@ -567,15 +542,9 @@ class Windlass(CeleryHints):
         It takes the arguments of `schedule`, and is meant for schedules that are made at run time, such as one for each
         customer. The schedule is not declared, so `apply` neither stores nor prunes it. `delete_schedule` deletes it.
         """
-        refuse_unknown(timing, Timing)
-        self.declarations.put_schedule(self._servers()[0], schedule_name(name), job, timing_body(**timing))
+        self.declarations.put_schedule(self._servers()[0], schedule_name(name), job, timing)
 
-    @must_be_awaited
-    async def aput_schedule(
-        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, **timing: Unpack[Timing]
-    ) -> None:
-        """Like `put_schedule`, without blocking the event loop."""
-        await in_thread(partial(self.put_schedule, name, job, **timing))
+    aput_schedule = async_form(put_schedule)
 
     def limit(
         self,
@@ -587,8 +556,9 @@ class Windlass(CeleryHints):
         rate: str | None = None,
         burst: int | None = None,
         weight: int | None = None,
-        in_order: bool = False,
-        dead_blocks: bool = False,
+        in_order: bool | None = None,
+        dead_blocks: bool | None = None,
+        inherit: bool | None = None,
     ) -> None:
         """Declares limits across all workers for a queue, one of its kinds, or each group that matches `group`.
 
@@ -603,6 +573,8 @@ class Windlass(CeleryHints):
         - `weight`: a group's share of the workers' time, by default 1.
         - `in_order`: runs the jobs of a group one at a time, in order of arrival.
         - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
+        - `inherit`: copies the values that are not given from the next wider pattern, such as `"*"`, when the limit is
+          stored. Otherwise they are off for this group. It is on by default with `defaults=2027`.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
         Only `apply` ends the pause of a kind or group whose stored `at_once` is 0, or turns off a stored `in_order` or
@@ -610,8 +582,8 @@ class Windlass(CeleryHints):
         worker logs a warning if it removes any other stored value.
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
-        of_groups = {"weight": weight, "in_order": in_order or None, "dead_blocks": dead_blocks or None}
-        self.declarations.limit(queue, kind, group, rate, burst, at_once=at_once, **of_groups)
+        limits = {"at_once": at_once, "weight": weight, "in_order": in_order, "dead_blocks": dead_blocks}
+        self.declarations.limit(queue, kind, group, rate, burst, without_none(limits), inherit)
 
     def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
         """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.
@@ -652,6 +624,8 @@ class Windlass(CeleryHints):
         lease: Duration | None = None,
         release_on_stop: bool = False,
         stop_unconfirmed: bool = False,
+        checks: bool | None = None,
+        patches: bool = True,
     ) -> Worker:
         """Returns a `Worker` that runs inside the application: `async with jobs.worker(): ...`.
 
@@ -662,7 +636,17 @@ class Windlass(CeleryHints):
         Raises `ValueError` if the application has no jobs, or a job with `isolate=True`.
         """
         options = WorkerOptions.parse(
-            queues, strict, concurrency, labels, name, stop_timeout, lease, release_on_stop, stop_unconfirmed
+            queues,
+            strict,
+            concurrency,
+            labels,
+            name,
+            stop_timeout,
+            lease,
+            release_on_stop,
+            stop_unconfirmed,
+            checks,
+            patches,
         )
         return Worker([self], options)
 
@@ -690,13 +674,10 @@ class Windlass(CeleryHints):
 
         It needs an operator's token, and waits up to an hour for the response.
         """
-        if not isinstance(all, bool):
-            raise TypeError(f"all must be True or False, not {all!r}")
+        check_flag("all", all)
         return self.backend.purge(queue_name(queue), all)
 
-    async def apurge(self, queue: str, *, all: bool = False) -> int:
-        """Like `purge`, without blocking the event loop."""
-        return await in_thread(partial(self.purge, queue, all=all))
+    apurge = async_form(purge)
 
     def list_jobs(self, **search: Unpack[SearchOptions]) -> Iterator[ListedJob]:
         """Yields the jobs that match all arguments, in no defined order, and loads them page by page.
@@ -735,9 +716,7 @@ class Windlass(CeleryHints):
         """
         return self.backend.count(Search.parse(search))
 
-    async def acount_jobs(self, **search: Unpack[SearchOptions]) -> int:
-        """Like `count_jobs`, without blocking the event loop."""
-        return await in_thread(partial(self.count_jobs, **search))
+    acount_jobs = async_form(count_jobs)
 
     def pause(self, queue: str) -> None:
         """Starts no more jobs of a queue until `resume`. It still takes new jobs, and running ones continue.
@@ -746,17 +725,13 @@ class Windlass(CeleryHints):
         """
         self.backend.set_paused(queue_name(queue), True)
 
-    async def apause(self, queue: str) -> None:
-        """Like `pause`, without blocking the event loop."""
-        await in_thread(self.pause, queue)
+    apause = async_form(pause)
 
     def resume(self, queue: str) -> None:
         """Ends the pause of a queue, if it has one. It needs an operator's token."""
         self.backend.set_paused(queue_name(queue), False)
 
-    async def aresume(self, queue: str) -> None:
-        """Like `resume`, without blocking the event loop."""
-        await in_thread(self.resume, queue)
+    aresume = async_form(resume)
 
     def delete_schedule(self, name: str) -> bool:
         """Deletes a stored schedule, and returns whether it existed. It needs an operator's token.
@@ -764,12 +739,13 @@ class Windlass(CeleryHints):
         If the application still declares the schedule, the next worker that starts stores it again. The request is not
         resent once it may have reached the server.
         """
-        name = schedule_name(name)
-        return self._servers()[0].delete_schedule(name)
+        path = f"/schedules/{segment(schedule_name(name))}"
+        with ignoring("not_found"):
+            self._servers()[0].request_once("DELETE", path)
+            return True
+        return False
 
-    async def adelete_schedule(self, name: str) -> bool:
-        """Like `delete_schedule`, without blocking the event loop."""
-        return await in_thread(self.delete_schedule, name)
+    adelete_schedule = async_form(delete_schedule)
 
     def backup(self, path: str | os.PathLike[str]) -> int:
         """Saves a backup of the client's namespace as a file, and returns its size in bytes. It needs an admin's token.
@@ -779,9 +755,7 @@ class Windlass(CeleryHints):
         """
         return save_backup(self.server, path)
 
-    async def abackup(self, path: str | os.PathLike[str]) -> int:
-        """Like `backup`, in another thread. Cancelling the call does not stop the download."""
-        return await in_thread(self.backup, path)
+    abackup = async_form(backup)
 
 
 def _functions(given: F | Sequence[F]) -> list[F]:
@@ -805,9 +779,9 @@ def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str
 
 
 def _messages(
-    app: Windlass, messages: Iterable[MessageTuple], exchange: str | None, must_route: bool, options: Mapping[str, Any]
+    app: Windlass, messages: Iterable[MessageTuple], options: Mapping[str, Any]
 ) -> Iterator[OutgoingJob[Any]]:
-    refuse_unknown(options, MessageOptions)
+    refuse_unknown(options, PublishOptions)
     for name in ("id", "idempotency_key"):
         if options.get(name) is not None:
             raise TypeError(f"each message needs its own {name}; write it as (topic, payload, {{{name!r}: ...}})")
@@ -815,7 +789,7 @@ def _messages(
         if not isinstance(message, tuple) or len(message) not in (2, 3) or not isinstance(message[0], str):
             raise TypeError(f"a message must be (topic, payload) or (topic, payload, options), not {message!r:.80}")
         own = message[2] if len(message) == 3 else {}
-        yield _message(app, message[0], message[1], exchange, must_route, {**options, **own})
+        yield _message(app, message[0], message[1], {**options, **own})
 
 
 def _namespaces(settings: tuple[Any, ...], spread: list[str] | None) -> list[str]:
@@ -827,12 +801,10 @@ def _resolve(settings: tuple[Any, ...]) -> Settings:
     return Settings.resolve(url, token.reveal(), tls_ca, timeout)
 
 
-def _message(
-    app: Windlass, topic: str, payload: object, exchange: str | None, must_route: bool, options: Mapping[str, Any]
-) -> OutgoingJob[Any]:
-    refuse_unknown(options, MessageOptions)
+def _message(app: Windlass, topic: str, payload: object, options: Mapping[str, Any]) -> OutgoingJob[Any]:
+    refuse_unknown(options, PublishOptions)
     codec = codec_for(payload, app.strict_values, "message")
-    topic, payload = topic.strip(), codec.encode(payload, refuses_used=True, normalized=normalized_paths(options))
-    if not topic:
+    payload, unset = codec.encode_payload(payload, normalized_paths(options))
+    if not (topic := topic.strip()):
         raise ValueError("the topic is empty")
-    return OutgoingJob(topic, payload, queue="", topic=topic, exchange=exchange, must_route=must_route, **options)
+    return OutgoingJob(topic, payload, queue="", topic=topic, _unset=unset, **options)

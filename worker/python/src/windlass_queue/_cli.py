@@ -1,7 +1,5 @@
 """The command `windlass-worker`. Other entry points, such as `manage.py`, use `add_arguments` and `run`."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import importlib.util
@@ -10,14 +8,16 @@ from collections.abc import Sequence
 
 from ._declarations import prune_schedules
 from ._errors import WindlassError
-from ._http import VERSION
+from ._execution import wants_checks
+from ._patches import installer
+from ._patches.output import tolerate_unwritable_output
 from ._quantities import seconds, size_bytes
-from ._worker.green_threads import refuse_green_threads
+from ._supervisor.process import Plan
+from ._supervisor.reload import run_with_reload
+from ._supervisor.supervisor import Supervisor
+from ._supervisor.targets import TargetError, configure_logging, load
+from ._transport import VERSION
 from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, DEFAULT_STUCK_TIMEOUT, WorkerOptions
-from ._worker.process import Plan
-from ._worker.reload import run_with_reload
-from ._worker.supervisor import Supervisor
-from ._worker.targets import TargetError, configure_logging, load
 
 PROCESSES_MAX = 1_000
 _EXIT_USAGE = 2
@@ -70,6 +70,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--log-level", type=str.upper, choices=levels, help="the level of the log (default: INFO)")
     switch("--apply", "store the declarations, such as schedules, and exit")
     switch("--prune", "with --apply, delete the schedules that the application declared earlier and no longer declares")
+    switch("--checks", "look for mistakes in handlers, as --reload does; for development")
+    switch("--no-patches", "replace no function of another package")
     switch("--reload", "restart when a Python file below the current directory changes; for development")
 
 
@@ -81,10 +83,8 @@ def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
         return _fail(error, _EXIT_USAGE)
     if arguments.apply:
         return _apply(targets, arguments.prune)
-    try:
-        refuse_green_threads()
-    except ValueError as error:
-        return _fail(error, 1)
+    installer.is_enabled = options.patches
+    tolerate_unwritable_output()
     configure_logging(arguments.log_level)
     plan = Plan(list(targets), options, arguments.log_level)
     return run_with_reload(plan) if arguments.reload else Supervisor(plan).run()
@@ -109,6 +109,8 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
     serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
     return dataclasses.replace(
         WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed),
+        checks=given.checks or wants_checks(given.reload),
+        patches=not given.no_patches,
         stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),
         processes=given.processes,
         max_jobs=given.max_jobs,

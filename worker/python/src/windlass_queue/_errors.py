@@ -1,13 +1,15 @@
 """The exceptions that the package raises, and those that a handler raises to choose its job's outcome."""
 
-from __future__ import annotations
+import calendar
+import contextlib
+import copy
+import time
+from collections.abc import Iterator
+from email.utils import parsedate_tz
+from typing import Any
 
-from typing import TYPE_CHECKING, Any
-
+from ._classification import PROXY_CODES, classify
 from ._quantities import Duration, milliseconds
-
-if TYPE_CHECKING:
-    from ._handle import Handle
 
 
 class WindlassError(Exception):
@@ -15,6 +17,10 @@ class WindlassError(Exception):
 
     `code` is stable across versions, and the manual's page on the HTTP API lists the server's codes. `status` is the
     HTTP status, or 0 without a response.
+
+    - `reason` is the code, or a more precise cause such as `database_unavailable`.
+    - `effect` is `"none"` if the request has changed nothing, or else `"unknown"`.
+    - `retry` says when another try may succeed: `"soon"`, `"after_outage"`, `"after_room"` or `"never"`.
     """
 
     def __init__(self, detail: str, code: str = "", status: int = 0, retry_after: float | None = None) -> None:
@@ -22,6 +28,9 @@ class WindlassError(Exception):
         self.code, self.status = code, status
         self.retry_after = retry_after
         """The delay before another try that the server asked for, in seconds, or `None`."""
+        # An application's tests may raise `Unreachable` without a code.
+        known_code = code or ("unreachable" if isinstance(self, Unreachable) else "")
+        self.reason, self.effect, self.retry = classify(known_code, status, str(detail), {})
 
 
 class Unreachable(WindlassError):
@@ -31,16 +40,13 @@ class Unreachable(WindlassError):
     `idempotency_key`.
     """
 
-    #: Whether the last try failed before it had a connection, so that it cannot have taken effect.
-    _is_unsent = False
-
 
 class StoreFull(Unreachable):
     """The server has no room for new work, and has stored nothing of the request.
 
     The namespace has reached its quota, the disk is low, or the database takes no writes. It is raised after the
     timeout of the `Windlass`, also inside a handler at a quota or on a low disk. If an earlier try may have been
-    stored, a plain `Unreachable` is raised instead.
+    stored, a plain `Unreachable` is raised instead. With `defaults=2027`, a quota or a low disk raises at once.
 
     If it leaves a handler, the job is snoozed for a quarter of its age, between 5 s and 10 minutes, and uses no
     attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since
@@ -51,21 +57,12 @@ class StoreFull(Unreachable):
     chooses an outcome, as `Dead` and `Retry` do.
     """
 
-    #: Whether the cause is an unavailable database, which ends without anyone making room.
-    _is_outage = False
-
     def __init__(
         self, detail: str, code: str = "store_full", status: int = 503, retry_after: float | None = None
     ) -> None:
         super().__init__(detail, code, status, retry_after)
-        self.handles: list[Handle[Any] | None] = []
-        """One entry for each job that the call had read, in order: its handle if it was enqueued, or else `None`."""
-
-
-def in_doubt(refusal: StoreFull) -> Unreachable:
-    """Returns the error for a refusal that follows a try which may have taken effect."""
-    detail = f"an earlier try was not confirmed, and the last was refused ({refusal})"
-    return Unreachable(detail, refusal.code, refusal.status, refusal.retry_after)
+        self.handles: list[Any] = []
+        """One entry for each job that the call had read, in order: its `Handle` if it was enqueued, or else `None`."""
 
 
 class QueueFull(WindlassError):
@@ -94,10 +91,9 @@ class QueueFull(WindlassError):
         super().__init__(detail, "queue_full", 429, retry_after)
         self.queue = queue
         """The name of the full queue."""
-        #: The name of the limit, `max_length` or `max_bytes`, and its value.
         self.limit, self.max = limit, max
-        self.handles: list[Handle[Any] | None] = []
-        """One entry for each job that the call had read, in order: its handle if it was enqueued, or else `None`."""
+        self.handles: list[Any] = []
+        """One entry for each job that the call had read, in order: its `Handle` if it was enqueued, or else `None`."""
 
 
 class ResultGone(WindlassError):
@@ -145,7 +141,6 @@ class StepFailed(Dead):
 
     def __init__(self, detail: str, name: str = "", error: str = "") -> None:
         super().__init__(detail)
-        #: The name of the step, and its last error as in `ValueError: text`.
         self.name, self.error = name, error
 
 
@@ -174,9 +169,53 @@ class Throttle(Snooze):
 
     Use it when a service rate-limits a customer. A throttle lasts at most a day, and a job without a group is only
     snoozed. A delay of zero or less counts as one second, because the service would be called again without a pause.
+
+    `Job.throttles` counts the throttles. With `raise Throttle(30) from error`, the job's history shows the error.
     """
 
     def __init__(self, delay: Duration) -> None:
-        """`delay` is the time for which the group starts no jobs. A number is in seconds."""
+        """`delay` is the time for which the group starts no jobs: a `Duration`, or the text of `Retry-After`."""
+        if isinstance(delay, str) and (date := parsedate_tz(delay)):
+            delay = calendar.timegm(date[:6]) - (date[9] or 0) - time.time()
         super().__init__(delay)
         self.delay_ms = self.delay_ms or 1_000
+
+
+def in_doubt(error: WindlassError) -> WindlassError:
+    """Returns the error to raise if an earlier try of the same request may have taken effect."""
+    if isinstance(error, StoreFull):
+        detail = f"an earlier try was not confirmed, and the last was refused ({error})"
+        doubtful: WindlassError = Unreachable(detail, error.code, error.status, error.retry_after)
+    else:
+        doubtful = copy.copy(error)
+    doubtful.reason, doubtful.effect, doubtful.retry = error.reason, "unknown", error.retry
+    return doubtful
+
+
+def is_transient(error: WindlassError) -> bool:
+    """Whether to repeat the request. A queue may stay full, and `timeout` is the regular end of a long poll."""
+    return error.retry != "never" and error.code not in ("queue_full", "timeout")
+
+
+def is_outage(error: WindlassError) -> bool:
+    """Whether the error is transient, and ends without anyone making room."""
+    return is_transient(error) and error.retry != "after_room"
+
+
+def is_from_proxy(error: WindlassError) -> bool:
+    """Whether the response lacks the server's format, and so says nothing about the request."""
+    return error.code in PROXY_CODES
+
+
+def malformed(problem: str, status: int = 200) -> WindlassError:
+    return WindlassError(f"{problem}; check the URL of the server", "malformed_response", status)
+
+
+@contextlib.contextmanager
+def ignoring(code: str) -> Iterator[None]:
+    """Suppresses a `WindlassError` with this code."""
+    try:
+        yield
+    except WindlassError as error:
+        if error.code != code:
+            raise

@@ -1,11 +1,10 @@
 """Parses durations, times, sizes, rates and lists of names, in the notation of the `windlass` command."""
 
-from __future__ import annotations
-
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
+from typing import Any
 
 #: Seconds, a `timedelta`, or a string such as `"250ms"`, `"2m"` or `"1h 30m"`.
 Duration = float | timedelta | str
@@ -91,3 +90,16 @@ def comma_separated(value: str | Iterable[str]) -> list[str]:
     """Like `names`, but also splits at commas, and removes blanks and repetitions."""
     parts = (part.strip() for text in names(value) for part in text.split(","))
     return list(dict.fromkeys(part for part in parts if part))
+
+
+def encode_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Converts the settings of a stream or a retention. All but `topics` and `max_bytes` are durations."""
+    body: dict[str, Any] = {}
+    for name, value in settings.items():
+        if name == "topics":
+            body[name] = names(value)
+        elif name == "max_bytes":
+            body[name] = None if value is None else size_bytes(value, name)
+        else:
+            body[f"{name}_ms"] = None if value is None else milliseconds(value, name)
+    return body

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import threading
 import time
 from pathlib import Path
 
@@ -32,10 +33,12 @@ if "SLOW_SENTRY" in os.environ:
 @jobs.job(isolate=True, timeout="2s", backoff="fixed:1h")
 def give_up(closing: Path) -> None:
     markers.append(closing)
+    threading.Thread(target=time.sleep, args=[600], daemon=True).start()
     raise Dead("no such patient")
 
 
 @jobs.job(isolate=True, timeout="2s", backoff="fixed:1h")
 async def come_back(closing: Path) -> None:
     markers.append(closing)
+    threading.Thread(target=time.sleep, args=[600], daemon=True).start()
     raise Retry("the clinic is closed", after="1d")

@@ -426,7 +426,7 @@ def test_entry_whose_backend_cannot_be_imported_does_not_affect_jobs(settings):
 
 
 def test_outbox_that_no_server_reads_is_reported(set_options, monkeypatch, caplog):
-    monkeypatch.setattr("windlass_queue._outboxes._TIMEOUT", DEADLINE)
+    monkeypatch.setattr("windlass_queue._transactions.readers._TIMEOUT", DEADLINE)
     set_options(outbox="default")
     assert checks.run_checks(databases=["default"]) == []
     with transaction.atomic(), connection.cursor() as cursor:
@@ -540,3 +540,25 @@ def test_jobs_of_one_thread_share_their_caches():
             return caches["default"]
 
     assert contextvars.Context().run(job) is contextvars.Context().run(job)
+
+
+@pytest.mark.django_db(databases=["default", "other"])
+@pytest.mark.parametrize(("defaults", "expected"), [(2027, ["kept"]), (None, ["kept", "rolled back"])])
+def test_fake_follows_savepoints_with_the_new_defaults(windlass_fake, defaults, expected):
+    app, runs = Windlass(defaults=defaults), []
+    note = app.job(kind="note")(lambda text: runs.append(text))
+    with transaction.atomic():
+        note.enqueue("kept")
+        with pytest.raises(ZeroDivisionError), transaction.atomic():
+            note.enqueue("rolled back")
+            raise ZeroDivisionError
+    windlass_fake.run_all(app)
+    assert runs == [it["text"] for it in windlass_fake.enqueued(note)] == expected
+
+
+def test_step_inside_atomic_gets_one_warning_in_production(windlass_fake, monkeypatch, caplog):
+    monkeypatch.setenv("WINDLASS_CHECKS", "0")
+    app = Windlass()
+    app.job(kind="atomic")(transaction.atomic(lambda: [current_job().step(it, int) for it in "ab"])).enqueue()
+    windlass_fake.run_all(app)
+    assert caplog.text.count("is inside atomic()") == 1

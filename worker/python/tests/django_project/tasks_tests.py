@@ -369,3 +369,12 @@ def test_errors_name_run_after(windlass_fake, days):
         late.enqueue()
     with pytest.raises(ValueError, match="cannot have run_after"):
         Windlass().schedule("late", late, every="1h")
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [({"redeliver": True}, True), ({"defaults": 2027}, False), ({"defaults": 2027, "max_attempts": 2}, True)],
+)
+def test_options_select_redelivery(set_options, server, options, expected):
+    set_options(**options)
+    assert ("windlass-redeliver" in dict(server.job(tasks.add.enqueue(1, 2))["headers"])) == expected

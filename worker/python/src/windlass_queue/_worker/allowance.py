@@ -1,17 +1,13 @@
 """Limits the jobs that a process takes before its supervisor replaces it."""
 
-from __future__ import annotations
-
 import errno
-import logging
 import os
 import sys
 import threading
 
+from .._core import log
 from .memory import resident_bytes
 from .options import WorkerOptions
-
-log = logging.getLogger("windlass")
 
 
 class Allowance:

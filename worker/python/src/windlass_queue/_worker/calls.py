@@ -1,94 +1,64 @@
 """Runs handlers in threads or on the event loop. Each call of a handler takes one of the worker's slots."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
 import functools
-import logging
-import math
 import queue
 import threading
 import time
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Coroutine, Mapping, Sequence
+from typing import Any
 
-from .. import _sentry, _unsent
-from .._execute import aexecute, execute
-from .._handlers import Handler
-from .._outcome import RELEASED, STOPPED, Outcome, failure
-from .._running import worker_loops
-from . import endings, leftovers
-from .branches import cancel_branches
+from .._core import (
+    LEFTOVER_POLL,
+    kill_trees,
+    leftovers,
+    log,
+    pause,
+    run_blocking,
+    start_thread,
+    unsent_error,
+    worker_loops,
+)
+from .._execution import (
+    OF_ATTEMPT,
+    RELEASED,
+    STOPPED,
+    Application,
+    Handler,
+    Outcome,
+    aexecute,
+    execute,
+    failure,
+    load_checks,
+    sentry,
+)
+from . import endings
+from .call import Call
 from .leases import LeasedJob, Leases
-from .leftovers import LEFTOVER_POLL, Leftovers
 from .options import WorkerOptions
 from .reporter import Reporter
 from .stacks import log_stack
 from .stalls import Stalls
-from .subprocesses import kill_trees
-
-if TYPE_CHECKING:
-    from .._app import Windlass
-    from .worker import Supervision
+from .supervision import Supervision
 
 #: A shorter stall of the process is not mentioned in the error of a timeout, in seconds.
 _STALL_NOTED_MIN = 2.0
 #: How much later than a subprocess the worker may notice a stop signal that both have received, in seconds.
 _SIGNAL_LAG = 0.2
 
-log = logging.getLogger("windlass")
+
+async def _pause(seconds: float) -> None:
+    with contextlib.suppress(asyncio.CancelledError):  # A stop must not cut the wait short.
+        await pause(seconds)
 
 
-class Call:
-    """One call of a handler, with one job or with the jobs that are gathered for it."""
-
-    __slots__ = ("cancel", "handler", "has_started", "is_isolated", "jobs", "leftovers", "stalls", "stopped_at", "task")
-
-    def __init__(self, handler: Handler, is_isolated: bool) -> None:
-        self.handler, self.is_isolated = handler, is_isolated
-        self.jobs: list[LeasedJob] = []
-        self.has_started = False
-        #: The monotonic time since which all of its jobs should stop.
-        self.stopped_at: float | None = None
-        #: Cancels the handler's coroutine, from any thread.
-        self.cancel: Callable[[], object] | None = None
-        self.task: asyncio.Task[None] | None = None
-        self.leftovers = Leftovers()
-        #: The total of the process's stalls when the call started.
-        self.stalls = 0.0
-
-    def owns(self, task: asyncio.Task[Any]) -> bool:
-        """Before Python 3.12, it does not recognise the tasks that the handler has created."""
-        context = task.get_context() if hasattr(task, "get_context") else {}
-        return task is self.task or context.get(leftovers.current) is self.leftovers
-
-    @property
-    def needs_thread(self) -> bool:
-        return self.is_isolated or not self.handler.is_async
-
-    def expect_kill(self) -> None:
-        """Must precede a kill of subprocesses, because the handler may return or save its step right after that."""
-        for job in self.jobs:
-            job._has_lost_subprocesses = True
-
-    def end_timeouts(self) -> None:
-        """A wait after the handler's end must not turn its error into a timeout."""
-        for job in self.jobs:
-            if not job._has_timed_out():
-                job._first_deadline = math.inf
-
-    def can_notice_stop(self) -> bool:
-        """A coroutine and an isolated handler get an exception, which they may catch."""
-        return self.is_isolated or self.cancel is not None or any(it._can_notice_stop() for it in self.jobs)
-
-
-def _until_stop_is_noticed(call: Call, outcomes: list[Outcome]) -> Iterator[float]:
-    """Yields a pause if a subprocess may have ended by a stop signal that has not reached the worker yet."""
-    if any(it.is_from_subprocess for it in outcomes) and not all(job._is_worker_stopping for job in call.jobs):
+async def _until_stop_is_noticed(call: Call, outcomes: list[Outcome]) -> None:
+    """Waits briefly if a subprocess may have ended by a stop signal that has not reached the worker yet."""
+    if any(it.is_from_subprocess for it in outcomes) and not all(job.is_worker_stopping for job in call.jobs):
         call.end_timeouts()
-        yield _SIGNAL_LAG
+        await _pause(_SIGNAL_LAG)
 
 
 class Calls:
@@ -97,13 +67,14 @@ class Calls:
     def __init__(
         self,
         options: WorkerOptions,
-        apps: Mapping[Handler, Windlass],
+        apps: Mapping[Handler, Application],
         leases: Leases,
         reporters: Sequence[Reporter],
         supervision: Supervision | None,
     ) -> None:
         self._options, self._apps, self._leases, self._reporters = options, apps, leases, reporters
         self._supervision, self._loop = supervision, asyncio.get_running_loop()
+        self._checks = load_checks(options.checks)
         worker_loops.add(self._loop)
         # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
         self._context = contextvars.copy_context()
@@ -180,7 +151,7 @@ class Calls:
             missing = max(0, self._busy_threads - self._threads)
             self._threads += missing
         for _ in range(missing):
-            threading.Thread(target=self._serve, name="windlass-handler", daemon=True).start()
+            start_thread("handler", self._serve)
         if coroutines:
             self._loop.call_soon_threadsafe(self._create_tasks, coroutines)
         for call in calls:
@@ -201,10 +172,8 @@ class Calls:
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
         context = self._context.copy()
         context.run(leftovers.current.set, call.leftovers)
-        outcomes = context.run(execute, handler, self._begin(call), self._apps[handler], run_coroutine)
-        for pause in self._pauses_before_report(call, outcomes):
-            time.sleep(pause)
-        self._finish(call, outcomes)
+        outcomes = context.run(execute, handler, self._begin(call), self._apps[handler], self._checks, run_coroutine)
+        run_blocking(self._finish_shared(call, outcomes))
 
     def _run_on_loop(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Any:
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
@@ -222,22 +191,18 @@ class Calls:
         assert task is not None
         call.cancel = functools.partial(self._loop.call_soon_threadsafe, task.cancel)
         leftovers.current.set(call.leftovers)
-        outcomes = await aexecute(call.handler, self._begin(call), self._apps[call.handler])
-        for pause in self._pauses_before_report(call, outcomes):
-            with contextlib.suppress(asyncio.CancelledError):  # A stop must not cut the wait short.
-                await asyncio.sleep(pause)
+        outcomes = await aexecute(call.handler, self._begin(call), self._apps[call.handler], self._checks)
+        await self._finish_shared(call, outcomes)
+
+    async def _finish_shared(self, call: Call, outcomes: list[Outcome]) -> None:
+        await self._until_leftovers_end(call, outcomes)
+        await _until_stop_is_noticed(call, outcomes)
         self._finish(call, outcomes)
 
-    def _pauses_before_report(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
-        yield from self._until_leftovers_end(call, outcomes)
-        yield from _until_stop_is_noticed(call, outcomes)
-
-    def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> Iterator[float]:
-        """Yields pauses while a retry would run beside work that the call has left, up to the stuck timeout."""
+    async def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> None:
+        """Waits while a retry would run beside work that the call has left, up to the stuck timeout."""
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
-        if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
-            call.leftovers.tasks = cancel_branches(self._loop, call.leftovers)
-        if not (has_failed or call.leftovers.tasks) or not call.leftovers.describe():
+        if not has_failed or not call.leftovers.describe():
             return
         call.end_timeouts()
         limit, ended_at = self._options.stuck_timeout, time.monotonic()
@@ -247,7 +212,7 @@ class Calls:
             if time.monotonic() > ended_at + limit:
                 outcomes[:] = [endings.with_leftover(outcome, leftover, limit) for outcome in outcomes]
                 return
-            yield LEFTOVER_POLL
+            await _pause(LEFTOVER_POLL)
 
     def kill_subprocesses(self, call: Call) -> None:
         if pids := call.leftovers.running_processes():
@@ -263,7 +228,7 @@ class Calls:
             if starts:
                 for job in jobs:
                     job.thread = threading.get_native_id()
-                    job._start_timeout()
+                    job.start_timeout()
                 self._leases.share(jobs)
                 # The supervisor releases a job that it sees waiting after `start_by`. The time is read after the
                 # start is shared, so no job is both released and started.
@@ -278,14 +243,12 @@ class Calls:
 
     def _decide(self, call: Call, outcomes: list[Outcome]) -> None:
         """Keeps the outcomes of an isolated handler, so that no timeout or stop replaces them while its process ends."""
-        for pause in _until_stop_is_noticed(call, outcomes):
-            time.sleep(pause)
+        run_blocking(_until_stop_is_noticed(call, outcomes))
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
                 if not job.has_ended:
                     job.pending_outcome = self._overrule(job, outcome)
-                if not job._has_timed_out():
-                    job._first_deadline = math.inf
+            call.end_timeouts()
             self._leases.share(call.jobs)
 
     def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
@@ -306,45 +269,43 @@ class Calls:
             return job.pending_outcome
         if outcome.action == "suspended":
             return outcome
-        if job._has_timed_out():
+        if job.has_timed_out():
             log.warning(
-                "job %s (%s) timed out in attempt %d of %d",
-                job.id,
-                job.kind,
+                "%s timed out in attempt %d of %d",
+                job,
                 job.attempt,
                 job.max_attempts,
-                extra=_sentry.OF_ATTEMPT,
+                extra=OF_ATTEMPT,
             )
             has_ended = isinstance(outcome.error, endings.ProcessEnded)
-            outcome = endings.timed_out(job._timeout_ms, str(outcome.error) if has_ended else "")
+            outcome = endings.timed_out(job.timeout_ms, str(outcome.error) if has_ended else "")
             stall = self.stalls.total() - self._call_of[job].stalls
             is_noted = stall > _STALL_NOTED_MIN and not self._call_of[job].is_isolated
             return endings.with_stall(outcome, stall) if is_noted else outcome
         # systemd signals every process of a service, and Ctrl-C every process of a worker inside an application.
-        is_hit_by_stop = outcome.is_from_subprocess and job._is_worker_stopping and not job._stop.is_set()
-        if is_hit_by_stop and endings.interrupted(job.max_attempts, self._options.release_on_stop) is RELEASED:
-            log.warning(
-                "job %s (%s) returns to its queue, because its subprocess failed during the stop", job.id, job.kind
-            )
+        is_hit_by_stop = outcome.is_from_subprocess and job.is_worker_stopping and not job.stop.is_set()
+        is_repeatable = job.is_repeatable or self._options.release_on_stop
+        if is_hit_by_stop and is_repeatable:
+            log.warning("%s returns to its queue, because its subprocess failed during the stop", job)
             return RELEASED
         if job.interruption and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
-            outcome = endings.interrupted(job.max_attempts, self._options.release_on_stop, job.interruption)
+            outcome = endings.interrupted(is_repeatable, job.interruption)
             fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
-            log.warning("job %s (%s) has not ended in time and %s", job.id, job.kind, fate)
-        return STOPPED if outcome.action == "ack" and job._has_lost_subprocesses else outcome
+            log.warning("%s has not ended in time and %s", job, fate)
+        return STOPPED if outcome.action == "ack" and job.has_lost_subprocesses else outcome
 
     def _end(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports the first outcome of a job. The caller holds the lock."""
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
-            if job._unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
+            if job.unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
                 # A timeout, a stop or the end of an isolated process has replaced the handler's own outcome.
-                outcome = failure([job], _unsent.error_for(job._unsent))
+                outcome = failure([job], unsent_error(job.unsent))
             # A handler that fails because it was cancelled or has lost its lease has no failed attempt.
-            if outcome.action == "fail" and (job.interruption or job._has_timed_out() or not job._stop.is_set()):
-                _sentry.capture(job, outcome)
-            self._reporters[job._namespace].submit(job, outcome.with_log_of(job))
+            if outcome.action == "fail" and (job.interruption or job.has_timed_out() or not job.stop.is_set()):
+                sentry.capture(job, outcome)
+            self._reporters[job.namespace].submit(job, outcome.with_log_of(job))
 
     def abandon(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports an outcome without waiting for the handler."""
@@ -375,10 +336,10 @@ class Calls:
             if not call.has_started:
                 self._end(job, RELEASED)
             # The stack is read first, because the handler may react to the event at once.
-            if call.has_started and not call.is_isolated and not job._stop.is_set():
+            if call.has_started and not call.is_isolated and not job.stop.is_set():
                 log_stack(job, call.task, job.thread)
-            job._stop.set()
-            if not call.has_started or call.stopped_at is not None or not all(it._stop.is_set() for it in call.jobs):
+            job.stop.set()
+            if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
                 return
             call.stopped_at = time.monotonic()
         if call.cancel is not None:

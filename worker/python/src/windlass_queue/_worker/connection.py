@@ -1,13 +1,11 @@
 """Defines the connection of a worker, and the requests that both a worker and its supervisor send."""
 
-from __future__ import annotations
-
+import contextlib
 from collections.abc import Mapping, Sequence
-from typing import Any
 
-from .._errors import StoreFull, WindlassError
-from .._http import Connection, Settings, is_from_proxy, is_transient, malformed
-from .._node import Node
+from .._core import encode_json, start_thread
+from .._errors import WindlassError, is_from_proxy, is_transient
+from .._transport import Connection, Node, Repeatable, Settings, entries_of
 
 #: The server's limit for the leases in one heartbeat.
 _HEARTBEAT_LEASES_MAX = 1_000
@@ -27,38 +25,12 @@ class WorkerConnection(Connection):
         self.in_doubt_until = 0.0
 
     def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
-        if lacks_namespace(error):
+        if error.code == "unknown_namespace":
             self.was_deleted = True
-        elif error.status == 403 and "omit the worker id" in str(error):
+        elif error.reason == "foreign_worker":
             # The server's advice is meant for programs that choose the id themselves.
             error = WindlassError("the server still lists this worker under its previous token", error.code, 403)
         return super()._after_error(node, error)
-
-    def request_if_room(self, method: str, path: str, body: Any) -> Any:
-        """Like `request`, but does not wait for room, which may not return until this worker takes jobs."""
-        return self._repeat(
-            lambda timeout: self.send(method, path, body, timeout),
-            may_repeat=lambda error: is_transient(error) and not lacks_room(error),
-        )
-
-
-def lacks_namespace(error: WindlassError) -> bool:
-    return error.code == "unknown_namespace"
-
-
-def lacks_room(error: WindlassError) -> bool:
-    """Whether the cause is a quota or a low disk, and not an outage of the database."""
-    return isinstance(error, StoreFull) and not error._is_outage
-
-
-def entries_of(response: Any, key: str, count: int, field: str) -> list[dict[str, Any]]:
-    """Returns the list `key` of a response. Raises unless it has `count` entries with the text `field`."""
-    entries = response.get(key) if isinstance(response, dict) else None
-    if not isinstance(entries, list) or len(entries) != count:
-        raise malformed(f"the response has no list of {count} {key}")
-    if not all(isinstance(entry, dict) and isinstance(entry.get(field), str) for entry in entries):
-        raise malformed(f"one of the {key} in the response has no {field}")
-    return entries
 
 
 def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[str]:
@@ -66,15 +38,9 @@ def heartbeat(server: Connection, leases: Sequence[Mapping[str, str]]) -> list[s
     states: list[str] = []
     for start in range(0, len(leases), _HEARTBEAT_LEASES_MAX):
         part = leases[start : start + _HEARTBEAT_LEASES_MAX]
-        response = server.send("POST", "/heartbeat", {"leases": part}, HEARTBEAT_TIMEOUT)
+        response = server.send("POST", "/heartbeat", Repeatable(encode_json({"leases": part})), HEARTBEAT_TIMEOUT)
         states += [entry["state"] for entry in entries_of(response, "leases", len(part), "state")]
     return states
-
-
-def check_recorded(response: Any) -> None:
-    """Raises unless this is the server's response to a single report. A proxy may respond with a success of its own."""
-    if not isinstance(response, dict) or response.get("count") != 1:
-        raise malformed("the response does not confirm the outcome")
 
 
 def leave(server: Connection, worker_id: str) -> bool:
@@ -85,3 +51,14 @@ def leave(server: Connection, worker_id: str) -> bool:
         # The server has already removed the worker, or will when its heartbeats stop.
         return not is_transient(error) and not is_from_proxy(error)
     return True
+
+
+def announce_stop(servers: Sequence[Connection], worker_id: str) -> None:
+    """Reports the stop in the background, so that the server does not count a later kill as a crash of the jobs."""
+
+    def send(server: Connection) -> None:
+        with contextlib.suppress(WindlassError):
+            server.send("POST", f"/workers/{worker_id}/stopping", Repeatable())
+
+    for server in servers:
+        start_thread("stopping", send, server)

@@ -1,119 +1,101 @@
 """Stores the declarations of a starting worker in one namespace."""
 
-from __future__ import annotations
-
-import logging
+import time
 from collections.abc import Sequence
 from typing import Any
 
-from .._declarations import Declaration, Declarations, refusal_of
-from .._errors import WindlassError
-from .._http import is_from_proxy, is_transient
-from .connection import WorkerConnection, lacks_namespace, lacks_room
-from .stored_settings import StoredSettings
+from .._core import log
+from .._declarations import Declarations, StoredSettings, refusal_of
+from .._errors import WindlassError, is_from_proxy, is_outage
+from .connection import WorkerConnection
 
-log = logging.getLogger("windlass")
-
-
-def is_outage(error: WindlassError) -> bool:
-    return is_transient(error) or (is_from_proxy(error) and error.status >= 500)
+#: The pause between two tries of the declarations for which the server has no room, in seconds.
+DECLARE_PAUSE = 5.0
 
 
 class Declarer:
     """Keeps the declarations that the namespace does not have yet."""
 
-    def __init__(self, server: WorkerConnection, declared: Sequence[Declarations], *, is_first: bool) -> None:
+    def __init__(
+        self, server: WorkerConnection, declared: Sequence[Declarations], is_first: bool, at_start: bool
+    ) -> None:
         self._server, self._declared, self._is_first = server, declared, is_first
-        self._pending: list[tuple[str, Declaration]] = []
-        self._denied: list[str] = []
+        self._all = [(owner, *it) for owner in declared for it in owner.listed(is_first)]
+        self.pending = list(self._all) if at_start else []
         self._warnings: set[str] = set()
-        #: Whether only declarations for which the server has no room are left.
-        self.has_tried_all = False
+        self._has_started, self._next_try = False, 0.0
 
-    @property
-    def is_done(self) -> bool:
-        return self.has_tried_all and not self._pending
+    def store(self) -> bool:
+        """Tries the pending declarations, and returns whether the worker may fetch. Only at the start does it raise.
 
-    def store(self) -> None:
-        """Tries each declaration once. It raises in an outage, and can then be called again.
-
-        A lack of room is no error, because the worker must take the jobs whose end frees the space.
+        An outage delays the start. A lack of room does not, because the worker must take the jobs that free the space.
         """
-        if self.has_tried_all:
-            return
-        if not self._pending:
-            self._pending = [it for declarations in self._declared for it in declarations.listed(self._is_first)]
-        for declarations in self._declared if self._is_first else ():
-            declarations.warn_about_foreign_schedules(self._server)
-        self._store_pending()
-        self.has_tried_all = True
-
-    def retry(self) -> None:
-        """Tries the refused declarations again. The worker is running jobs by now, so no error stops it."""
-        try:
-            self._store_pending()
-        except WindlassError as error:
-            if not is_outage(error) and not lacks_namespace(error):
-                log.error("%s", error)
-
-    def restore(self) -> bool:
-        """Like `store`, for a namespace that was deleted. Returns `False` if it must be called again."""
-        try:
-            self.store()
-        except WindlassError as error:
-            # A fetch reports a refused token.
-            if not is_outage(error) and not lacks_namespace(error) and error.status != 401:
-                log.error("%s", error)
-                # The other declarations are still stored.
-                self.has_tried_all = not self._pending
-        return self.has_tried_all
+        if self._server.was_deleted:
+            # Every process restores the namespace, because the one that has declared at the start may be gone.
+            self._server.was_deleted, self.pending, self._next_try = False, list(self._all), 0.0
+        if self.pending and time.monotonic() >= self._next_try:
+            try:
+                self._store_pending()
+            except WindlassError as error:
+                if not self._has_started and not _is_away(error):
+                    raise
+                self._warn_once("cannot store the subscriptions, schedules and limits", f" ({error}); retrying")
+                return self._has_started
+            self._next_try = time.monotonic() + DECLARE_PAUSE
+        self._has_started = True
+        return True
 
     def _store_pending(self) -> None:
-        # An operator may have changed the settings since the last try.
-        stored = StoredSettings(self._server, self._warn_once)
-        for entry in list(self._pending):
-            description, (path, body) = entry
+        for owner in self._declared if self._is_first and not self._has_started else ():
+            owner.warn_about_foreign_schedules(self._server)
+        stored, denied = StoredSettings(self._server, self._warn_once), []
+        for entry in list(self.pending):
+            owner, description, (path, body) = entry
             try:
-                if path.startswith("/subscriptions/"):
-                    self._add_topics(description, path, body)
-                elif (harmless := stored.harmless_part(description, path, body)) is not None:
-                    removal = stored.describe_removal(description, path, harmless)
-                    self._server.request_if_room("PUT", path, harmless)
-                    if removal is not None:
-                        self._warn_once(removal)
+                if path.startswith("/queues/"):
+                    stored.declare(description, path, body, yields_to_operator=owner.defaults is not None)
+                elif not (path.startswith("/subscriptions/") and self._add_topics(description, path, body)):
+                    self._server.request("PUT", path, body, may_repeat=is_outage)
             except WindlassError as error:
-                if lacks_room(error):
+                if error.retry == "after_room":
                     text = f"the server has no room for {description}, so the worker takes jobs and stores it later"
                     self._warn_once(text, f": {error}")
                     continue
-                if is_outage(error):
+                if _is_away(error):
                     raise
-                if error.status != 403:
-                    if not lacks_namespace(error) and error.status != 401 and error.code != "malformed_response":
-                        self._pending.remove(entry)
+                if error.status == 403:
+                    denied.append(description)
+                elif (
+                    not self._has_started
+                    or error.status == 401
+                    or error.code in ("unknown_namespace", "malformed_response")
+                ):
                     raise refusal_of(description, error) from None
-                self._denied.append(description)
-            self._pending.remove(entry)
-        if self._denied:
+                else:
+                    log.error("%s", refusal_of(description, error))
+            self.pending.remove(entry)
+        if denied:
             advice = "run `windlass-worker --apply` with an operator's token when you deploy"
-            log.warning("the access token may not store %s; %s", ", ".join(self._denied), advice)
-            self._denied = []
+            log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
 
-    def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> None:
-        """Removes no topic, because a worker of a newer release may have added it."""
+    def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> bool:
+        """Keeps the topics that a newer release may have added. Returns `False` if the server is too old for that."""
         try:
-            response = self._server.request_if_room("POST", f"{path}/topics", body)
+            count = self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]
         except WindlassError as error:
-            if error.status not in (404, 405) or lacks_namespace(error):
+            if error.status not in (404, 405) or error.code == "unknown_namespace":
                 raise
-            # An older server can only replace the topics.
-            self._server.request_if_room("PUT", path, body)
-            return
-        if isinstance(response, dict) and (count := response.get("count")):
+            return False
+        if count:
             advice = "`windlass-worker --apply` or apply() removes them"
             self._warn_once(f"{description} keeps topics that this worker does not declare ({count}); {advice}")
+        return True
 
     def _warn_once(self, text: str, detail: str = "") -> None:
         if text not in self._warnings:
             self._warnings.add(text)
             log.warning("%s%s", text, detail)
+
+
+def _is_away(error: WindlassError) -> bool:
+    return is_outage(error) or (is_from_proxy(error) and error.status >= 500)

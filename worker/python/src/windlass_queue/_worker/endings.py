@@ -1,11 +1,9 @@
 """Defines the outcomes of attempts that the worker ends, as opposed to their handlers."""
 
-from __future__ import annotations
-
 import signal
 
-from .._job import timeout_error
-from .._outcome import RELEASED, Outcome
+from .._core import timeout_error
+from .._execution import RELEASED, Outcome
 
 WORKER_STOPPED = "the worker stopped before the job finished"
 LEASE_UNCONFIRMED = "the server has not confirmed the job's lease in time"
@@ -41,9 +39,9 @@ def _with_note(outcome: Outcome, note: str) -> Outcome:
     return outcome._replace(body=outcome.body | {"error": f"{outcome.body['error'].rstrip()}\n{note}; {_ISOLATE}."})
 
 
-def interrupted(max_attempts: int, release_on_stop: bool, cause: str = WORKER_STOPPED) -> Outcome:
-    """A job with one attempt is not known to be safe to repeat, so it does not start again."""
-    if max_attempts > 1 or release_on_stop:
+def interrupted(is_repeatable: bool, cause: str = WORKER_STOPPED) -> Outcome:
+    """A job with one attempt and without `redeliver` may be unsafe to repeat, so it becomes dead."""
+    if is_repeatable:
         return RELEASED
     return Outcome("fail", {"error": f"{cause}, and the job has only one attempt", "outcome": "dead"})
 

@@ -1,9 +1,6 @@
 """Fetches jobs for the free slots, and gathers the jobs of handlers that take many."""
 
-from __future__ import annotations
-
 import dataclasses
-import logging
 import math
 import time
 from collections.abc import Callable, Mapping
@@ -11,16 +8,14 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from .._errors import Unreachable, WindlassError
-from .._flows import ServerFlows
-from .._handlers import Handler, Registry, runs_alone
-from .._http import is_from_proxy, malformed
-from .._json import UNREADABLE_PAYLOAD, parse_response
-from .._options import encode_json
-from .._outcome import RELEASED, Outcome, failure
-from .._sentry import capture
+from .._client import ServerFlows
+from .._core import encode_json, log
+from .._errors import WindlassError, is_from_proxy, malformed
+from .._execution import RELEASED, Handler, Outcome, Registry, capture, failure, runs_alone
+from .._transport import UNREADABLE_PAYLOAD, Retries, parse_response
 from .allowance import Allowance
-from .calls import Call, Calls
+from .call import Call
+from .calls import Calls
 from .connection import WorkerConnection
 from .leases import TICK, LeasedJob, Leases
 from .options import WorkerOptions
@@ -32,8 +27,8 @@ _FETCH_JOBS_MAX = 100
 #: How long a fetch waits for a job, in seconds. A job that arrives while a handler holds the GIL is unknown to the
 #: supervisor and returns to its queue only after a lease time, so the wait is short.
 FETCH_WAIT = 2.0
-#: The time that a fetch may take beyond its wait, in seconds.
-_FETCH_TIMEOUT = 10.0
+#: The time that a fetch may take beyond its wait, in seconds. It grows while the server is slow.
+_TIMEOUT_MIN, _TIMEOUT_MAX = 1.5, 10.0
 #: After this many seconds, the jobs of a response are confirmed before they start, however long their lease is.
 _UNCONFIRMED_SECONDS_MAX = 30.0
 #: How long a fetch for gathered jobs waits while no slot is free, in seconds. A slot may become free meanwhile.
@@ -45,15 +40,11 @@ GATHERED_BYTES_MAX = 16 * 1024 * 1024
 START_WAIT_MAX, _PROCESS_WAIT_MAX = 10.0, 45.0
 #: The pause in which the other processes take their share of a burst, in seconds.
 _BURST_PAUSE = 0.02
-#: The pause after a failed fetch, in seconds.
-_RETRY_PAUSE = 0.5
 #: How long a fetch may be denied after the token has changed, in seconds. The worker's id belongs to the old token
 #: until the server has removed the workers of that token.
 _TOKEN_CHANGE_TIME = 10.0
 #: Returns a job without a handler to its queue for five seconds, after which another worker may take it.
-_NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000})
-
-log = logging.getLogger("windlass")
+_NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000}, reason="the worker has no handler for this kind")
 
 
 @dataclasses.dataclass
@@ -97,19 +88,20 @@ class Fetcher:
     def __post_init__(self) -> None:
         self._gatherings: dict[Handler, _Gathering] = {}
         self._flows = ServerFlows(self.server)
-        self._failures = 0
+        self._retries, self._timeout = Retries(lambda _: True, warning="cannot fetch jobs"), _TIMEOUT_MIN
         self._has_fetched = self.status is not None and self.status.has_fetched
         #: The most jobs that the next fetch asks for, if the worker has several processes.
         self._share = 1
 
-    def run(self, before_fetch: Callable[[], None]) -> None:
+    def run(self, may_fetch: Callable[[], bool]) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
         try:
             while not self.calls.is_closed:
                 for handler in [handler for handler, gathering in self._gatherings.items() if gathering.is_due()]:
                     self.calls.start([self._gatherings.pop(handler).call])
-                before_fetch()
-                if not self._step():
+                if not may_fetch():
+                    time.sleep(TICK)
+                elif not self._step():
                     return
         finally:
             self.calls.start([gathering.call for gathering in self._gatherings.values()])
@@ -171,27 +163,36 @@ class Fetcher:
         started, earlier_doubt = time.monotonic(), self.server.in_doubt_until
         self.server.in_doubt_until = started + wait + max(self.leases.duration, (self.options.lease_ms or 0) / 1000)
         try:
-            jobs = self._read(self.server.send_raw("POST", "/fetch", body, wait + _FETCH_TIMEOUT))
+            jobs = self._read(self._post(body, wait))
         except WindlassError as error:
-            if not _may_have_lost_jobs(error):
+            # Jobs can be lost only if the fetch may have reached the server, and its own response is missing.
+            if not is_from_proxy(error) and (error.status or error.effect == "none"):
                 self.server.in_doubt_until = earlier_doubt
             self._on_error(error)
             return 0
         self.server.in_doubt_until = earlier_doubt
-        if self._failures > 1:
+        if self._retries.failures > 1:
             log.info("the server responds again")
-        self._failures, self._has_fetched = 0, True
+        self._retries.failures, self._has_fetched = 0, True
         if self.status is not None:
             self.status.has_fetched = True
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
         # The response may have lain unread for so long that its jobs already run elsewhere.
         is_old = time.monotonic() - started > min(self.leases.duration / 2, _UNCONFIRMED_SECONDS_MAX)
-        if is_old and not self.leases.renew(self.namespace, jobs, self.calls.interrupt):
+        if is_old and self.leases.renew(self.namespace, jobs, self.calls.interrupt) is not None:
             for job in jobs:
                 self.calls.release_if_waiting(job)
         self.calls.start(ready)
         return len(jobs)
+
+    def _post(self, body: bytes, wait: float) -> bytes:
+        """A silent fetch is abandoned instead of copied, because both copies would take jobs."""
+        due = time.monotonic() + wait
+        try:
+            return self.server.send_raw("POST", "/fetch", body, self._timeout, wait=wait)
+        finally:
+            self._timeout = min(max(1.5 * (time.monotonic() - due), _TIMEOUT_MIN), _TIMEOUT_MAX)
 
     def _read(self, response: bytes) -> list[LeasedJob]:
         try:
@@ -218,17 +219,12 @@ class Fetcher:
         if self.calls.is_closed:
             return
         # Once a fetch has worked, only the server itself can refuse the worker, and only because of its token.
-        is_refusal = 300 <= error.status < 500 and error.status not in (408, 429)
+        is_refusal = 300 <= error.status < 500 and error.retry == "never"
         is_denied = error.status in (401, 403) and not is_from_proxy(error)
         awaits_id = error.status == 403 and time.monotonic() < self.server.token_changed_at + _TOKEN_CHANGE_TIME
         if not awaits_id and (is_denied or (not self._has_fetched and (is_refusal or error.code == "tls"))):
             raise WindlassError(f"cannot fetch jobs: {error}", error.code, error.status)
-        self._failures += 1
-        # The first failure may only be an idle connection that was closed.
-        if self._failures == 2:
-            log.warning("cannot fetch jobs (%s); retrying", error)
-        if self._failures > 1:
-            time.sleep(_RETRY_PAUSE)
+        time.sleep(self._retries.pause_after(error))
 
     def _assign(self, job: LeasedJob) -> Call | None:
         """Adds a job to a call, and returns the call if it is ready to start."""
@@ -237,7 +233,7 @@ class Fetcher:
             log.warning("the queue %s has no handler for the kind %s; job %s waits", job.queue, job.kind, job.id)
             self.reporter.submit(job, _NO_HANDLER)
             return None
-        if cause := job._delivery.get(UNREADABLE_PAYLOAD):
+        if cause := job.delivery.get(UNREADABLE_PAYLOAD):
             outcome = failure([job], ValueError(f"the payload cannot be read: {cause}"))
             capture(job, outcome)
             self.reporter.submit(job, outcome)
@@ -259,17 +255,12 @@ class Fetcher:
             deadline = time.monotonic() + handler.many.max_wait
             gathering = self._gatherings[handler] = _Gathering(call, handler.many.max_jobs, deadline)
         # Older servers count the wait towards the timeout, and newer ones tolerate only a limited excess.
-        half_timeout = time.monotonic() + (job._timeout_ms or math.inf) / 2000
+        half_timeout = time.monotonic() + (job.timeout_ms or math.inf) / 2000
         gathering.latest = min(gathering.latest, half_timeout, job.start_by - START_WAIT_MAX / 2)
         gathering.deadline = min(gathering.deadline, gathering.latest)
         gathering.expects_more = True
         gathering.size += _size(job.payload)
         return self._gatherings.pop(handler).call if gathering.room() == 0 else None
-
-
-def _may_have_lost_jobs(error: WindlassError) -> bool:
-    """Whether a failed fetch may have reached the server, whose response has not arrived."""
-    return is_from_proxy(error) or (isinstance(error, Unreachable) and not error.status and not error._is_unsent)
 
 
 def _size(payload: Any) -> int:

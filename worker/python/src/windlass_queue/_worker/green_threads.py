@@ -1,8 +1,8 @@
-"""Detects the patches of gevent and eventlet, with which a worker would hang."""
-
-from __future__ import annotations
+"""Detects the patches of gevent and eventlet, with which a worker may hang."""
 
 import sys
+
+from .._core import log
 
 #: For each library: the module and function that tell whether something is patched, and what the worker's threads need.
 _CHECKS = (
@@ -11,11 +11,8 @@ _CHECKS = (
 )
 
 
-def refuse_green_threads() -> None:
-    """Raises `ValueError` if one of these libraries has patched this process."""
+def warn_about_green_threads() -> None:
     for module, function, needed in _CHECKS:
         if module in sys.modules and any(map(getattr(sys.modules[module], function), needed)):
-            raise ValueError(
-                f"{module.partition('.')[0]} has patched this process, but a worker needs real threads and sockets; "
-                "apply the patch only where the web server starts, for example in wsgi.py"
-            )
+            advice = "if the worker hangs, apply the patch only where the web server starts, for example in wsgi.py"
+            log.warning("%s has patched this process; %s", module.partition(".")[0], advice)

@@ -1,20 +1,16 @@
 """Renews the lease of every job from its fetch until its report, and sends its progress."""
 
-from __future__ import annotations
-
 import contextlib
-import logging
 import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from .._errors import WindlassError
-from .._flows import Flows
-from .._http import Connection, is_from_proxy
-from .._job import Job
-from .._outcome import Outcome
+from .._core import Flows, RunningJob, log
+from .._errors import WindlassError, is_from_proxy
+from .._execution import Outcome
+from .._transport import Connection
 from .connection import HEARTBEAT_TIMEOUT, heartbeat
 from .options import DEFAULT_LEASE_MS
 from .status import SharedLease, SharedStatus
@@ -24,10 +20,8 @@ TICK = 0.2
 #: The part of a lease after which a job must have been in a heartbeat before the next fetch. The server allows 1/4.
 _UNLISTED_PART_MAX = 1 / 5
 
-log = logging.getLogger("windlass")
 
-
-class LeasedJob(Job):
+class LeasedJob(RunningJob):
     """A job with the state that only the worker uses."""
 
     def __init__(
@@ -36,8 +30,7 @@ class LeasedJob(Job):
         super().__init__(delivery, flows)
         self._status = status
         #: The index of the job's namespace in the worker's list.
-        self._namespace = namespace
-        self.lease: str = delivery["lease"]
+        self.namespace = namespace
         #: The monotonic time after which the job returns to its queue instead of starting.
         self.start_by = start_by
         #: The system's id of the thread that runs the handler. It is zero until the job has started.
@@ -58,9 +51,9 @@ class LeasedJob(Job):
         self.is_listed = False
 
     @property
-    def _deadline(self) -> float:
-        deadline = super()._deadline + self.loop_wait
-        if self._status is not None and time.monotonic() > deadline + self._gil_wait and not self._stop.is_set():
+    def deadline(self) -> float:
+        deadline = super().deadline + self.loop_wait
+        if self._status is not None and time.monotonic() > deadline + self._gil_wait and not self.stop.is_set():
             self._gil_wait = max(self._gil_wait, self._status.gil_wait(self.id, self.lease))
         return deadline + self._gil_wait
 
@@ -68,9 +61,9 @@ class LeasedJob(Job):
         if not self.thread:
             phase, due = "waiting", self.start_by
         else:
-            phase, due = ("ended", math.inf) if self.has_ended else ("running", super()._deadline + self.loop_wait)
-        limits = self.max_attempts, self._timeout_ms or 0
-        return SharedLease(self._namespace, self.id, self.lease, *limits, phase, due, self.thread)
+            phase, due = ("ended", math.inf) if self.has_ended else ("running", super().deadline + self.loop_wait)
+        limits = self.is_repeatable, self.timeout_ms or 0
+        return SharedLease(self.namespace, self.id, self.lease, *limits, phase, due, self.thread)
 
 
 class Leases:
@@ -104,11 +97,7 @@ class Leases:
     def held(self, namespace: int | None = None) -> list[LeasedJob]:
         """Returns the jobs of one namespace, or of all."""
         with self._lock:
-            return [job for job in self._held if namespace in (None, job._namespace)]
-
-    def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]) -> bool:
-        """Sends one heartbeat, and interrupts the jobs that must stop. Returns whether the server responded."""
-        return self._renew(namespace, jobs, interrupt) is None
+            return [job for job in self._held if namespace in (None, job.namespace)]
 
     def confirm_arrivals(self, namespace: int, interrupt: Callable[[LeasedJob], None]) -> bool:
         """Lists the jobs whose first heartbeat is overdue. Returns whether the worker may fetch.
@@ -118,13 +107,14 @@ class Leases:
         """
         limit = time.monotonic() - self.duration * _UNLISTED_PART_MAX
         jobs = [job for job in self.held(namespace) if not job.is_listed and job.confirmed_at < limit]
-        error = self._renew(namespace, jobs, interrupt)
+        error = self.renew(namespace, jobs, interrupt)
         # The fetch reports a refused token or a deleted namespace.
         return error is None or (error.status in (401, 403, 404) and not is_from_proxy(error))
 
-    def _renew(
+    def renew(
         self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]
     ) -> WindlassError | None:
+        """Sends one heartbeat, and interrupts the jobs that must stop. Returns the error if it has failed."""
         sent_at = time.monotonic()
         try:
             states = heartbeat(self._servers[namespace], [{"id": job.id, "lease": job.lease} for job in jobs])
@@ -134,13 +124,13 @@ class Leases:
             return error
         for job, state in zip(jobs, states, strict=True):
             job.unconfirmed_since, job.confirmed_at, job.is_listed = None, sent_at, True
-            is_suspending = state == "lost" and job._expects_lost_lease()
+            is_suspending = state == "lost" and job.expects_lost_lease()
             if state != "held" and not is_suspending:
                 interrupt(job)
         return None
 
     def unconfirmed(self, namespace: int | None = None) -> list[LeasedJob]:
-        """Returns the running jobs whose leases have ended, unless the server or its database is away as well.
+        """Returns the running jobs whose leases have ended, unless the server or its database is unavailable as well.
 
         The worker cannot tell these cases apart, because a proxy returns the same errors in both.
         """
@@ -155,9 +145,9 @@ class Leases:
             if self._status is not None:
                 self._status.heartbeat_interval, self._status.alive_at = self.interval, now
                 # This also removes the jobs that have been reported from the shared status.
-                self.share([job for job in self.held(namespace) if job.loop_wait or job._outages.total()])
+                self.share([job for job in self.held(namespace) if job.loop_wait or job.outages.total()])
             # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
-            if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt):
+            if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt) is None:
                 due, has_warned = now + self.interval, False
             elif not has_warned and (jobs := self.unconfirmed(namespace)):
                 has_warned = True
@@ -170,8 +160,8 @@ class Leases:
 
     def _send_progress(self, namespace: int, until: float) -> None:
         for job in self.held(namespace):
-            if job._progress is not None and not job.has_ended and time.monotonic() < until:
-                (percent, message), job._progress = job._progress, None
+            if job.progress is not None and not job.has_ended and time.monotonic() < until:
+                (percent, message), job.progress = job.progress, None
                 body = {"lease": job.lease, "percent": percent, "message": message}
                 with contextlib.suppress(WindlassError):
                     self._servers[namespace].send("POST", f"/jobs/{job.id}/progress", body, HEARTBEAT_TIMEOUT)

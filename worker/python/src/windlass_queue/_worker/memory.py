@@ -1,7 +1,5 @@
 """Measures the memory of a process."""
 
-from __future__ import annotations
-
 import mmap
 import sys
 

@@ -6,6 +6,7 @@ import dataclasses
 import math
 from collections.abc import Mapping, Sequence
 
+from .._execution import wants_checks
 from .._quantities import Duration, comma_separated, milliseconds, seconds
 
 DEFAULT_CONCURRENCY = 16
@@ -34,6 +35,8 @@ class WorkerOptions:
     release_on_stop: bool
     #: Whether a job is interrupted once the server has not confirmed its lease for the lease's duration.
     stop_unconfirmed: bool = False
+    checks: bool = False
+    patches: bool = True
     stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
     #: The rest need the command `windlass-worker`.
     processes: int = 1
@@ -55,6 +58,8 @@ class WorkerOptions:
         lease: Duration | None,
         release_on_stop: bool = False,
         stop_unconfirmed: bool = False,
+        checks: bool | None = None,
+        patches: bool = True,
     ) -> WorkerOptions:
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
@@ -65,8 +70,8 @@ class WorkerOptions:
             raise ValueError("a strict order needs a list of queues without weights")
         lease_ms = None if lease is None else milliseconds(lease, "the lease")
         timeout = stop_seconds(stop_timeout, "the stop timeout")
-        stopping = release_on_stop, stop_unconfirmed
-        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, *stopping)
+        switches = release_on_stop, stop_unconfirmed, wants_checks(False) if checks is None else checks, patches
+        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, *switches)
 
     def for_isolated_kinds(self) -> WorkerOptions:
         """Returns the options of the one process that fetches isolated kinds in the place of all others."""

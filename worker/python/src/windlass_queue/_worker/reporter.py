@@ -1,33 +1,24 @@
 """Sends the outcomes of jobs to the server, several in one request, until each is recorded or cannot count."""
 
-from __future__ import annotations
-
 import collections
-import logging
 import threading
 import time
 from typing import NamedTuple
 
-from .._errors import WindlassError
-from .._http import PROXY_REFUSAL_TIME, Connection, is_from_proxy
-from .._options import encode_json
-from .._outcome import Outcome
-from .connection import check_recorded, entries_of
+from .._core import encode_json, log
+from .._errors import WindlassError, is_from_proxy
+from .._execution import Outcome
+from .._transport import PROXY_REFUSAL_TIME, Connection, Repeatable, Retries, entries_of
 from .leases import LeasedJob, Leases
 
 #: The limits of one request. The worker also fetches no jobs while this much is unreported.
 REPORTS_MAX = 1_000
 REPORTS_BYTES_MAX = 8 * 1024 * 1024
-#: The longest pause between two tries, in seconds. A restarted server waits only three seconds for its workers.
-_PAUSE_MAX = 1.0
 #: How long the single routes are used after `/reports` was not found, in seconds. The server may be upgraded.
 _SINGLE_ROUTES_TIME = 60.0
 _REQUEST_TIMEOUT = 30.0
 #: No proxy has a size limit below this, so its status 413 for such a report is an error like any other.
 _SMALL_REPORT_BYTES = 1024
-_RETRIED_CODES = frozenset({"busy", "unavailable", "store_full", "store_failed", "internal"})
-
-log = logging.getLogger("windlass")
 
 
 class _Report(NamedTuple):
@@ -40,7 +31,7 @@ class _Report(NamedTuple):
 
 
 def _should_retry(error: WindlassError) -> bool:
-    return error.code in _RETRIED_CODES or error.status == 429 or not 400 <= error.status < 500
+    return error.retry != "never" or error.code == "internal" or not 400 <= error.status < 500
 
 
 def _outlasts_proxy(error: WindlassError, outcome: Outcome, size: int, since: float) -> bool:
@@ -65,7 +56,7 @@ class Reporter:
         if outcome.action == "suspended":
             self._leases.remove([job])
             return
-        data = encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body})
+        data = encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body | outcome.optional()})
         report = _Report(job, outcome, data, time.monotonic() if since is None else since)
         with self._changed:
             self._waiting.append(report)
@@ -94,15 +85,12 @@ class Reporter:
             log.warning("the outcomes of %d jobs could not be reported; %s", unreported, fate)
 
     def run(self) -> None:
-        failures = 0
+        retries = Retries(lambda _: True, warning="outcomes cannot be reported yet")
         while batch := self._take():
-            error = self._settle(batch, self._send(batch))
-            failures = 0 if error is None else failures + 1
-            # The first failure may only be an idle connection that was closed.
-            if failures == 2:
-                log.warning("outcomes cannot be reported yet (%s); retrying", error)
-            if failures > 1:
-                time.sleep(min(0.025 * 2 ** min(failures, 8), _PAUSE_MAX))
+            if (error := self._settle(batch, self._send(batch))) is None:
+                retries.failures = 0
+            else:
+                time.sleep(retries.pause_after(error))
 
     def _take(self) -> list[_Report]:
         batch: list[_Report] = []
@@ -119,7 +107,7 @@ class Reporter:
         if time.monotonic() >= self._single_routes_until:
             body = b'{"reports":[%b]}' % b",".join([report.data for report in batch])
             try:
-                response = self._server.send("POST", "/reports", body, _REQUEST_TIMEOUT)
+                response = self._server.send("POST", "/reports", Repeatable(body), _REQUEST_TIMEOUT)
                 entries = entries_of(response, "reports", len(batch), "code")
             except WindlassError as error:
                 if _should_retry(error):
@@ -136,10 +124,10 @@ class Reporter:
 
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
-        for job, (action, body, *_), *_ in batch:
-            path = f"/jobs/{job.id}/{action}"
+        for job, outcome, *_ in batch:
+            path, body = f"/jobs/{job.id}/{outcome.action}", outcome.body | outcome.optional()
             try:
-                check_recorded(self._server.send("POST", path, {"lease": job.lease, **body}, _REQUEST_TIMEOUT))
+                self._server.send("POST", path, {"lease": job.lease, **body}, _REQUEST_TIMEOUT)
                 errors.append(None)
             except WindlassError as error:
                 errors.append(error)
@@ -169,9 +157,9 @@ class Reporter:
     def _after_refusal(job: LeasedJob, outcome: Outcome, error: WindlassError) -> Outcome | None:
         if error.code == "stale_lease":
             if outcome.action != "release":
-                log.warning("job %s (%s) timed out or lost its lease; this outcome does not count", job.id, job.kind)
+                log.warning("%s timed out or lost its lease; this outcome does not count", job)
             return None
         fallback = outcome.fallback(str(error))
         if fallback is None:
-            log.error("the outcome of job %s (%s) was refused: %s", job.id, job.kind, error)
+            log.error("the outcome of %s was refused: %s", job, error)
         return fallback

@@ -1,11 +1,9 @@
 """Fetches from one of several namespaces that share the worker's slots."""
 
-from __future__ import annotations
-
 import math
 import time
 
-from .calls import Call
+from .call import Call
 from .fetcher import Fetcher
 from .leases import LeasedJob
 
@@ -53,7 +51,7 @@ class SpreadFetcher(Fetcher):
             return super()._add(job, call)
         if self._reserved == 0:
             # Older servers count the wait towards the job's timeout, so it takes at most a tenth of it.
-            self._free_slots(min(SLOT_WAIT_MAX, (job._timeout_ms or math.inf) / 10_000))
+            self._free_slots(min(SLOT_WAIT_MAX, (job.timeout_ms or math.inf) / 10_000))
         if self._reserved == 0 or not super()._add(job, call):
             return False
         self._served_at = time.monotonic()

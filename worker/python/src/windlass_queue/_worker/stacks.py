@@ -1,7 +1,5 @@
 """Records where a handler is when its timeout passes."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import threading
@@ -9,18 +7,17 @@ import traceback
 from types import FrameType
 from typing import Any
 
-from .._attempt_log import log_entry, safe_text
-from .._job import Job
+from .._core import RunningJob, log_entry, safe_text
 
 _FRAMES_MAX = 12
 
 
-def log_stack(job: Job, task: asyncio.Task[Any] | None, native_thread: int | None) -> None:
+def log_stack(job: RunningJob, task: asyncio.Task[Any] | None, native_thread: int | None) -> None:
     """Adds the stack of the task, or else of the thread, to the log of the job if it has timed out.
 
     Failures are grouped by their error without the log, so timeouts in different places remain one failure.
     """
-    if not job._has_timed_out():
+    if not job.has_timed_out():
         return
     frames = _frames_of_task(task) if task is not None else []
     frames = frames or _frames_of_thread(native_thread)
@@ -28,11 +25,11 @@ def log_stack(job: Job, task: asyncio.Task[Any] | None, native_thread: int | Non
     start = max((n + 1 for n, frame in enumerate(frames) if _is_caller(frame)), default=len(frames))
     if shown := [(frame, frame.f_lineno) for frame in frames[start:][-_FRAMES_MAX:]]:
         stack = "".join(traceback.StackSummary.extract(iter(shown)).format())
-        job._log.add(log_entry("WARN", safe_text(f"at the timeout, the handler was here:\n{stack}")))
+        job.log.add(log_entry("WARN", safe_text(f"at the timeout, the handler was here:\n{stack}")))
 
 
 def _is_caller(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") == "windlass_queue._execute"
+    return frame.f_globals.get("__name__") == "windlass_queue._execution.invocation"
 
 
 def _frames_of_task(task: asyncio.Task[Any]) -> list[FrameType]:

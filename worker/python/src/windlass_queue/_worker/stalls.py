@@ -3,51 +3,16 @@
 That time does not count towards their timeouts. The job that causes it gets no extra time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-from .gil import Sample
-from .status import SharedLease, SharedStatus
-
-if TYPE_CHECKING:
-    from .calls import Call
+from .call import Call
+from .status import SharedStatus
 
 #: The control thread runs at every tick. After this many seconds without it, the process counts as blocked.
-_STALL_MIN = 0.5
-
-
-class GilWatch:
-    """Runs in the supervisor, because no thread of the child runs while the GIL is held."""
-
-    def __init__(self, pid: int, status: SharedStatus) -> None:
-        self._pid, self._status = pid, status
-        self._sample: Sample | None = None
-        #: For the id and lease of each job: the seconds for which its thread has waited.
-        self._waits: dict[tuple[str, str], float] = {}
-
-    def wait_of(self, lease: SharedLease) -> float:
-        return self._waits.get(lease.key, 0)
-
-    def tick(self) -> None:
-        earlier, self._sample = self._sample, None
-        if not self._status.ticked_at or time.monotonic() - self._status.ticked_at < _STALL_MIN:
-            return
-        leases = [lease for lease in self._status.read_leases() if lease.thread]
-        threads = {lease.thread for lease in leases}
-        self._sample = Sample(self._pid, threads)
-        # If all threads seem to wait, one of them may be a holder that wakes up often.
-        if earlier is None or (waiting := self._sample.waiting_since(earlier)) == threads:
-            return
-        elapsed = self._sample.at - earlier.at
-        # A job that has already timed out by itself is not excused.
-        delayed = {it.key for it in leases if it.thread in waiting and it.due + self.wait_of(it) > earlier.at}
-        self._waits = {it.key: self.wait_of(it) + elapsed * (it.key in delayed) for it in leases}
-        self._status.write_gil_waits(self._waits)
+STALL_MIN = 0.5
 
 
 class Stalls:
@@ -63,12 +28,12 @@ class Stalls:
         """Returns how long the whole process has been blocked so far, in seconds. Any thread may call it."""
         ticked_at, past = self._state
         gap = time.monotonic() - ticked_at
-        return past + (gap if gap > _STALL_MIN else 0)
+        return past + (gap if gap > STALL_MIN else 0)
 
     def tick(self, calls: Sequence[Call]) -> None:
         now = time.monotonic()
         # During a longer gap the GIL was held, which the supervisor measures.
-        elapsed, self._state = min(now - self._state[0], _STALL_MIN), (now, self.total())
+        elapsed, self._state = min(now - self._state[0], STALL_MIN), (now, self.total())
         if self._status is not None:
             self._status.ticked_at = now
         coroutines = [call for call in calls if call.task is not None]

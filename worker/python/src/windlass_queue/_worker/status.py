@@ -14,12 +14,12 @@ _GIL_WAITS_BYTES_MAX = 512 * 1024
 
 
 class SharedLease(NamedTuple):
-    """What the supervisor needs in order to renew or end a job in the child's place."""
+    """The state that the supervisor needs in order to renew or end a job in the child's place."""
 
     namespace: int
     id: str
     lease: str
-    max_attempts: int
+    is_repeatable: bool
     #: Zero if the job has no timeout.
     timeout_ms: int
     #: `waiting`, `running` or `ended`. A job that ends without having started stays `waiting`.
@@ -40,8 +40,8 @@ class SharedLease(NamedTuple):
 
     @classmethod
     def decode(cls, line: str) -> SharedLease:
-        namespace, id, lease, attempts, timeout_ms, phase, due, thread = line.split(" ")
-        return cls(int(namespace), id, lease, int(attempts), int(timeout_ms), phase, float(due), int(thread))
+        namespace, id, lease, repeatable, timeout_ms, phase, due, thread = line.split(" ")
+        return cls(int(namespace), id, lease, repeatable == "True", int(timeout_ms), phase, float(due), int(thread))
 
 
 class SharedStatus(ctypes.Structure):

@@ -1,10 +1,7 @@
 """Starts and stops the worker of one process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
-import logging
 import math
 import os
 import queue
@@ -15,35 +12,32 @@ import time
 import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
 from typing_extensions import Self
 
-from .._codec import signature_of
+from .._core import in_thread, log, start_thread
 from .._errors import WindlassError
-from .._handlers import Handler, Registry
-from .._http import CLIENT_NAME, in_thread
+from .._execution import Application, Handler, Registry, open_lifespan
+from .._patches import installer
+from .._patches.started_work import track_executors
 from .._quantities import Duration
+from .._transport import CLIENT_NAME
 from . import endings
 from .allowance import Allowance
-from .calls import Call, Calls
-from .connection import WorkerConnection, leave
-from .declarer import Declarer, is_outage
+from .call import Call
+from .calls import Calls
+from .connection import WorkerConnection, announce_stop, leave
+from .declarer import Declarer
 from .fetcher import Fetcher
-from .green_threads import refuse_green_threads
+from .green_threads import warn_about_green_threads
 from .leases import TICK, Leases
-from .leftovers import tracking_executors
 from .memory import describe_excess, resident_bytes
 from .options import STOP_GRACE, WorkerOptions, stop_seconds
 from .reporter import Reporter
 from .spread_fetcher import SpreadFetcher
-from .status import SharedStatus
-
-if TYPE_CHECKING:
-    from .._app import Windlass
-    from .pool import Pool
+from .supervision import Supervision
 
 #: How long a stopping worker waits for its last reports, and then for its last fetch, in seconds.
 REPORT_GRACE = 5.0
@@ -51,21 +45,9 @@ REPORT_GRACE = 5.0
 _CANCEL_GRACE = 1.0
 #: How long all handlers may wait for other jobs before the worker warns, in seconds.
 DEADLOCK_TIME = 10.0
-#: The pause between two tries of the declarations for which the server has no room, in seconds.
-DECLARE_PAUSE = 5.0
 #: For how many stuck timeouts a handler that does not stop keeps its slot, if no supervisor replaces the process.
 #: It may never end, but it still uses a thread and memory, so the delay limits how fast such handlers accumulate.
 _KEPT_SLOT_STUCK_TIMEOUTS = 20
-
-log = logging.getLogger("windlass")
-
-
-class Supervision(NamedTuple):
-    """The parts that a worker has only in a process of `windlass-worker`."""
-
-    status: SharedStatus
-    pool: Pool
-    kill_subprocesses: Callable[[], None]
 
 
 class Worker:
@@ -78,23 +60,21 @@ class Worker:
 
     def __init__(
         self,
-        apps: Sequence[Windlass],
+        apps: Sequence[Application],
         options: WorkerOptions,
         supervision: Supervision | None = None,
         declare: bool = True,
     ) -> None:
-        refuse_green_threads()
+        warn_about_green_threads()
         self.id = str(uuid.uuid4())
         """The id under which the server lists this worker."""
         self._apps, self._options, self._supervision = apps, options, supervision
         self._status = None if supervision is None else supervision.status
         self._servers = [WorkerConnection(server.settings) for server in apps[0]._servers()]
-        declared = [app.declarations for app in apps if declare]
-        self._declarers = [Declarer(server, declared, is_first=n == 0) for n, server in enumerate(self._servers)]
-        self._handlers = Registry()
+        self._declares = declare
         self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        self._handlers = Registry(self._app_of)
         for handler in self._app_of:
-            self._handlers.add(handler)
             if handler.check is not None:
                 handler.check()
         if not self._app_of:
@@ -110,6 +90,8 @@ class Worker:
         #: The deadlines of requests to stop, and `None` for one to retire. Unlike a lock or an event, this queue is safe
         #: in a signal handler.
         self._stop_requests: queue.SimpleQueue[float | None] = queue.SimpleQueue()
+        self.has_left_work = False
+        """@private Whether work that an interrupted handler has started was still running at the job's release."""
         self._stuck: set[Call] = set()
         #: When to warn that all slots wait for results. It is `None` while they do not.
         self._deadlock_at: float | None = None
@@ -135,13 +117,17 @@ class Worker:
             raise RuntimeError("a worker can run only once; call jobs.worker() again")
         async with contextlib.AsyncExitStack() as stack:
             for app in self._apps:
-                if app.lifespan is not None:
-                    await stack.enter_async_context(open_lifespan(app, app.lifespan))
+                await stack.enter_async_context(open_lifespan(app))
             self._check_memory()
+            declared = [app.declarations for app in self._apps]
+            self._declarers = [
+                Declarer(server, declared, n == 0, self._declares) for n, server in enumerate(self._servers)
+            ]
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
             for namespace in range(len(self._servers)):
                 await in_thread(self._declare, namespace)
-            stack.enter_context(tracking_executors(asyncio.get_running_loop()))
+            installer.is_enabled = self._options.patches
+            track_executors()
             self._start()
             self._exit_stack = stack.pop_all()
         return self
@@ -173,41 +159,12 @@ class Worker:
         await asyncio.wrap_future(self._result)
 
     def _declare(self, namespace: int) -> bool:
-        """Stores the declarations in one namespace. Returns `False` if its server is away."""
-        try:
-            self._declarers[namespace].store()
-        except WindlassError as error:
-            if not is_outage(error):
-                raise
-            if self._exit_stack is None:
-                log.warning("cannot store the subscriptions, schedules and limits (%s); retrying", error)
-            return False
-        self._note_if_declared()
-        return True
-
-    def _declare_again(self, namespace: int) -> None:
-        """Stores the declarations in a namespace that was deleted, as soon as it exists again."""
-        server = self._servers[namespace]
-        if server.was_deleted:
-            server.was_deleted = False
-            # Even a process that has not stored them at its start does so, because the one that has may be gone.
-            declared = [app.declarations for app in self._apps]
-            self._declarers[namespace] = Declarer(server, declared, is_first=namespace == 0)
-        declarer = self._declarers[namespace]
-        if not declarer.has_tried_all and declarer.restore() and not declarer.is_done:
-            self._spawn("declarer", partial(self._declare_later, declarer))
-
-    def _declare_later(self, declarer: Declarer) -> None:
-        while not declarer.is_done and not self.finished.wait(DECLARE_PAUSE) and not self._calls.is_closed:
-            if declarer not in self._declarers:
-                return
-            declarer.retry()
-        self._note_if_declared()
-
-    def _note_if_declared(self) -> None:
-        """Until then, a process that replaces this one stores the declarations too."""
-        if self._status is not None and all(declarer.is_done for declarer in self._declarers):
+        """Stores the pending declarations of one namespace, and returns whether the worker may fetch from it."""
+        may_fetch = self._declarers[namespace].store()
+        # Until this is set, a process that replaces this one stores the declarations too.
+        if self._status is not None and not any(declarer.pending for declarer in self._declarers):
             self._status.has_declared = True
+        return may_fetch
 
     def _start(self) -> None:
         options, handlers = self._options, self._handlers.all()
@@ -248,7 +205,7 @@ class Worker:
             self._status.has_started = True
         allowance = Allowance(options, is_replaceable=self._supervision is not None)
         self._fetch_threads = [self._serve(namespace, request, allowance) for namespace in range(len(self._servers))]
-        threading.Thread(target=self._control, name="windlass-control", daemon=True).start()
+        start_thread("control", self._control)
 
     def _own_handlers(self) -> list[Handler]:
         """Returns the handlers whose kinds this process fetches.
@@ -281,16 +238,10 @@ class Worker:
                 self._error = error
                 self.stop()
 
-        thread = threading.Thread(target=run, name=f"windlass-{name}", daemon=True)
-        thread.start()
-        return thread
+        return start_thread(name, run)
 
     def _fetch(self, fetcher: Fetcher) -> None:
-        while not self._calls.is_closed and not self._declare(fetcher.namespace):
-            time.sleep(TICK)
-        if not (declarer := self._declarers[fetcher.namespace]).is_done:
-            self._spawn("declarer", partial(self._declare_later, declarer))
-        fetcher.run(partial(self._declare_again, fetcher.namespace))
+        fetcher.run(partial(self._declare, fetcher.namespace))
         self._retire()
 
     def _retire(self) -> None:
@@ -337,10 +288,10 @@ class Worker:
             for job in [job for job in call.jobs if not job.has_ended]:
                 if not job.thread and now > job.start_by:
                     self._calls.release_if_waiting(job)
-                elif now > job._deadline:
+                elif now > job.deadline:
                     self._calls.interrupt(job)
-                    if now > job._deadline + limit and not (call.is_isolated and call.stopped_at):
-                        self._calls.abandon(job, endings.abandoned(job._timeout_ms, limit))
+                    if now > job.deadline + limit and not (call.is_isolated and call.stopped_at):
+                        self._calls.abandon(job, endings.abandoned(job.timeout_ms, limit))
             # A `def` handler that waits for a subprocess can be stopped in no other way.
             if call.stopped_at and now - call.stopped_at > min(STOP_GRACE, limit / 2):
                 self._calls.kill_subprocesses(call)
@@ -350,9 +301,8 @@ class Worker:
             if is_overdue and self._supervision is None and self._calls.free_slot_of(call):
                 advice = "restart the application to end the handler"
                 log.error(
-                    "job %s (%s) has still not stopped, and loses its slot; %s",
-                    call.jobs[0].id,
-                    call.jobs[0].kind,
+                    "%s has still not stopped, and loses its slot; %s",
+                    call.jobs[0],
                     advice,
                 )
         if self._calls.has_killed and not self._calls.is_closed:
@@ -365,7 +315,7 @@ class Worker:
 
     def _check_deadlock(self, calls: list[Call]) -> None:
         is_full = len(calls) >= self._options.concurrency
-        if not is_full or not all(any(job._result_waits for job in call.jobs) for call in calls):
+        if not is_full or not all(any(job.result_waits for job in call.jobs) for call in calls):
             self._deadlock_at = None
         elif self._deadlock_at is None:
             self._deadlock_at = time.monotonic() + DEADLOCK_TIME
@@ -378,7 +328,7 @@ class Worker:
 
     def _on_stuck(self, call: Call) -> None:
         self._stuck.add(call)
-        message = f"job {call.jobs[0].id} ({call.jobs[0].kind}) has not stopped after {self._options.stuck_timeout:g} s"
+        message = f"{call.jobs[0]} has not stopped after {self._options.stuck_timeout:g} s"
         if self._supervision is None:
             kept = self._options.stuck_timeout * (_KEPT_SLOT_STUCK_TIMEOUTS - 1)
             log.warning("%s, and keeps its slot for up to %g s more", message, kept)
@@ -390,8 +340,10 @@ class Worker:
         """Returns the deadline of a request to stop or retire."""
         if request is None:
             return math.inf
-        for job in self._calls.jobs():
-            job._is_worker_stopping = True
+        if jobs := [job for job in self._calls.jobs() if not job.is_worker_stopping]:
+            announce_stop(self._servers, self.id)
+        for job in jobs:
+            job.is_worker_stopping = True
         return request
 
     def _drain(self, deadline: float) -> float:
@@ -421,10 +373,11 @@ class Worker:
             if self._supervision is not None:
                 self._supervision.pool.kill(0)
                 self._supervision.kill_subprocesses()
+            self.has_left_work = any(call.leftovers.describe() for call in self._calls.in_progress())
             self._calls.abandon_all()
 
     def _leave(self, deadline: float) -> None:
-        # A namespace that is away must not delay the others.
+        # A namespace that is unavailable must not delay the others.
         others = [self._spawn("leave", partial(self._leave_namespace, it)) for it in range(1, len(self._servers))]
         self._leave_namespace(0)
         for thread in others:
@@ -451,11 +404,8 @@ class Worker:
                         server.in_doubt_until = 0.0
 
     def _leave_namespace(self, namespace: int) -> None:
-        server, reporter, fetch_thread = (
-            self._servers[namespace],
-            self._reporters[namespace],
-            self._fetch_threads[namespace],
-        )
+        server, reporter = self._servers[namespace], self._reporters[namespace]
+        fetch_thread = self._fetch_threads[namespace]
         reporter.flush(REPORT_GRACE)
         is_fetching = fetch_thread.is_alive()
         has_left = leave(server, self.id)
@@ -467,16 +417,3 @@ class Worker:
         if has_left:
             server.in_doubt_until = 0.0
         reporter.close()
-
-
-def open_lifespan(app: Windlass, lifespan: Callable[..., AbstractAsyncContextManager[Any]]) -> Any:
-    """Calls `lifespan`, with the application if it has a required parameter."""
-    try:
-        signature_of(lifespan).bind()
-    except TypeError:
-        manager = lifespan(app)
-    else:
-        manager = lifespan()
-    if not isinstance(manager, AbstractAsyncContextManager):
-        raise TypeError("lifespan must return an async context manager; decorate it with @asynccontextmanager")
-    return manager

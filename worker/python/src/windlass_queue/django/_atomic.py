@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import logging
 import weakref
 from collections.abc import Callable
 
@@ -13,11 +10,11 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import Atomic, TransactionManagementError
 
-from .._backend import redirected
-from .._transaction import CallersTransaction, CustomTransaction
+from .._client import redirected
+from .._core import has_event_loop
+from .._patches.commit_hooks import on_commit
+from .._transactions import CallersTransaction, CustomTransaction
 from ._settings import Entry, entries
-
-log = logging.getLogger("windlass")
 
 
 def _open_transactions() -> list[BaseDatabaseWrapper]:
@@ -34,35 +31,6 @@ def open_blocks() -> list[object]:
     return [*manual, *(block for block in blocks if not getattr(block, "_from_testcase", False))]
 
 
-class _Callback:
-    """A callback for `on_commit` that runs at most once."""
-
-    def __init__(self, function: Callable[[], object]) -> None:
-        self._functions = [function]
-
-    def __call__(self) -> None:
-        if self._functions:
-            self._functions.pop()()
-
-
-def _on_commit(connection: BaseDatabaseWrapper, function: Callable[[], object]) -> None:
-    """Like Django's, which drops the remaining callbacks of a commit when one raises. This one runs in any case."""
-    connection.on_commit(_Callback(function))
-    if "run_and_clear_commit_hooks" in vars(connection):
-        return
-    original = connection.run_and_clear_commit_hooks
-
-    def run_hooks() -> None:
-        own = [entry[1] for entry in connection.run_on_commit if isinstance(entry[1], _Callback)]
-        try:
-            original()
-        finally:
-            for callback in own:
-                callback()
-
-    vars(connection)["run_and_clear_commit_hooks"] = run_hooks
-
-
 class _OnCommit(CustomTransaction):
     """Sends jobs when the transactions that are open in this thread have all committed."""
 
@@ -77,27 +45,25 @@ class _OnCommit(CustomTransaction):
                 send()
 
         for connection in transactions:
-            _on_commit(connection, committed)
+            on_commit(connection, committed)
 
 
 # Jobs are sent in one batch only if they have the same `tx` object.
 _ON_COMMIT = _OnCommit()
 
 
-def warn_at_rollback(change: str) -> None:
-    """The change cannot wait for the commit, because its caller may need the server's response."""
+def on_rollback(function: Callable[[], object], *, in_tests: bool) -> None:
     blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
     # A `TestCase` always rolls back.
-    if not blocks or any(getattr(block, "_from_testcase", False) for block in blocks):
+    if not blocks or (not in_tests and any(getattr(block, "_from_testcase", False) for block in blocks)):
         return
 
     def committed() -> None:
-        warning.detach()
+        finalizer.detach()
 
     # Django has no callback for a rollback, but it then drops those for the commit.
-    text = "a transaction was rolled back, but %s stays in effect; make that call through transaction.on_commit"
-    warning = weakref.finalize(committed, log.warning, text, change)
-    warning.atexit = False
+    finalizer = weakref.finalize(committed, function)
+    finalizer.atexit = False
     _ON_COMMIT.defer(committed)
 
 
@@ -138,10 +104,8 @@ def current_transaction(entry: Entry | None) -> object:
 def transaction_for_jobs() -> object:
     """Returns the `tx` for `@jobs.job` functions and messages, which use the outbox of the first backend."""
     # Django has no transactions in async code.
-    with contextlib.suppress(RuntimeError):
-        asyncio.get_running_loop()
-        if not _open_transactions():
-            return None
+    if has_event_loop() and not _open_transactions():
+        return None
     return current_transaction(next(iter(entries()), None))
 
 

@@ -14,9 +14,10 @@ from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
 
-from .._backend import redirected
+from .._client import redirected
 from .._errors import WindlassError
 from ._atomic import current_transaction
+from ._client import windlass_of
 from ._jobs import AnyTask, decode_arguments, outgoing, own_options
 from ._outbox import read_job
 from ._results import AnyResult, Result, enqueue_time, result_of, update
@@ -95,7 +96,7 @@ class Backend(BaseTaskBackend):
         )
         job = outgoing(task, self._entry, result.args, result.kwargs)
         job.tx = current_transaction(self._entry)
-        id = self._entry.windlass().enqueue_many([job])[0].id
+        id = windlass_of(self._entry).enqueue_many([job])[0].id
         update(result, id=id, enqueued_at=enqueue_time(id, time.time_ns() // 10**6))
         task_enqueued.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
@@ -141,7 +142,7 @@ class Backend(BaseTaskBackend):
 
     def _read_server(self, id: str) -> Mapping[str, Any]:
         try:
-            job = self._entry.windlass().backend.get(id, None)
+            job = windlass_of(self._entry).backend.get(id, None)
         except WindlassError as error:
             if error.code == "not_found":
                 raise TaskResultDoesNotExist(f"there is no task {id}, or its transaction has not committed") from None

@@ -9,6 +9,7 @@ from typing import Any
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 
+from ._client import windlass_of
 from ._outbox import find_unread
 from ._settings import Entry, entries
 
@@ -16,7 +17,7 @@ _ENTRY_CHECKS: dict[str, Callable[[Entry], object]] = {
     "windlass.E002": Entry.queues,
     "windlass.E003": Entry.job_options,
     "windlass.E004": lambda entry: (entry.outbox(), entry.always_outbox()),
-    "windlass.E005": lambda entry: entry.windlass().backend,
+    "windlass.E005": lambda entry: windlass_of(entry).backend,
 }
 
 

@@ -12,9 +12,9 @@ from django.tasks import Task
 from django.utils import timezone
 from django.utils.json import normalize_json
 
-from .._codec import Arguments, Placeholder, signature_of
-from .._options import OutgoingJob
-from ._settings import JOB_OPTIONS, Entry, entries
+from .._core import OutgoingJob
+from .._values import Arguments, Placeholder, signature_of
+from ._settings import JOB_OPTIONS, Entry, entry_for
 
 if TYPE_CHECKING:
     AnyTask = Task[..., Any]
@@ -71,6 +71,7 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
         run_at=run_at,
         _run_at_name="run_after",
         headers=headers,
+        _defaults=entry.options().get("defaults"),
         **entry.job_options() | own_options(task),
     )
 
@@ -103,10 +104,7 @@ def job_around_nodes(
     nodes |= {f"{_KWARG}{name}": it for name, it in kwargs.items() if isinstance(it, Placeholder)}
     plain_args: Any = normalize_json([None if isinstance(it, Placeholder) else it for it in args])
     plain_kwargs: Any = normalize_json({name: it for name, it in kwargs.items() if not isinstance(it, Placeholder)})
-    # Schedules are declared at import, which must also work while a test has configured another backend.
-    known = entries()
-    entry = next((it for it in known if it.alias == task.backend), known[0] if known else Entry(task.backend, {}))
-    return outgoing(task, entry, plain_args, plain_kwargs), nodes
+    return outgoing(task, entry_for(task.backend), plain_args, plain_kwargs), nodes
 
 
 def first_parameter(task: AnyTask) -> tuple[str, bool] | None:

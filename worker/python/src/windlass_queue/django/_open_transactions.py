@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from .._job import current_jobs
+from .._core import log, running
 
 #: The statuses that libpq reports inside a transaction, before and after an error.
 _IN_TRANSACTION, _IN_ERROR = 2, 3
-
-log = logging.getLogger("windlass")
 
 
 def close_open_transactions(*, has_returned: bool) -> None:
@@ -25,8 +22,9 @@ def close_open_transactions(*, has_returned: bool) -> None:
         if not _has_only_read(connection):
             lost.append(connection.alias)
         _discard(connection)
-        job, text = current_jobs()[0], "job %s (%s) has left a transaction open on the database %r; it is rolled back"
-        log.warning(text, job.id, job.kind, connection.alias)
+        log.warning(
+            "%s has left a transaction open on the database %r; it is rolled back", running.get()[0], connection.alias
+        )
     if lost and has_returned:
         problem = f"the handler has returned inside a transaction on the database {lost[0]!r}, so its writes are lost"
         raise RuntimeError(f"{problem}; commit before returning, or use `with transaction.atomic()`")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import threading
 import time
 from collections.abc import Iterator
@@ -14,16 +13,16 @@ from asgiref.sync import sync_to_async
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import Error, connections
 
-from .._backend import redirected
-from .._outboxes import ADVICE, find_problem
+from .._client import redirected
+from .._core import log, start_thread
+from .._transactions import ADVICE, find_problem
+from ._client import windlass_of
 from ._settings import Entry, entries
 
 #: A row that has waited this long is reported, and the worker looks for one at this interval, in seconds.
 _ROW_AGE_MAX = _WATCH_INTERVAL = 60
 #: How long `find` waits for the server to take a row, in seconds.
 _ARRIVAL_WAIT = 1.0
-
-log = logging.getLogger("windlass")
 
 
 def _select(alias: str, statement: str, parameters: list[Any]) -> Any:
@@ -62,7 +61,7 @@ def _outbox_of_jobs() -> str | None:
 
 
 def wait_for_unique_rows(queue: str) -> None:
-    """Precedes `find`, because the server knows the unique key of a job only once it has taken the row."""
+    """Delays `find`, because the server knows the unique key of a job only once it has taken the row."""
     if (alias := _outbox_of_jobs()) is None:
         return
     # The text is searched because PostgreSQL's JSON operators fail on a payload with \u0000. The caller's own rows are
@@ -95,7 +94,7 @@ def find_unread(entry: Entry, *, reads_table: bool) -> str | None:
     name = connections[alias].settings_dict["NAME"]
     # No server reads the database of a test run, and the name of a PostgreSQL service is not in the settings.
     database = name if name and not name.startswith("test_") else None
-    problems = [find_problem(server, database) for server in entry.windlass()._servers()]
+    problems = [find_problem(server, database) for server in windlass_of(entry)._servers()]
     problem = problems[0] if all(problems) else _find_old_row(alias) if reads_table else None
     return problem and f"tasks are written to the outbox of the database {alias!r}, but {problem}"
 
@@ -107,7 +106,7 @@ def _find_old_row(alias: str) -> str | None:
         "AS oldest JOIN pg_class ON pg_class.oid = id JOIN pg_namespace ON pg_namespace.oid = relnamespace "
         "WHERE at < now() - %s * interval '1 second'"
     )
-    with contextlib.suppress(Error):  # Tasks and other checks report a database that is away.
+    with contextlib.suppress(Error):  # Tasks and other checks report a database that is unavailable.
         if row := _select(alias, statement, [_ROW_AGE_MAX]):
             cause = f"a row of {row[0]}.windlass_outbox has waited for more than {_ROW_AGE_MAX} s"
             return f"{cause}; see `windlass outbox list`, and if no server reads that table, {ADVICE} and schema"
@@ -129,7 +128,7 @@ def watching_outboxes() -> Iterator[None]:
             known = found
             finished.wait(_WATCH_INTERVAL)
 
-    threading.Thread(target=watch, name="windlass-outbox", daemon=True).start()
+    start_thread("outbox", watch)
     try:
         yield
     finally:

@@ -14,9 +14,9 @@ from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
-from .._attempt_log import MARK
+from .._client import RESULT_NOT_KEPT
+from .._core import MARK
 from .._errors import ResultGone
-from .._handle import RESULT_NOT_KEPT
 from ._jobs import decode_arguments
 
 if TYPE_CHECKING:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
-from functools import cache
 from typing import Any
 
 import django
@@ -13,15 +12,21 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from .._app import Windlass
-from .._options import DEFAULT_QUEUE, OutgoingJob
+from .._core import DEFAULT_QUEUE, OutgoingJob
 
 BACKEND = "windlass_queue.django.Backend"
 HAS_TASKS = django.VERSION >= (6, 0)
 
 #: The options of a job that `OPTIONS` and `@task` can set, with their defaults. Code that was written for Django's
 #: own backends does not expect retries, and expects to find a result later.
-JOB_OPTIONS = {"max_attempts": 1, "backoff": None, "timeout": None, "expires_in": None, "retention": "1d"}
+JOB_OPTIONS = {
+    "max_attempts": 1,
+    "redeliver": None,
+    "backoff": None,
+    "timeout": None,
+    "expires_in": None,
+    "retention": "1d",
+}
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,70 +36,52 @@ class Entry:
     alias: str
     params: Mapping[str, Any]
 
-    def _invalid(self, key: str, problem: str) -> ImproperlyConfigured:
+    def invalid(self, key: str, problem: str) -> ImproperlyConfigured:
         return ImproperlyConfigured(f"TASKS[{self.alias!r}][{key!r}]: {problem}")
 
-    def _options(self) -> Mapping[str, Any]:
+    def options(self) -> Mapping[str, Any]:
         options = self.params.get("OPTIONS", {})
         if not isinstance(options, Mapping):
-            raise self._invalid("OPTIONS", f"expected a dict, not {options!r}")
-        known = ["outbox", "always_outbox", "windlass", *JOB_OPTIONS]
+            raise self.invalid("OPTIONS", f"expected a dict, not {options!r}")
+        known = ["defaults", "outbox", "always_outbox", "windlass", *JOB_OPTIONS]
         for name in options.keys() - known:
             advice = "the server is named in WINDLASS_URL, or by the object in the option 'windlass'"
-            raise self._invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
+            raise self.invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
+        if options.get("defaults") not in (None, 2027):
+            raise self.invalid("OPTIONS", f"defaults must be the number 2027, not {options['defaults']!r}")
         return options
 
     def queues(self) -> list[str]:
         """Returns the allowed queues. If there are none, every name is allowed."""
         queues = self.params.get("QUEUES", [DEFAULT_QUEUE])
         if not isinstance(queues, (list, tuple, set, frozenset)) or not all(isinstance(it, str) for it in queues):
-            raise self._invalid("QUEUES", f"expected a list of names such as ['default', 'mail'], not {queues!r}")
+            raise self.invalid("QUEUES", f"expected a list of names such as ['default', 'mail'], not {queues!r}")
         return list(queues)
 
     def job_options(self) -> dict[str, Any]:
-        given = self._options()
+        given = self.options()
         options = {name: given.get(name, default) for name, default in JOB_OPTIONS.items()}
         if (problem := find_problem(options)) is not None:
-            raise self._invalid("OPTIONS", problem)
+            raise self.invalid("OPTIONS", problem)
         return options
 
     def outbox(self) -> str | None:
         """Returns the alias of the database whose outbox takes jobs."""
-        alias = self._options().get("outbox")
+        alias = self.options().get("outbox")
         if alias is None:
             return None
         if not isinstance(alias, str) or alias not in settings.DATABASES:
-            raise self._invalid("OPTIONS", f"outbox is {alias!r}, but must be one of {list(settings.DATABASES)}")
+            raise self.invalid("OPTIONS", f"outbox is {alias!r}, but must be one of {list(settings.DATABASES)}")
         if (vendor := connections[alias].vendor) != "postgresql":
-            raise self._invalid("OPTIONS", f"the outbox needs PostgreSQL, but the database {alias!r} is {vendor}")
+            raise self.invalid("OPTIONS", f"the outbox needs PostgreSQL, but the database {alias!r} is {vendor}")
         return alias
 
     def always_outbox(self) -> bool:
         """Returns whether the outbox also takes the jobs that are enqueued outside a transaction."""
-        value = self._options().get("always_outbox", False)
+        value = self.options().get("always_outbox", False)
         if not isinstance(value, bool) or (value and self.outbox() is None):
-            raise self._invalid("OPTIONS", "always_outbox must be True or False, and True needs the option outbox")
+            raise self.invalid("OPTIONS", "always_outbox must be True or False, and True needs the option outbox")
         return value
-
-    def windlass(self) -> Windlass:
-        """Returns the object whose connection, hooks and lifespan the tasks use."""
-        path = self._options().get("windlass")
-        if path is None:
-            return _default_windlass()
-        advice = "windlass must be the dotted path of a Windlass object, such as 'mysite.jobs.jobs'"
-        try:
-            found = import_string(path) if isinstance(path, str) else None
-        except ImportError as error:
-            raise self._invalid("OPTIONS", f"{advice}: {error}") from error
-        if not isinstance(found, Windlass):
-            raise self._invalid("OPTIONS", f"{advice}, not {path!r}")
-        return found
-
-
-@cache
-def _default_windlass() -> Windlass:
-    # Django creates a backend for each thread, and all of them share this connection pool.
-    return Windlass()
 
 
 def find_problem(options: Mapping[str, Any]) -> str | None:
@@ -111,6 +98,12 @@ def entries() -> list[Entry]:
     tasks = getattr(settings, "TASKS", {})
     found = [Entry(alias, params) for alias, params in tasks.items() if _is_windlass(params.get("BACKEND", ""))]
     return sorted(found, key=lambda entry: entry.alias != "default")
+
+
+def entry_for(alias: str) -> Entry:
+    """A task of another backend uses the first entry. There may be none, for example in the settings of a test."""
+    known = entries()
+    return next((it for it in known if it.alias == alias), known[0] if known else Entry(alias, {}))
 
 
 def _is_windlass(path: str) -> bool:

@@ -8,7 +8,6 @@ import copy
 import dataclasses
 import functools
 import inspect
-import logging
 import os
 import socket
 import traceback
@@ -22,19 +21,16 @@ from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 from django.utils.json import normalize_json
 
+from .._core import RunningJob, in_thread, is_snooze, log, must_be_awaited, running, timeout_error, unwrapped
 from .._errors import Dead, Suspended, WindlassError
-from .._handler_errors import is_snooze, unwrapped
-from .._handlers import Handler
-from .._http import in_thread
-from .._job import Job, current_job, timeout_error
-from .._outages import persist
+from .._execution import Handler
 from .._quantities import Duration
-from .._unawaited import must_be_awaited
-from .._unfinished import refuse_unfinished
+from .._steps import refuse_unfinished
+from .._transport import persist
+from ._client import windlass_of
 from ._jobs import RUN_AFTER, AnyTask, decode_arguments, with_distinct_keys
 from ._results import enqueue_time, local_time, time_of, update
-
-log = logging.getLogger("windlass")
+from ._settings import entry_for
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,6 +38,7 @@ class WindlassTask(AnyTask):
     """A task with the options that `@task` accepts from Django 6.1. `None` selects the value in `OPTIONS`."""
 
     max_attempts: int | None = None
+    redeliver: bool | None = None
     backoff: str | None = None
     timeout: Duration | None = None
     expires_in: Duration | None = None
@@ -50,7 +47,7 @@ class WindlassTask(AnyTask):
 
     @must_be_awaited
     async def aenqueue(self, *args: Any, **kwargs: Any) -> Any:
-        """Like Django's method. A handler that drops the call without awaiting it fails."""
+        """Like Django's method. The development checks report a call without `await`."""
         return await AnyTask.aenqueue(self, *args, **kwargs)
 
 
@@ -76,10 +73,10 @@ def as_enqueued(task: AnyTask, job: Mapping[str, Any], **options: Any) -> AnyTas
 
 def _of_running_job(task: AnyTask) -> AnyTask:
     """A delivery lacks the priority and the time, so they are requested for a task that takes its context."""
-    job = current_job()
-    if task.takes_context and (app := job._app) is not None:
+    job = running.get()[0]
+    if task.takes_context:
         try:
-            stored = persist(job, lambda: app.backend.get(job.id, job.queue))
+            stored = persist(job, lambda: windlass_of(entry_for(task.backend)).backend.get(job.id, job.queue))
         except WindlassError as error:
             log.warning("the context of job %s lacks its priority and run_after: %s", job.id, error)
         else:
@@ -89,7 +86,7 @@ def _of_running_job(task: AnyTask) -> AnyTask:
 
 def handler_for(task: AnyTask) -> Handler:
     def run(*args: Any, **kwargs: Any) -> Any:
-        attempt = _Attempt(_of_running_job(task), current_job(), args, kwargs)
+        attempt = _Attempt(_of_running_job(task), running.get()[0], args, kwargs)
         task_started.send(attempt.sender, task_result=attempt.result)
         try:
             with attempt.recording_failure():
@@ -99,7 +96,7 @@ def handler_for(task: AnyTask) -> Handler:
 
     async def arun(*args: Any, **kwargs: Any) -> Any:
         enqueued = await in_thread(_of_running_job, task) if task.takes_context else _of_running_job(task)
-        attempt = _Attempt(enqueued, current_job(), args, kwargs)
+        attempt = _Attempt(enqueued, running.get()[0], args, kwargs)
         await task_started.asend(attempt.sender, task_result=attempt.result)
         try:
             with attempt.recording_failure():
@@ -120,7 +117,7 @@ def handler_for(task: AnyTask) -> Handler:
 class _Attempt:
     """The `TaskResult` of a running task, for its context and for signals."""
 
-    def __init__(self, task: AnyTask, job: Job, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+    def __init__(self, task: AnyTask, job: RunningJob, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         self._job = job
         self.sender = type(task.get_backend())
         now = timezone.now()
@@ -128,7 +125,7 @@ class _Attempt:
             task=task,
             id=job.id,
             status=TaskResultStatus.RUNNING,
-            enqueued_at=enqueue_time(job.id, job._delivery["enqueued_at"]),
+            enqueued_at=enqueue_time(job.id, job.delivery["enqueued_at"]),
             started_at=now,
             last_attempted_at=now,
             finished_at=None,
@@ -143,9 +140,9 @@ class _Attempt:
 
     def succeed(self, value: Any) -> Any:
         # The worker does not count the result of a task that was too late, so `task_finished` must not either.
-        if self._job._has_timed_out():
-            raise TimeoutError(timeout_error(self._job._timeout_ms))
-        if self._job._is_worker_stopping and self._job._stop.is_set():
+        if self._job.has_timed_out():
+            raise TimeoutError(timeout_error(self._job.timeout_ms))
+        if self._job.is_worker_stopping and self._job.stop.is_set():
             raise asyncio.CancelledError
         try:
             plain = normalize_json(value)

@@ -22,7 +22,8 @@ from django.db import close_old_connections, connections, reset_queries
 from django.utils.module_loading import module_has_submodule
 
 from .._app import Windlass, instances
-from .._worker import leftovers
+from .._patches import started_work
+from ._client import windlass_of
 from ._open_transactions import close_open_transactions
 from ._settings import BACKEND, HAS_TASKS, entries
 
@@ -49,7 +50,7 @@ def import_tasks() -> None:
 def add_task_handlers() -> None:
     """Imports the tasks, and makes each a handler of its backend's `Windlass`."""
     import_tasks()
-    by_alias = {entry.alias: entry.windlass() for entry in entries()}
+    by_alias = {entry.alias: windlass_of(entry) for entry in entries()}
     if not HAS_TASKS or not by_alias:
         return
     from ._tasks import handler_for, imported
@@ -115,7 +116,7 @@ def load() -> list[Windlass]:
     for jobs in found:
         # It comes first, so that the application's own `around` functions can use the database.
         jobs.around.insert(0, _Connections)
-    leftovers.around_executor_call = _connections_of_executor
+    started_work.around_executor_call = _connections_of_executor
     # A connection from the imports may have been opened without the health checks.
     connections.close_all()
     return found

@@ -5,10 +5,18 @@ from __future__ import annotations
 from django.apps import AppConfig
 from django.core import checks
 
-from .. import _transaction
-from ._atomic import transaction_for_jobs, transaction_of_caller, warn_at_rollback
+from .._transactions import framework
+from ._atomic import on_rollback, transaction_for_jobs, transaction_of_caller
 from ._checks import check_outbox, check_settings
 from ._outbox import await_unique_rows, wait_for_unique_rows
+
+
+class _Django(framework.Framework):
+    transaction = staticmethod(transaction_for_jobs)
+    callers_transaction = staticmethod(transaction_of_caller)
+    wait_for_outbox = staticmethod(wait_for_unique_rows)
+    await_outbox = staticmethod(await_unique_rows)
+    on_rollback = staticmethod(on_rollback)
 
 
 class WindlassConfig(AppConfig):
@@ -16,9 +24,6 @@ class WindlassConfig(AppConfig):
     label = "windlass"
 
     def ready(self) -> None:
-        _transaction.find_current = transaction_for_jobs
-        _transaction.find_callers = transaction_of_caller
-        _transaction.on_change = warn_at_rollback
-        _transaction.wait_for_outbox, _transaction.await_outbox = wait_for_unique_rows, await_unique_rows
+        framework.current = _Django()
         checks.register(check_settings)
         checks.register(check_outbox)

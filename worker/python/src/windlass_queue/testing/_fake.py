@@ -12,26 +12,21 @@ import time
 import uuid
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from typing import Any, Literal
 
-from .._backend import Prepared, Receipt, redirect
+from .._client import Enqueueable, Prepared, Receipt, Search, redirect
+from .._core import DEFAULT_EXCHANGE, OutgoingJob, RunningJob, encode_json
 from .._errors import WindlassError
-from .._handlers import runs_alone, topic_matches
-from .._job import Job
-from .._job_type import Enqueueable
-from .._options import DEFAULT_EXCHANGE, OutgoingJob, encode_json
-from .._outcome import Outcome
+from .._execution import Outcome, topic_matches
 from .._quantities import Duration, milliseconds
-from .._search import Search
-from .._step_table import Key
-from .._steps import ON_CANCEL_HEADER
+from .._steps import Key
+from .._transactions import CustomTransaction, framework
 from ._fake_flows import FakeFlows
+from ._fake_jobs import StoredJob
 from ._fake_steps import FakeSteps
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._unique import holds_key
-
-#: The server's default.
-_MAX_ATTEMPTS = 20
 
 
 @contextlib.contextmanager
@@ -46,7 +41,8 @@ class Fake(Runner):
     """A replacement for the server that keeps jobs in memory. `Runner.run_all` runs them.
 
     - It passes payloads and results through JSON, and delivers messages to subscribers.
-    - It records a job at the call and does not use its `tx`, so a rollback changes nothing.
+    - It records a job at the call and does not use its `tx`, so a rollback changes nothing. With `defaults=2027`, a
+      rollback of Django's transaction or savepoint removes the job.
     - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
       `pause` and `resume`.
     - It imitates no automatic retries, priorities, expiry, limits or schedules. A filter raises `RuntimeError`.
@@ -86,41 +82,8 @@ class Fake(Runner):
     def _take(self, handlers: Handlers) -> Call | None:
         return self._store.take(handlers)
 
-    def _report(self, job: Job, outcome: Outcome) -> None:
+    def _report(self, job: RunningJob, outcome: Outcome) -> None:
         self._store.report(job, outcome)
-
-
-@dataclasses.dataclass(eq=False)
-class StoredJob:
-    #: The job as the HTTP API shows it.
-    view: dict[str, Any]
-    #: The body of the request. Every run parses it again, so that a handler cannot change the record.
-    data: bytes
-    #: The value of `advanced_ms` from which the job is due.
-    due_ms: float
-    #: The entry of `Fake.jobs`.
-    record: OutgoingJob[Any]
-    steps: FakeSteps = dataclasses.field(default_factory=FakeSteps)
-    #: The value of `ON_CANCEL_HEADER`.
-    on_cancel: str | None = None
-    #: Whether the job was cancelled while it ran.
-    is_cancelling: bool = False
-    #: The value of `advanced_ms` from which the job no longer starts for the first time.
-    expiry_ms: float | None = None
-
-    def runs_alone(self) -> bool:
-        return runs_alone(self.view["attempt"] + 1, json.loads(self.data).get("max_attempts", _MAX_ATTEMPTS))
-
-    def start(self, flows: FakeFlows) -> Job:
-        body = json.loads(self.data)
-        self.view.update(state="running", attempt=self.view["attempt"] + 1)
-        if self.steps.awaited is not None:
-            self.steps.awaited, self.view["reason"] = None, ""
-        steps = {"windlass-steps": ""} if self.steps.entries else {}
-        steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
-        group = {"windlass-group": body["group"]} if "group" in body else {}
-        defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
-        return Job(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
 
 
 class Store:
@@ -151,7 +114,18 @@ class Store:
 
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         with self.lock:
-            return [self.record(job, id, data) for job, id, data, _ in batch]
+            receipts = [self.record(job, id, data) for job, id, data, _ in batch]
+            for (job, id, *_), receipt in zip(batch, receipts, strict=True):
+                if job._defaults and isinstance(job.tx, CustomTransaction) and not receipt.duplicate:
+                    framework.current.on_rollback(partial(self._discard, self._jobs[job.queue, id]), in_tests=True)
+            return receipts
+
+    def _discard(self, stored: StoredJob) -> None:
+        with self.lock:
+            self._jobs.pop((stored.view["queue"], stored.view["id"]), None)
+            self.recorded = [it for it in self.recorded if it is not stored.record]
+            self._waiting = [it for it in self._waiting if it is not stored]
+            self._unrouted = [it for it in self._unrouted if it is not stored]
 
     async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         return self.enqueue(batch)
@@ -219,7 +193,7 @@ class Store:
                 return Call(app, handler, [stored.start(self._flows) for stored in taken])
             return self.take(handlers) if self._flows.settle() else None
 
-    def report(self, job: Job, outcome: Outcome) -> None:
+    def report(self, job: RunningJob, outcome: Outcome) -> None:
         with self.lock:
             if (stored := self._jobs.get((job.queue, job.id))) is None:
                 return  # The fake was cleared while the job ran.
@@ -230,6 +204,7 @@ class Store:
                 self.end_cancelled_run(stored)
                 return
             if outcome.action == "snooze":
+                stored.throttles += "throttle" in body
                 stored.due_ms = self.advanced_ms + body["delay_ms"]
                 stored.view.update(state="ready", attempt=job.attempt - 1)
                 self._waiting.append(stored)

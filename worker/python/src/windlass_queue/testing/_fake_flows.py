@@ -1,28 +1,22 @@
 """The workflows and steps of the fake. It follows the server's rules for edges, batches and waits."""
 
-from __future__ import annotations
-
 import collections
+import contextlib
 import dataclasses
 import graphlib
 import json
 import math
 import uuid
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
-from .._children_digest import digests_agree
+from .._client import RESULT_NOT_KEPT
+from .._core import Leased, Member, OutgoingJob, encode_json
 from .._errors import WindlassError
-from .._flows import Member
-from .._handle import RESULT_NOT_KEPT
-from .._job import Job
-from .._options import OutgoingJob, encode_json
-from .._step_table import Key
+from .._steps import Key, digests_agree
+from ._fake_jobs import JobStore, StoredJob
 
-if TYPE_CHECKING:
-    from ._fake import Store, StoredJob
-
-#: What each kind of edge does once the earlier node has ended. A missing state means waiting.
+#: The effect of each kind of edge once the earlier node has ended. A missing state means waiting.
 _EDGES = {
     "success": {"succeeded": "go", "cancelled": "cancelled", "skipped": "skipped"},
     "end": dict.fromkeys(("succeeded", "dead", "cancelled", "skipped"), "go"),
@@ -156,7 +150,9 @@ class _Workflow:
 class FakeFlows:
     """The `Flows` of the fake. It uses the lock of the store."""
 
-    def __init__(self, store: Store) -> None:
+    urls: tuple[str, ...] = ()
+
+    def __init__(self, store: JobStore) -> None:
         self._store = store
         #: Each workflow is listed under its name and its id.
         self._workflows: dict[str, _Workflow] = {}
@@ -169,6 +165,12 @@ class FakeFlows:
         while sum(map(self._advance, dict.fromkeys(self._workflows.values()))):
             has_changed = True
         return has_changed
+
+    @contextlib.contextmanager
+    def _settled(self) -> Iterator[None]:
+        with self._store.lock:
+            self.settle()
+            yield
 
     def _advance(self, workflow: _Workflow) -> bool:
         has_changed = False
@@ -190,7 +192,7 @@ class FakeFlows:
         return self._advance_parent(workflow) or has_changed or self._advance_failure_node(workflow)
 
     def _advance_descendants(self, workflow: _Workflow) -> bool:
-        """Passes `ends_dead` down, and tells a woken parent when all jobs below it have ended."""
+        """Passes `ends_dead` down, and notifies a woken parent when all jobs below it have ended."""
         if not workflow.ends_dead:
             return False
         ended = (it for it in workflow.regular_members() if it.view["state"] in ("succeeded", "cancelled"))
@@ -299,8 +301,7 @@ class FakeFlows:
             return {"id": self._workflows[name].id, "name": name, "duplicate": duplicate}
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
-        with self._store.lock:
-            self.settle()
+        with self._settled():
             workflow = self._find(name)
             nodes = [node.view() for node in workflow.nodes.values()]
             for node in (node for node in nodes if node["state"] == "cancelled"):
@@ -313,24 +314,23 @@ class FakeFlows:
             return {"id": workflow.id, "name": workflow.name, "state": workflow.state(), "nodes": nodes}
 
     def cancel(self, name: str) -> None:
-        with self._store.lock:
-            self.settle()
-            if self._find(name).state() == "succeeded":
-                raise _conflict(f"the workflow {self._find(name).name} has succeeded")
-            workflow = self._find(name)
+        with self._settled():
+            workflow = self._unfinished(name)
             workflow.is_given_up |= workflow.is_cancelled and workflow.state() == "dead"
             self._cancel(workflow, error="the workflow was cancelled")
 
     def terminate(self, name: str) -> None:
-        with self._store.lock:
-            self.settle()
-            if (workflow := self._find(name)).state() == "succeeded":
-                raise _conflict(f"the workflow {self._find(name).name} has succeeded")
-            self._terminate(workflow)
+        with self._settled():
+            self._terminate(self._unfinished(name))
+
+    def _unfinished(self, name: str) -> _Workflow:
+        if (workflow := self._find(name)).state() == "succeeded":
+            raise _conflict(f"the workflow {workflow.name} has succeeded")
+        return workflow
 
     def _terminate(self, workflow: _Workflow) -> None:
         workflow.failure = workflow.failure or dict(_CANCELLED)
-        workflow.is_given_up = True
+        workflow.is_given_up = workflow.ends_dead = True
         self._cancel_nodes(workflow, list(workflow.nodes.values()), compensates=False)
 
     def _cancel(self, workflow: _Workflow, cause: str = "cancelled", node: str | None = None, error: str = "") -> None:
@@ -376,15 +376,13 @@ class FakeFlows:
             self._cancel(workflow)
 
     def delete(self, name: str) -> None:
-        with self._store.lock:
-            self.settle()
+        with self._settled():
             if (workflow := self._find(name)).state() == "running":
                 raise _conflict(f"the workflow {self._find(name).name} is running; cancel it first")
             self._workflows = {key: it for key, it in self._workflows.items() if it is not workflow}
 
     def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
-        with self._store.lock:
-            self.settle()
+        with self._settled():
             found = self._node(name, node)
             if found.job is None or found.unstarted not in (None, "held"):
                 raise _conflict(f"the node {found.name} is {'a batch' if found.job is None else found.unstarted}")
@@ -432,23 +430,23 @@ class FakeFlows:
             batch.is_open = False
             return len(batch.members)
 
-    def steps(self, job: Job) -> list[dict[str, Any]]:
+    def steps(self, job: Leased) -> list[dict[str, Any]]:
         with self._store.lock:
             entries = self._store.stored(job.id, job.queue).steps.entries
             return [entry | {"name": key.name} for key, entry in entries.items()]
 
-    def save(self, job: Job, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
+    def save(self, job: Leased, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
         with self._store.lock:
             stored, names = self._store.stored(job.id, job.queue), forget or {"steps": [], "waits": []}
             keys = [*(Key("steps", it) for it in names["steps"]), *(Key("waits", it) for it in names["waits"])]
-            if stored.steps.save(name, json.loads(value), None if forget is None else keys):
+            if stored.steps.save(name, json.loads(value), None if forget is None else keys) and not job.keeps_attempts:
                 stored.view["attempt"] = 1
             if stored.is_cancelling and stored.on_cancel == "wake":
                 return True
             self._end_if_cancelled(stored)
             return False
 
-    def wait(self, job: Job, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
+    def wait(self, job: Leased, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
         with self._store.lock:
             self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
             wait = stored.steps.wait(name, timeout_ms, signals, self._store.advanced_ms)
@@ -456,7 +454,7 @@ class FakeFlows:
                 self._store.suspend(stored, name, wait["deadline"])
             return dict(wait)
 
-    def wake_on_cancel(self, job: Job) -> None:
+    def wake_on_cancel(self, job: Leased) -> None:
         with self._store.lock:
             stored = self._store.stored(job.id, job.queue)
             stored.on_cancel = stored.on_cancel or "wake"

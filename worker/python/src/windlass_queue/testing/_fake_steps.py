@@ -1,7 +1,5 @@
 """The steps, waits and signals of one job in the fake. The caller holds the lock of the store."""
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import itertools
@@ -9,9 +7,9 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from .._core import place_in_series
 from .._errors import WindlassError
-from .._step_series import place_in_series
-from .._step_table import Key
+from .._steps import Key
 
 
 @dataclasses.dataclass(eq=False)

@@ -9,19 +9,15 @@ import functools
 import gc
 import queue
 import sys
-import threading
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
 from .._app import Windlass, instances
+from .._core import RunningJob, has_event_loop, in_daemon_thread
 from .._errors import Snooze
-from .._execute import aexecute, execute
-from .._handlers import Handler
-from .._job import Job
-from .._outcome import Outcome
-from .._worker.worker import open_lifespan
+from .._execution import Handler, Outcome, aexecute, execute, load_checks, open_lifespan, wants_checks
 
 T = TypeVar("T")
 
@@ -40,7 +36,7 @@ class Call(NamedTuple):
 
     app: Windlass
     handler: Handler
-    jobs: Sequence[Job]
+    jobs: Sequence[RunningJob]
 
 
 class Handlers:
@@ -83,7 +79,7 @@ class Runner(ABC):
         """Takes the next jobs that are due and have a handler."""
 
     @abstractmethod
-    def _report(self, job: Job, outcome: Outcome) -> None: ...
+    def _report(self, job: RunningJob, outcome: Outcome) -> None: ...
 
     def run_all(self, *apps: Windlass, raise_errors: bool = True, lifespan: bool = True, limit: int = RUNS_MAX) -> int:
         """Runs the jobs that are due and have a handler, including those that they enqueue. Returns the number of runs.
@@ -97,7 +93,7 @@ class Runner(ABC):
         test's database transaction. In an async test it raises `RuntimeError`; use `arun_all` there.
         """
         __tracebackhide__ = True
-        if _is_loop_running():
+        if has_event_loop():
             raise RuntimeError("run_all() would block the event loop of this test; use `await arun_all()`")
         run = functools.partial(self._run_all, Handlers(apps), raise_errors, lifespan, limit)
         if _uses_django():
@@ -128,9 +124,9 @@ class Runner(ABC):
         started: set[Windlass] = set()
         async with contextlib.AsyncExitStack() as lifespans:
             while error is None and (call := self._take(handlers)) is not None:
-                if lifespan and call.app.lifespan is not None and call.app not in started:
+                if lifespan and call.app not in started:
                     started.add(call.app)
-                    await lifespans.enter_async_context(open_lifespan(call.app, call.app.lifespan))
+                    await lifespans.enter_async_context(open_lifespan(call.app))
                 for job, outcome in zip(call.jobs, await _execute(call, run_blocking), strict=True):
                     if outcome.action != "suspended":
                         self._report(job, outcome)
@@ -161,25 +157,18 @@ def _must_raise(error: BaseException | None, raise_errors: bool) -> bool:
 async def _execute(call: Call, run_blocking: _RunBlocking) -> list[Outcome]:
     """Each call gets a copy of the context, so it sees the variables of the lifespan but not those of earlier jobs."""
     app, handler, jobs = call
+    checks = load_checks(wants_checks(True))
     if handler.is_async:
-        return await asyncio.create_task(aexecute(handler, jobs, app))
+        return await asyncio.create_task(aexecute(handler, jobs, app, checks))
     loop = asyncio.get_running_loop()
 
     def run_coroutine(coroutine: Coroutine[Any, Any, Any]) -> Any:
         return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
     outcomes: list[Outcome] = await run_blocking(
-        lambda: contextvars.copy_context().run(execute, handler, jobs, app, run_coroutine)
+        lambda: contextvars.copy_context().run(execute, handler, jobs, app, checks, run_coroutine)
     )
     return outcomes
-
-
-def _is_loop_running() -> bool:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return False
-    return True
 
 
 def _uses_django() -> bool:
@@ -201,17 +190,9 @@ def _run_with_this_thread(run: Callable[[_RunBlocking], Coroutine[Any, Any, T]])
         requests.put((functools.partial(contextvars.copy_context().run, function), result))
         return await asyncio.wrap_future(result)
 
-    finished: Future[T] = Future()
-
-    def run_loop() -> None:
-        try:
-            finished.set_result(asyncio.run(run(run_blocking)))
-        except BaseException as error:  # noqa: BLE001  The calling thread raises it.
-            finished.set_exception(error)
-        requests.put(None)
-
     # After Ctrl-C nobody serves the requests, so the thread must not keep the process alive.
-    threading.Thread(target=contextvars.copy_context().run, args=(run_loop,), daemon=True).start()
+    finished = in_daemon_thread(lambda: asyncio.run(run(run_blocking)))
+    finished.add_done_callback(lambda _: requests.put(None))
     # The only function that is requested is `execute`, which raises nothing.
     for function, result in iter(requests.get, None):
         result.set_result(function())

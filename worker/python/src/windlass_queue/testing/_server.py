@@ -6,6 +6,7 @@ import contextlib
 import json
 import math
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -16,14 +17,12 @@ from importlib import metadata
 from pathlib import Path
 from typing import Any
 
-from .._backend import WAIT_MAX, Prepared, Receipt, Server, redirect
-from .._errors import Unreachable, WindlassError
-from .._handlers import runs_alone
-from .._http import Settings, in_thread, segment
-from .._job import Job
-from .._options import OutgoingJob
-from .._outcome import RELEASED, Outcome
+from .._client import WAIT_MAX, Prepared, Receipt, Server, redirect
+from .._core import OutgoingJob, RunningJob, in_thread
+from .._errors import Unreachable, ignoring
+from .._execution import RELEASED, Outcome, runs_alone
 from .._quantities import Duration, milliseconds
+from .._transport import Settings, segment, with_optional
 from ._outbox import OutboxTable
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._server_flows import LocalFlows
@@ -118,8 +117,7 @@ class LocalServer(Runner):
 
     - The subscriptions of all `Windlass` objects are stored. For the other declarations, call `jobs.apply()`.
     - `result()` of a job that has not run raises `TimeoutError` after 5 s, unless a worker serves its queue by then.
-    - Rate limits, throttles and job timeouts follow the real time. A job with `run_at` moves the clock on by the real
-      time that has passed.
+    - Job timeouts follow the real time. A job with `run_at` moves the clock on by the real time that has passed.
     """
 
     def __init__(self, url: str, outbox: str | None) -> None:
@@ -189,7 +187,7 @@ class LocalServer(Runner):
                 return Call(app, handler, self._gather(first, handler.kinds, handler.many.max_jobs))
         return None
 
-    def _gather(self, first: Job, kinds: Sequence[str], max_jobs: int) -> list[Job]:
+    def _gather(self, first: RunningJob, kinds: Sequence[str], max_jobs: int) -> list[RunningJob]:
         jobs = [first]
         while len(jobs) < max_jobs and (more := self._fetch(first.queue, kinds, max_jobs - len(jobs))):
             jobs += more
@@ -198,7 +196,7 @@ class LocalServer(Runner):
             self._report(job, RELEASED)
         return jobs
 
-    def _fetch(self, queue: str, kinds: Sequence[str], count: int) -> list[Job]:
+    def _fetch(self, queue: str, kinds: Sequence[str], count: int) -> list[RunningJob]:
         # To the server, an empty list means all kinds.
         for labels in self._backend.label_sets() if kinds else ():
             request = {"queues": [queue], "kinds": sorted(set(kinds)), "labels": labels, "name": _RUNNER_NAME}
@@ -206,16 +204,14 @@ class LocalServer(Runner):
             response = self.request("POST", "/fetch", request | limits | self._worker)
             self._worker = {"worker": response["worker"]}
             if response["jobs"]:
-                return [Job(delivery, self._backend.flows()) for delivery in response["jobs"]]
+                return [RunningJob(delivery, self._backend.flows()) for delivery in response["jobs"]]
         return []
 
-    def _report(self, job: Job, outcome: Outcome) -> None:
-        try:
-            self.request("POST", f"/jobs/{job.id}/{outcome.action}", {"lease": job._delivery["lease"], **outcome.body})
-        except WindlassError as error:
-            # The job has timed out or was deleted while it ran, and the server has recorded that.
-            if error.code != "stale_lease":
-                raise
+    def _report(self, job: RunningJob, outcome: Outcome) -> None:
+        path, body = f"/jobs/{job.id}/{outcome.action}", {"lease": job.lease, **outcome.body}
+        # The job has timed out or was deleted while it ran, and the server has recorded that.
+        with ignoring("stale_lease"):
+            with_optional(outcome.optional(), lambda optional: self.request("POST", path, body | optional))
 
 
 class _Backend(Server):
@@ -235,13 +231,14 @@ class _Backend(Server):
     def flows(self, name: str = "") -> LocalFlows:
         return self._flows
 
-    def cancel(self, id: str, queue: str) -> None:
-        super().cancel(id, queue)
+    def request(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
+        """Lets workflows finish their background work before and after a request that concerns them."""
+        if not re.match(r"/workflows/|/jobs/[^/]+/(cancel|terminate)", path):
+            return super().request(method, path, body, **options)
         self._flows.settle()
-
-    def terminate(self, id: str, queue: str) -> None:
-        super().terminate(id, queue)
+        response = super().request(method, path, body, **options)
         self._flows.settle()
+        return response
 
     def advance(self, ms: int) -> None:
         # It is sent only once, because repeating it would move the clock twice.

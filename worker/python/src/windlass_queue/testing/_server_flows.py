@@ -1,13 +1,10 @@
 """Waits for the work that a real server does for workflows in the background, so that tests have no races."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from .._backend import Server
-from .._flows import Member, ServerFlows
-from .._options import OutgoingJob
+from .._client import Server, ServerFlows
+from .._core import Member, OutgoingJob
 
 
 class LocalFlows(ServerFlows):
@@ -32,30 +29,12 @@ class LocalFlows(ServerFlows):
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
         """Ends a wait that could never succeed, because no worker serves the workflow's queues."""
-        self.settle()
         view = super().view(name)
         assert view is not None
         if wait is not None and view["state"] == "running":
             queues = [queue for node in view["nodes"] for queue in node["queues"]]
             self._require_worker(f"the workflow {view['name']}", queues)
         return view if wait is None else super().view(name, wait)
-
-    def cancel(self, name: str) -> None:
-        super().cancel(name)
-        self.settle()
-
-    def terminate(self, name: str) -> None:
-        super().terminate(name)
-        self.settle()
-
-    def delete(self, name: str) -> None:
-        self.settle()
-        super().delete(name)
-        self.settle()
-
-    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
-        self.settle()
-        return super().signal_node(name, node, signal, value)
 
     def settle(self) -> None:
         """Returns once the nodes behind ended jobs are enqueued, and cancellations and signals have arrived."""

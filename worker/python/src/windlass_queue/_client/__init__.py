@@ -1,0 +1,20 @@
+"""Enqueues, finds, changes and awaits jobs and messages."""
+
+
+# The names that other folders use.
+# mypy: implicit-reexport
+
+from .backend import WAIT_MAX, Backend, Prepared, Receipt, Server, redirect, redirected
+from .backup import save_backup
+from .client import AfterEnqueue, BeforeEnqueue, Client
+from .flows import ServerFlows
+from .foreign import ForeignTask, is_task, task_adapter
+from .handle import RESULT_NOT_KEPT, Handle, Published, PublishedMany
+from .job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
+from .polling import Polling, View
+from .rendezvous import unique_key
+from .search import ListedJob, Search, SearchOptions, listed
+from .spread import Spread, namespace_names, open_backend
+from .stream import Stream, StreamStatus, status_of
+from .submission import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Submission, call_hook, halves
+from .tracing import current_spans

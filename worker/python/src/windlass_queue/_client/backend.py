@@ -1,0 +1,349 @@
+"""Defines the destination of outgoing jobs. It is a server, unless a test has redirected the process."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Literal, NamedTuple, Protocol
+
+from .._core import Flows, OutgoingJob, encode_json, in_thread, is_plain_queue, log, undeclared_queue, unsent_jobs
+from .._errors import WindlassError, ignoring, is_transient
+from .._transactions import CustomTransaction, Destination, ainsert, insert, inserting, warn_about
+from .._transport import Connection, Repeatable, Settings, aoutlast, needs_0_1_2, outlast, query, segment
+from .flows import ServerFlows
+from .merger import Entry, Merger, post_jobs
+from .search import Search
+from .watcher import Watcher
+
+#: The timeout of a request that is not repeated, in seconds.
+_SINGLE_TRY_TIMEOUT = 0.5
+#: How long the server may take to purge a queue, in seconds.
+_PURGE_WAIT = 3600
+#: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
+WAIT_MAX = 25.0
+#: The requests in flight that the server does not hold, and those that wait for a single job. With the requests of
+#: `Merger` and `Watcher` and the waits for workflows, a process has at most 64 connections to a namespace.
+_SHORT_REQUESTS_MAX, _SINGLE_WAITS_MAX = 24, 4
+
+
+class Prepared(NamedTuple):
+    """A job that has passed the hooks and has an id."""
+
+    job: OutgoingJob[Any]
+    id: str
+    #: The encoded body of `POST /jobs` or `POST /messages/{topic}`, with the id.
+    data: bytes
+    #: The backend that stores the job.
+    backend: Backend
+
+
+class Receipt(NamedTuple):
+    """A backend's confirmation of one job or message."""
+
+    id: str
+    duplicate: bool = False
+    #: The number of queues that received a message, if it is known.
+    queues: int | None = None
+    #: Whether the job reaches the server only after a commit.
+    deferred: bool = False
+    #: The kind of the job that already has the idempotency key, if it is another kind.
+    other_kind: str | None = None
+    #: Gets the server's receipt, if this process sends the job after the commit.
+    after_commit: Future[Receipt] | None = None
+
+    def error_for(self, job: OutgoingJob[Any]) -> WindlassError | None:
+        """Returns the error if the job was not stored because its idempotency key belongs to another kind."""
+        if self.other_kind is None or self.other_kind in job.aliases:
+            return None
+        key = "the id" if job.idempotency_key is None else f"the idempotency key {job.idempotency_key!r}"
+        problem = f"{key} belongs to job {self.id} of the kind {self.other_kind}, so {job.kind} was not enqueued"
+        return WindlassError(
+            f"{problem}; keys are shared within a queue, so add the kind", "idempotency_key_reused", 422
+        )
+
+
+class Backend(Protocol):
+    """Stores jobs. A batch is one message, or jobs with the same queue and the same `tx`."""
+
+    def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]: ...
+
+    async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]: ...
+
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        """Publishes messages of one exchange, all or none. Returns how many reached a queue or stream."""
+
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        """Returns a job as the HTTP API does, or raises `WindlassError` with the code `not_found`.
+
+        With `wait`, returns the job once it has ended, or `None` after at most that many seconds.
+        """
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        """Like `get` with `wait`. It holds no thread while it waits."""
+
+    def find(self, body: dict[str, Any]) -> str | None:
+        """Returns the id of the job that holds a unique key. `body` is that of `POST /jobs/find`."""
+
+    def cancel(self, id: str, queue: str) -> None: ...
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None: ...
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None: ...
+
+    def purge(self, queue: str, all: bool) -> int: ...
+
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        """Yields the matching jobs as the HTTP API shows them. Each page takes one request, and may be empty."""
+
+    def count(self, search: Search) -> int: ...
+
+    def set_paused(self, queue: str, is_paused: bool) -> None: ...
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        """Sends an encoded JSON value to a job. Returns `False` if the job already had this signal."""
+
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        """Like `signal`, for the next signal of a series. Returns `False` if the idempotency key was used."""
+
+    def terminate(self, id: str, queue: str) -> None: ...
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None: ...
+
+    def flows(self, name: str = "") -> Flows:
+        """Returns the place that stores the workflow with this name."""
+
+
+class Server(Connection):
+    """The backend that sends jobs to a Windlass server."""
+
+    def __init__(self, settings: Settings) -> None:
+        super().__init__(settings)
+        #: `at` is the time at which this thread last gave up retrying after a commit.
+        self._gave_up = threading.local()
+
+    def _start_in_this_process(self) -> None:
+        # A cycle of references would keep the connections and threads of an unused client until a collection.
+        server = weakref.proxy(self)
+        self._merger, self._watcher = Merger(server), Watcher(server)
+        self._short_requests = threading.Semaphore(_SHORT_REQUESTS_MAX)
+        self._single_waits = threading.Semaphore(_SINGLE_WAITS_MAX)
+        super()._start_in_this_process()
+
+    def request(self, method: str, path: str, body: Any = None, *, since: float | None = None, **options: Any) -> Any:
+        """Like `Connection.request`. Unless the server may hold the request, it first waits for a free connection."""
+        self._check_process()
+        since = time.monotonic() if since is None else since
+        with contextlib.nullcontext() if options.get("wait") else self._short_requests:
+            return super().request(method, path, body, since=since, **options)
+
+    def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        tx = batch[0].job.tx
+        if tx is None:
+            return outlast(self, lambda: self._store(batch))
+        if _has_unusual_queue(batch):
+            self._require_queue(batch[0].job.queue)
+        if isinstance(tx, CustomTransaction):
+            later: list[Future[Receipt]] = [Future() for _ in batch]
+            tx.defer(partial(self._post_after_commit, batch, later, time.monotonic()))
+            return [Receipt(it.id, deferred=True, after_commit=sent) for it, sent in zip(batch, later, strict=True)]
+        self._check_outbox(batch, insert(tx, (it.job for it in batch), self._namespace_of(batch)))
+        return [Receipt(prepared.id, deferred=True) for prepared in batch]
+
+    async def aenqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        tx = batch[0].job.tx
+        if tx is None:
+            return await aoutlast(self, lambda: self._astore(batch))
+        if isinstance(tx, CustomTransaction):
+            return self.enqueue(batch)
+        with inserting(tx):
+            if _has_unusual_queue(batch):
+                await in_thread(self._require_queue, batch[0].job.queue)
+            self._check_outbox(batch, await ainsert(tx, (it.job for it in batch), self._namespace_of(batch)))
+        return [Receipt(prepared.id, deferred=True) for prepared in batch]
+
+    def _namespace_of(self, batch: Sequence[Prepared]) -> str | None:
+        """The rows of a client with `spread` may reach any of its namespaces."""
+        return self.settings.namespace if batch[0].backend is self else None
+
+    def _check_outbox(self, batch: Sequence[Prepared], destination: Destination) -> None:
+        # If the jobs are spread, any of the namespaces may read the outbox.
+        warn_about(destination, self, asks_server=batch[0].backend is self)
+
+    def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        if len(batch) > 1 or batch[0].job.topic is not None:
+            return self._post(batch, self.request)
+        return [_receipt(self.store_one(batch[0].job.queue, batch[0].data))]
+
+    def store_one(self, queue: str, data: bytes) -> Entry:
+        self._check_process()
+        return self._merger.enqueue(queue, data)
+
+    async def _astore(self, batch: Sequence[Prepared]) -> list[Receipt]:
+        if len(batch) > 1 or batch[0].job.topic is not None:
+            return await in_thread(self._post, batch, partial(self.request, since=time.monotonic()))
+        self._check_process()
+        return [_receipt(await self._merger.aenqueue(batch[0].job.queue, batch[0].data))]
+
+    def publish_many(self, batch: Sequence[Prepared]) -> int:
+        if not batch:
+            return 0
+        messages = (b'{"topic":%b,%b' % (encode_json(job.topic), data[1:]) for job, _, data, _ in batch)
+        path = f"/publish{_routing_query(batch[0].job)}"
+        data = Repeatable(b'{"messages":[%b]}' % b",".join(messages))
+        routed: int = outlast(self, lambda: self.request("POST", path, data))["routed"]
+        return routed
+
+    def _require_queue(self, queue: str) -> None:
+        """Raises if the server reports that the queue does not exist. A transaction must not depend on the server."""
+        try:
+            self.send("GET", f"/queues/{segment(queue)}/limits", timeout=_SINGLE_TRY_TIMEOUT)
+        except WindlassError as error:
+            if error.code == "not_found":
+                raise undeclared_queue(queue) from None
+
+    def _post_after_commit(
+        self, batch: Sequence[Prepared], later: Sequence[Future[Receipt]], deferred_at: float
+    ) -> None:
+        """Logs errors, because an exception would cancel the remaining jobs and callbacks of the commit."""
+        # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
+        has_waited = getattr(self._gave_up, "at", 0.0) > deferred_at
+        try:
+            if has_waited:
+                receipts = self._post(batch, partial(self.send, timeout=_SINGLE_TRY_TIMEOUT))
+            else:
+                receipts = outlast(self, lambda: self._store(batch))
+            errors = [receipt.error_for(prepared.job) for prepared, receipt in zip(batch, receipts, strict=True)]
+            for sent, receipt in zip(later, receipts, strict=True):
+                sent.set_result(receipt)
+        except WindlassError as error:
+            if is_transient(error):
+                self._gave_up.at = time.monotonic()
+            elif len(batch) > 1:
+                # The server refuses a whole batch because of one job.
+                for prepared, sent in zip(batch, later, strict=True):
+                    self._post_after_commit([prepared], [sent], deferred_at)
+                return
+            errors = [error] * len(batch)
+        for (job, id, *_), problem in zip(batch, errors, strict=True):
+            if problem is not None:
+                log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, problem)
+                unsent_jobs.get([]).append(f"job {id} of the kind {job.kind} could not be sent: {problem}")
+
+    def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
+        job, data = batch[0].job, batch[0].data
+        if job.topic is not None:
+            message = request("POST", f"/messages/{segment(job.topic)}{_routing_query(job)}", Repeatable(data))
+            return [Receipt(message["id"], queues=message["queues"])]
+        return [_receipt(entry) for entry in post_jobs(request, [prepared.data for prepared in batch])]
+
+    def get(self, id: str, queue: str | None, wait: float | None = None) -> dict[str, Any] | None:
+        if not wait:
+            return self._get(id, queue, wait)
+        self._check_process()
+        # A few threads wait on their own, which needs no other thread and works with every server.
+        if (single_waits := self._single_waits).acquire(blocking=False):
+            try:
+                return self._get(id, queue, min(wait, WAIT_MAX))
+            finally:
+                single_waits.release()
+        watch = self._watcher.watch(id, queue, is_async=False)
+        return (watch and watch.wait(wait)) or self._get(id, queue, 0)
+
+    async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
+        self._check_process()
+        watch = self._watcher.watch(id, queue, is_async=True) if wait else None
+        return (watch and await watch.await_(wait)) or await in_thread(self._get, id, queue, 0, time.monotonic())
+
+    def _get(self, id: str, queue: str | None, wait: float | None, since: float | None = None) -> dict[str, Any] | None:
+        path = f"/jobs/{segment(id)}"
+        path += query(queue=queue) if wait is None else f"/wait{query(queue=queue, timeout_ms=int(wait * 1000))}"
+        with ignoring("timeout"):
+            return dict(self.request("GET", path, wait=wait or 0, since=since))
+        return None
+
+    def find(self, body: dict[str, Any]) -> str | None:
+        with ignoring("not_found"):
+            return str(self.request("POST", "/jobs/find", Repeatable(encode_json(body)))["id"])
+        return None
+
+    def cancel(self, id: str, queue: str) -> None:
+        self.request("POST", f"/jobs/{segment(id)}/cancel{query(queue=queue)}")
+
+    def update(self, id: str, queue: str, changes: dict[str, Any]) -> None:
+        self.request_once("POST", f"/jobs/{segment(id)}/update{query(queue=queue)}", changes)
+
+    def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
+        options = query(queue=queue, reset_attempts="true" if reset_attempts else None)
+        self.request_once("POST", f"/jobs/{segment(id)}/retry{options}")
+
+    def purge(self, queue: str, all: bool) -> int:
+        path = f"/queues/{segment(queue)}/purge"
+        count: int = self.request_once("POST", path, {"all": all}, wait=_PURGE_WAIT)["count"]
+        return count
+
+    def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
+        return search.pages(self)
+
+    def count(self, search: Search) -> int:
+        return search.count(self)
+
+    def set_paused(self, queue: str, is_paused: bool) -> None:
+        self.request("POST", f"/queues/{segment(queue)}/{'pause' if is_paused else 'resume'}")
+
+    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+        path = f"/jobs/{segment(id)}/signals/{segment(name)}{query(queue=queue)}"
+        return not outlast(self, lambda: self.request("POST", path, value))["duplicate"]
+
+    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+        path, headers = f"/jobs/{segment(id)}/series/{segment(series)}{query(queue=queue)}", {"Idempotency-Key": key}
+        with needs_0_1_2("a series of signals"):
+            return not outlast(self, lambda: self.request("POST", path, Repeatable(value), headers=headers))[
+                "duplicate"
+            ]
+
+    def terminate(self, id: str, queue: str) -> None:
+        with needs_0_1_2("terminate"):
+            self.request("POST", f"/jobs/{segment(id)}/terminate{query(queue=queue)}")
+
+    def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
+        path = f"/jobs/{segment(id)}/{'steps' if space == 'steps' else 'signals'}/{segment(name)}"
+        with needs_0_1_2("resetting a step or wait"):
+            self.request_once("DELETE", path + query(queue=queue))
+
+    def flows(self, name: str = "") -> Flows:
+        return ServerFlows(self)
+
+
+def _receipt(entry: Entry) -> Receipt:
+    return Receipt(entry["id"], "duplicate_of" in entry, other_kind=entry.get("other_kind"))
+
+
+def _routing_query(message: OutgoingJob[Any]) -> str:
+    return query(exchange=message.exchange, must_route="true" if message.must_route else None)
+
+
+def _has_unusual_queue(batch: Sequence[Prepared]) -> bool:
+    return batch[0].job.topic is None and not is_plain_queue(batch[0].job.queue)
+
+
+_redirects: list[Backend] = []
+
+
+@contextlib.contextmanager
+def redirect(backend: Backend) -> Iterator[None]:
+    """Makes every `Windlass` of the process use `backend`, in all threads."""
+    _redirects.append(backend)
+    try:
+        yield
+    finally:
+        _redirects.remove(backend)
+
+
+def redirected() -> Backend | None:
+    """Returns the backend of the innermost `redirect`."""
+    return _redirects[-1] if _redirects else None

@@ -1,0 +1,326 @@
+"""Defines the values that `enqueue` and `publish` return."""
+
+import dataclasses
+import hashlib
+import time
+import uuid
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, ClassVar, Generic, TypeVar
+
+from typing_extensions import Unpack
+
+from .._core import (
+    CeleryHints,
+    Changes,
+    OutgoingJob,
+    async_form,
+    in_thread,
+    refuse_tx,
+    refuse_unknown,
+    warn_if_blocking_worker,
+)
+from .._errors import JobFailed, ResultGone, WindlassError, ignoring
+from .._quantities import Duration
+from .._transactions import note_change
+from .._transport import PAUSE_MAX, UNREADABLE_RESULT, Retries
+from .._values import check_name, check_series_name, encode_signal
+from .backend import Backend
+from .polling import Polling, View, gone
+
+T = TypeVar("T")
+R_co = TypeVar("R_co", covariant=True)
+
+#: How long a change waits for a job of a transaction to reach the server, in seconds.
+_ARRIVAL_WAIT = 1.0
+#: The start of the note that is stored in place of a result.
+RESULT_NOT_KEPT = "the result was not kept"
+#: The longest idempotency key of a signal that is sent as it is.
+_KEY_BYTES_MAX = 128
+
+
+@dataclasses.dataclass(frozen=True)
+class Published:
+    """The result of `Windlass.publish`."""
+
+    id: str
+    """The id of the message, which is also that of its job in each queue."""
+    queues: int | None
+    """The number of queues and streams that received it, or `None` if it is not known."""
+
+
+@dataclasses.dataclass(frozen=True)
+class PublishedMany:
+    """The result of `Windlass.publish_many`."""
+
+    ids: list[str]
+    """The ids of the messages, in order."""
+    routed: int
+    """The number of messages that reached a queue or stream."""
+    unrouted: int
+    """The number of messages that reached none."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Status:
+    """The state of a job at one moment, as `Handle.status` returns it."""
+
+    state: str
+    """`scheduled`, `ready`, `running`, `retrying`, `succeeded`, `dead`, `cancelled` or `expired`."""
+    attempt: int
+    """The number of attempts used, including a running one."""
+    progress: tuple[int, str] | None
+    """The percentage and message that the running attempt last reported."""
+    reason: str
+    """Why the job is in this state, for example its last error."""
+
+
+@dataclasses.dataclass(slots=True, eq=False)
+class Handle(CeleryHints, Generic[R_co]):
+    """An enqueued job. `Enqueueable.enqueue`, `Enqueueable.handle` and `Enqueueable.find` return one.
+
+    A job of a transaction reaches the server only after the commit. Until then, `result` waits for it, so after a
+    rollback it ends only at its timeout. The other methods raise `WindlassError` with the code `not_found`, and
+    `result` of a handle from `Enqueueable.handle` raises `ResultGone`. With `defaults=2027`, the first call waits
+    about a second for a committed job to arrive.
+
+    A change such as `cancel` is never part of a transaction. In Django, write `transaction.on_commit(handle.cancel)`.
+    """
+
+    _instead: ClassVar = {"get": "result()", "ready": "status()", "state": "status().state", "revoke": "cancel()"}
+
+    id: str
+    """The job's id, a UUID. `Enqueueable.handle` turns it into a handle again."""
+    queue: str
+    """The job's queue."""
+    duplicate: bool
+    """Whether a job with this id, idempotency key or unique key already existed. `id` is then that job's id.
+
+    It is always false in a transaction. If Django sends the job on commit, without an outbox, and another job holds its
+    unique key, then `id` and `duplicate` change at the commit.
+    """
+    _backend: Backend = dataclasses.field(repr=False)
+    _decode: Callable[[Any], R_co] = dataclasses.field(repr=False)
+    #: The kinds whose results `_decode` can read.
+    _kinds: Sequence[str] = dataclasses.field(repr=False)
+    #: Whether the job may not have reached the server yet, because it is part of a transaction.
+    _deferred: bool = dataclasses.field(default=False, repr=False)
+    #: Whether `queue` is only the job type's default, so that the job may be in another queue.
+    _any_queue: bool = dataclasses.field(default=False, repr=False)
+    #: The application's `strict_values`, for signals.
+    _strict: bool = dataclasses.field(default=False, repr=False)
+    #: Whether the first request waits for a row that may still be in the outbox.
+    _awaits_row: bool = dataclasses.field(default=False, repr=False)
+
+    def result(self, timeout: Duration | None = None) -> R_co:
+        """Waits until the job has ended, also across outages of the server, and returns its result.
+
+        The result has the function's return type. A number as `timeout` is in seconds, and by default there is no time
+        limit. It raises:
+
+        - `JobFailed` if the job is dead, cancelled or expired.
+        - `ResultGone` if the server does not have the result.
+        - `TimeoutError` if the job has not ended in time. The message has its state and reason.
+        - `WindlassError` with the code `other_kind` if the id or key belongs to a job of another kind.
+
+        A worker warns if all its slots have waited here for 10 s, or if the call blocks its event loop.
+        """
+        warn_if_blocking_worker()
+        return self._result_of(self._polling(timeout).run(partial(self._request, self._backend.get)))
+
+    async def aresult(self, timeout: Duration | None = None) -> R_co:
+        """Like `result`. It holds no thread, and concurrent calls share their requests."""
+        return self._result_of(await self._polling(timeout).arun(self._await_end))
+
+    def _polling(self, timeout: Duration | None) -> Polling:
+        def describe() -> str:
+            status = self.status()
+            return f"; it is {status.state}{': ' if status.reason else ''}{status.reason}"
+
+        return Polling(f"job {self.id}", timeout, describe, self._deferred)
+
+    async def _await_end(self, wait: float) -> View | None:
+        with ignoring("not_found"):
+            return await self._backend.await_end(self.id, self.queue, wait)
+        return await in_thread(self._request, self._backend.get, 0)
+
+    def status(self) -> Status:
+        """Returns the job's current state. Raises `WindlassError` with the code `not_found` for an unknown job."""
+        job = self._request(self._backend.get)
+        assert job is not None
+        progress = job.get("progress")
+        return Status(job["state"], job["attempt"], (progress[0], progress[1]) if progress else None, job["reason"])
+
+    astatus = async_form(status)
+
+    def cancel(self) -> None:
+        """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`.
+
+        A job that has called `Job.on_cancel` runs its compensation first.
+        """
+        self._change(self._backend.cancel)
+
+    acancel = async_form(cancel)
+
+    def terminate(self) -> None:
+        """Like `cancel`, but skips or stops the compensation of a job that has called `on_cancel`."""
+        self._change(self._backend.terminate)
+
+    aterminate = async_form(terminate)
+
+    def update(self, **changes: Unpack[Changes]) -> None:
+        """Changes a waiting or dead job, which keeps its steps and the options that are not given.
+
+        It takes `priority`, `delay` (from now) or `run_at`, `max_attempts` and `payload`. The payload is a job of the
+        same type, as in `update(payload=reindex.job(8))`. Only its arguments are used, and it must not have the option
+        `tx`.
+
+        Raises `WindlassError` with the code `conflict` if the job is neither waiting nor dead, or if the change is not
+        allowed, such as a payload with another unique key. The code is `other_kind` if you give a payload to a job of
+        another kind.
+        """
+        refuse_unknown(changes, Changes)
+        options: dict[str, Any] = {name: value for name, value in changes.items() if name != "payload"}
+        body = OutgoingJob(self._kinds[0], None, **options).body()
+        del body["kind"], body["payload"], body["queue"]
+        if "payload" in changes:
+            body["payload"] = self._checked_payload(changes["payload"])
+        if not body:
+            raise TypeError(f"update needs at least one of {', '.join(sorted(Changes.__optional_keys__))}")
+        self._change(self._backend.update, body)
+
+    aupdate = async_form(update)
+
+    def retry(self, *, reset_attempts: bool = False) -> None:
+        """Makes a dead, cancelled, expired, retrying or delayed job ready now. It needs an operator's token.
+
+        `reset_attempts` restores all of its attempts.
+        """
+        self._change(self._backend.retry, reset_attempts)
+
+    aretry = async_form(retry)
+
+    def signal(self, name: str, value: object = None) -> bool:
+        """Sends a value to the job's `wait_for(name)`. It is kept if the job does not wait yet.
+
+        Returns `False` if the job already had this signal, whose first value stays. After the timeout of `wait_for` or
+        the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
+        """
+        check_name(name)
+        return self._change(self._backend.signal, name, encode_signal(value, self._strict))
+
+    asignal = async_form(signal)
+
+    def send(self, name: str, value: object = None, *, idempotency_key: str | None = None) -> bool:
+        """Appends a value to the series that the job reads with `receive(name)`.
+
+        Returns `False` if the series already had a value with this `idempotency_key`. After the job's end, the error
+        has the code `conflict`.
+        """
+        check_series_name(name)
+        if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
+            raise ValueError(f"idempotency_key must be a string that is not empty, not {idempotency_key!r}")
+        key = uuid.uuid4().hex if idempotency_key is None else _header_value(idempotency_key)
+        is_new = self._change(self._backend.append, name, encode_signal(value, self._strict), key)
+        # The server can know a random key only from an earlier try of this same request.
+        return is_new or idempotency_key is None
+
+    asend = async_form(send)
+
+    def reset_step(self, name: str) -> None:
+        """Deletes a step of a dead or waiting job, so that the step runs again.
+
+        The error for a job in another state has the code `conflict`.
+        """
+        check_name(name)
+        self._change(self._backend.reset, "steps", name)
+
+    areset_step = async_form(reset_step)
+
+    def reset_wait(self, name: str) -> None:
+        """Like `reset_step`, for a wait or signal. For the name of a `run_all`, all of its jobs run again.
+
+        With a signal it also deletes the `wait_for_first` that has taken it. A signal of a series is a `conflict`.
+        """
+        check_name(name)
+        self._change(self._backend.reset, "waits", name)
+
+    areset_wait = async_form(reset_wait)
+
+    def _checked_payload(self, job: OutgoingJob[Any]) -> Any:
+        if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
+            given = f"a job of {job.kind}" if isinstance(job, OutgoingJob) else type(job).__name__
+            raise TypeError(f"payload must be a job such as {self._kinds[0]}.job(...), not {given}")
+        refuse_tx(job.tx, "update")
+        # The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
+        stored = self._request(self._backend.get)
+        assert stored is not None
+        self._check_kind(stored)
+        return job.payload
+
+    def _change(self, method: Callable[..., T], *args: object) -> T:
+        result = self._request(method, *args)
+        note_change(f"the change of job {self.id} ({self._kinds[0]})")
+        return result
+
+    def _request(self, method: Callable[..., T], *args: object) -> T:
+        """Calls a method of the backend with the job's id and queue."""
+        if self._awaits_row:
+            self._awaits_row = False
+            with ignoring("not_found"):
+                self._get_once_arrived(None if self._any_queue else self.queue)
+        try:
+            # The server could not refuse an idempotency key of another kind, because it never saw the enqueue.
+            is_unchecked = self._deferred and not self.duplicate and method != self._backend.get
+            if is_unchecked and (stored := self._get_once_arrived(self.queue)):
+                self._check_kind(stored)
+            return method(self.id, self.queue, *args)
+        except WindlassError as error:
+            self._relocate(error)
+        return method(self.id, self.queue, *args)
+
+    def _get_once_arrived(self, queue: str | None) -> dict[str, Any] | None:
+        """The server polls the outbox, so a change right after the commit would miss the job."""
+        # The loop ends up to one pause before its deadline.
+        retries = Retries(lambda error: error.code == "not_found", time.monotonic() + _ARRIVAL_WAIT + PAUSE_MAX)
+        return retries.run(lambda: self._backend.get(self.id, queue))
+
+    def _relocate(self, error: WindlassError) -> None:
+        """Finds the job in another queue after `not_found`, or else raises. It sends a request only with `_any_queue`."""
+        if error.code == "not_found" and self._deferred:
+            cause = "it arrives only after its transaction has committed"
+            raise WindlassError(f"the server does not have job {self.id}; {cause}", "not_found", 404) from None
+        if error.code != "not_found" or not self._any_queue:
+            raise error
+        job = self._backend.get(self.id, None)
+        # An id that comes from a user must not reach the unrelated jobs of other queues.
+        if job is None or job["kind"] not in ("", *self._kinds):
+            raise error
+        self.queue = job["queue"]
+
+    def _check_kind(self, job: dict[str, Any]) -> None:
+        if job["kind"] and job["kind"] not in self._kinds:
+            cause = "; that job already had the same id, idempotency key or unique key" if self.duplicate else ""
+            raise WindlassError(f"job {self.id} has the kind {job['kind']}, not {self._kinds[0]}{cause}", "other_kind")
+
+    def _result_of(self, job: dict[str, Any]) -> R_co:
+        self._check_kind(job)
+        state, reason = job["state"], job["reason"]
+        if state != "succeeded":
+            raise JobFailed(f"job {self.id} is {state}{': ' if reason else ''}{reason}", state, reason)
+        # A job has no kind once the server keeps only its final state.
+        if not job["kind"]:
+            raise gone(f"job {self.id} succeeded, but the server no longer has its result")
+        if job["result"] is None and reason.startswith(RESULT_NOT_KEPT):
+            raise ResultGone(f"job {self.id} succeeded, but {reason}", "result_gone")
+        if cause := job.get(UNREADABLE_RESULT):
+            raise WindlassError(
+                f"job {self.id} succeeded, but its result cannot be read: {cause}", "malformed_response"
+            )
+        return self._decode(job["result"])
+
+
+def _header_value(key: str) -> str:
+    """Replaces an idempotency key with its hash if a header cannot carry it unchanged."""
+    fits = key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX
+    return key if fits else hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()

@@ -1,0 +1,312 @@
+"""Defines the objects that `@jobs.job` and `@jobs.many` return."""
+
+import copy
+import dataclasses
+import functools
+import uuid
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, ClassVar, Generic, Protocol, overload
+
+from typing_extensions import ParamSpec, Self, TypeVar, Unpack
+
+from .._core import (
+    DEFAULT_QUEUE,
+    CeleryHints,
+    JobOptions,
+    Options,
+    OutgoingJob,
+    Unique,
+    Unset,
+    check_string,
+    check_unique_paths,
+    dropped_unique_fields,
+    in_thread,
+    must_be_awaited,
+    normalized_paths,
+    queue_name,
+    refuse_tx,
+    refuse_unknown,
+    warn_once,
+)
+from .._quantities import names
+from .._transactions import Row, framework, wait_for_inserts
+from .._values import MessageSignature, Signature
+from .client import Client
+from .handle import Handle
+from .submission import Submission, send_directly
+
+P = ParamSpec("P")
+Item = TypeVar("Item")
+#: The result of a job.
+R = TypeVar("R")
+#: The value that a direct call returns. It is a coroutine for an `async def`.
+Returned = TypeVar("Returned", default=Any)
+
+
+#: The options that are immutable and need no check at the time of an enqueue.
+_CONSTANT_OPTIONS = JobOptions.__optional_keys__ - {"group", "headers", "needs", "tags", "unique"}
+
+
+class Enqueueable(CeleryHints, Generic[P, R]):
+    """The methods that all job types have. This is the base class of `JobType` and `ManyJobType`.
+
+    A job type also has the attributes `kind`, `queue`, `aliases`, `function` and `app`, which is its `Windlass`.
+    """
+
+    _instead: ClassVar = {
+        "delay": "enqueue(...)",
+        "apply_async": "using(delay=..., queue=...).enqueue(...)",
+        "s": "job(...)",
+        "call": "job(...)",
+        "AsyncResult": "handle(id)",
+    }
+    aliases: Sequence[str] = ()
+
+    def __init__(
+        self, app: Client, function: Callable[..., Any], signature: Signature, kind: str, options: Mapping[str, Any]
+    ) -> None:
+        functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
+        # It is a `Windlass`, which this module cannot name without an import cycle.
+        self.app: Any = app
+        self.function, self.kind = function, kind
+        self._signature = signature
+        self._set_options(options)
+
+    def __repr__(self) -> str:
+        return f"<job type {self.kind} in the queue {self.queue}>"
+
+    def __reduce__(self) -> str:
+        """Pickles the job type by its name, like the function that it replaces, for example for a process pool."""
+        return self.function.__qualname__
+
+    def __copy__(self) -> Self:
+        # Because of `__reduce__`, `copy.copy` would otherwise return the same object.
+        other = object.__new__(type(self))
+        vars(other).update(vars(self))
+        return other
+
+    def _set_options(self, options: Mapping[str, Any]) -> None:
+        self._options = options
+        self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
+        # Report a wrong value where it was written, and not at the first enqueue.
+        body = OutgoingJob(self.kind, None, _defaults=self.app.defaults, **options).body()
+        is_constant = all(
+            name in _CONSTANT_OPTIONS or (name, value) == ("headers", {}) for name, value in options.items()
+        )
+        self._constant_body = body if is_constant else None
+        if options.get("unique") and not isinstance(self._signature, MessageSignature):
+            for path in names(options["unique"].by):
+                if path.partition(".")[0] not in self._signature.parameters:
+                    known = ", ".join(self._signature.parameters) or "none"
+                    raise ValueError(f"the unique path {path!r} must begin with a parameter of {self.kind}: {known}")
+
+    def using(self, **options: Unpack[Options]) -> Self:
+        """Returns this job type with other `Options`. `headers` are merged, and all other options are replaced.
+
+        ```python
+        async def after_payment(order: int) -> None:
+            receipt = send_receipt.using(group="acme", idempotency_key=f"receipt-{order}")
+            await receipt.aenqueue(order, to="ada@example.org")
+        ```
+        """
+        refuse_unknown(options, Options)
+        merged = {**self._options, **options}
+        merged["headers"] = {**self._options.get("headers", {}), **options.get("headers", {})}
+        for given, replaced in (("run_at", "delay"), ("delay", "run_at")):
+            if options.get(given) is not None and replaced not in options:
+                merged.pop(replaced, None)
+        changed = copy.copy(self)
+        changed._set_options(merged)
+        if dropped := dropped_unique_fields(self._options.get("unique"), options.get("unique")):
+            advice = "repeat them in the new Unique, or state the values that you want"
+            warn_once(
+                self.kind,
+                "%s: using(unique=...) replaces the whole option and drops %s; %s",
+                ", ".join(dropped),
+                advice,
+            )
+        return changed
+
+    def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
+        """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain`, a batch or `run_all`."""
+        return self._job_with(*self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
+
+    def _job_with(self, payload: Any, unset: Unset = ()) -> OutgoingJob[R]:
+        decode, origin = self._signature.decode_result, self.app._origin
+        return OutgoingJob(
+            self.kind,
+            payload,
+            decode_result=decode,
+            aliases=self.aliases,
+            _origin=origin,
+            _unset=unset,
+            _defaults=self.app.defaults,
+            **self._options,
+        )
+
+    def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Enqueues a job with the function's arguments, and returns its `Handle` once the server has stored it.
+
+        With the option `tx`, it returns once the row is inserted. It raises:
+
+        - `TypeError` or `ValueError` for invalid arguments or options. A `TypeError` for an argument names the field.
+        - `QueueFull` at a length limit.
+        - `StoreFull` at a quota or on a low disk.
+        - `Unreachable` after the timeout of the `Windlass`, 5 s by default. The job may or may not exist.
+        - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
+        """
+        payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+        if self._constant_body and not unset and (id := send_directly(self.app, self._constant_body, payload)):
+            return self._handle(id, any_queue=False)
+        handle: Handle[R] = self.app.enqueue_many([self._job_with(payload, unset)])[0]
+        return handle
+
+    @must_be_awaited
+    async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
+        """Like `enqueue`, without blocking the event loop."""
+        try:
+            job = self.job(*args, **kwargs)
+        except Exception:
+            await wait_for_inserts([self._options.get("tx")])
+            raise
+        handle: Handle[R] = (await self.app.aenqueue_many([job]))[0]
+        return handle
+
+    def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
+        """Returns a job as a `Row` of the outbox, for a database driver that `tx` does not accept.
+
+        It runs the enqueue hooks. Insert the row in your own transaction.
+        """
+        return Submission(self.app).row(self.job(*args, **kwargs))
+
+    def handle(self, id: str | uuid.UUID) -> Handle[R]:
+        """Returns the handle of a job that was enqueued earlier, in whichever queue it is. It sends no request.
+
+        The handle looks in this job type's queue first. In other queues it finds only jobs of this kind and its
+        aliases.
+        """
+        handle = self._handle(str(id).strip(), any_queue=True)
+        # The outbox takes no UUID of version 7.
+        handle._awaits_row = self.app.defaults is not None and handle.id[14:15] != "7"
+        return handle
+
+    def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Returns the job that holds the unique key that these arguments would have, or `None`.
+
+        ```python
+        def reindex_now(shop: int) -> bool:
+            if handle := reindex.find(shop):
+                handle.update(delay=0, priority=10)  # or handle.cancel()
+            return handle is not None
+        ```
+
+        No enqueue hook runs, so if a hook changes the queue or the unique key, pass the final values to `using`. Raises
+        `TypeError` without the option `unique`, and `ValueError` with the option `tx`.
+        """
+        return self._find(self._lookup(args, kwargs))
+
+    async def afind(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
+        """Like `find`, without blocking the event loop."""
+        return await self._afind(self._lookup(args, kwargs))
+
+    def find_by_key(self, key: str) -> Handle[R] | None:
+        """Like `find`, for a job that was enqueued with `Unique(key=key)`."""
+        return self._find(self._lookup_by_key(key))
+
+    async def afind_by_key(self, key: str) -> Handle[R] | None:
+        """Like `find_by_key`, without blocking the event loop."""
+        return await self._afind(self._lookup_by_key(key))
+
+    def _lookup(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        if (unique := self._options.get("unique")) is None:
+            raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
+        return self._lookup_with(
+            unique, *self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+        )
+
+    def _lookup_by_key(self, key: str) -> dict[str, Any]:
+        check_string("the unique key", key)
+        unique = self._options.get("unique") or Unique()
+        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), None)
+
+    def _lookup_with(self, unique: Unique, payload: Any, unset: Unset = ()) -> dict[str, Any]:
+        """Returns the body of `POST /jobs/find`."""
+        refuse_tx(self._options.get("tx"), "find")
+        body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique, _unset=unset).body()
+        body.pop("headers", None)
+        check_unique_paths(names(unique.by), body["payload"])
+        return body
+
+    def _find(self, lookup: dict[str, Any]) -> Handle[R] | None:
+        framework.current.wait_for_outbox(self.queue)
+        id = self.app.backend.find(lookup)
+        return None if id is None else self._handle(id, any_queue=False)
+
+    async def _afind(self, lookup: dict[str, Any]) -> Handle[R] | None:
+        await framework.current.await_outbox(self.queue)
+        id = await in_thread(self.app.backend.find, lookup)
+        return None if id is None else self._handle(id, any_queue=False)
+
+    def _handle(self, id: str, *, any_queue: bool) -> Handle[R]:
+        decode, kinds = self._signature.decode_result, (self.kind, *self.aliases)
+        return Handle(
+            id, self.queue, False, self.app.backend, decode, kinds, _any_queue=any_queue, _strict=self.app.strict_values
+        )
+
+
+class JobType(Enqueueable[P, R], Generic[P, R, Returned]):
+    """A function that can be enqueued, as `Windlass.job` returns it. Calling it runs the function directly.
+
+    `Enqueueable` describes its methods: `enqueue`, `using`, `job`, `handle`, `find`, `find_by_key` and `row`.
+    """
+
+    function: Callable[P, Returned]
+    """The function without the decorator."""
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Returned:
+        return self.function(*args, **kwargs)
+
+
+class ManyJobType(Enqueueable[[Item], R], Generic[Item, R, Returned]):
+    """A function for many jobs, as `Windlass.many` returns it. Calling it with a list runs the function directly.
+
+    `Enqueueable` describes its methods. `enqueue` and `job` take one item.
+    """
+
+    function: Callable[[list[Item]], Returned]
+    """The function without the decorator."""
+
+    def __call__(self, items: list[Item], /) -> Returned:
+        return self.function(items)
+
+
+class JobDecorator(Protocol):
+    """The type of `jobs.job(...)`."""
+
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> JobType[P, R, Coroutine[Any, Any, R]]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> JobType[P, R, R]: ...
+
+
+#: The return type of a handler for many jobs: a result or an exception for each job.
+Outcomes = Sequence[R | Exception]
+
+
+class ManyDecorator(Protocol):
+    """The type of `jobs.many(...)`."""
+
+    @overload
+    def __call__(  # type: ignore[overload-overlap]
+        self, function: Callable[[list[Item]], Coroutine[Any, Any, None]], /
+    ) -> ManyJobType[Item, None, Coroutine[Any, Any, None]]: ...
+    @overload
+    def __call__(
+        self, function: Callable[[list[Item]], Coroutine[Any, Any, Outcomes[R] | None]], /
+    ) -> ManyJobType[Item, R, Coroutine[Any, Any, Outcomes[R]]]: ...
+    @overload
+    def __call__(self, function: Callable[[list[Item]], None], /) -> ManyJobType[Item, None, None]: ...  # type: ignore[overload-overlap]
+    @overload
+    def __call__(
+        self, function: Callable[[list[Item]], Outcomes[R] | None], /
+    ) -> ManyJobType[Item, R, Outcomes[R]]: ...

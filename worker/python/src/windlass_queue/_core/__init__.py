@@ -1,0 +1,54 @@
+"""The options and rules of jobs, and the state of a running job. Nothing here sends a request."""
+
+
+# The names that other folders use.
+# mypy: implicit-reexport
+
+from .attempt_log import MARK, class_path, log_entry, safe_text
+from .blocking import has_event_loop, offload, pause, run_blocking
+from .flows import Flows, Leased, Member
+from .forks import ending_forks
+from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
+from .headers import drop_forwarded_unique, with_namespace
+from .hints import CeleryHints
+from .ids import time_ordered_id
+from .leftovers import LEFTOVER_POLL, Leftovers
+from .logs import log, warn_once
+from .options import (
+    DEFAULT_EXCHANGE,
+    DEFAULT_QUEUE,
+    REDELIVER_HEADER,
+    THROTTLES_HEADER,
+    Changes,
+    JobOptions,
+    MessageOptions,
+    Options,
+    OutgoingJob,
+    PublishOptions,
+    Unique,
+    dropped_unique_fields,
+    encode_json,
+    normalized_paths,
+    refuse_tx,
+    refuse_unknown,
+    unchanged,
+    without_none,
+)
+from .origin import Origin
+from .rules import (
+    PAYLOAD_BYTES_MAX,
+    check_flag,
+    check_range,
+    check_string,
+    check_unique_paths,
+    is_plain_queue,
+    queue_name,
+    stored_name,
+    undeclared_queue,
+)
+from .running_job import RunningJob, running, timeout_error, waiting_for_result, warn_if_blocking_worker, worker_loops
+from .series import UnreadSignals, gap_test, number_in, place_in_series, positions_in
+from .subprocesses import ISOLATED_MARK_VARIABLE, has_subprocesses, kill_marked, kill_trees, marking, stat
+from .threads import async_form, awaited_methods, in_daemon_thread, in_thread, must_be_awaited, start_thread
+from .unsent import unsent_error, unsent_jobs
+from .unset_fields import UNSET_HEADER, Unset, without_defaults

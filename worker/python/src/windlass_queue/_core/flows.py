@@ -1,0 +1,66 @@
+"""Defines the operations on workflows and steps, which a server and the fake both provide."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple, Protocol
+
+from .options import OutgoingJob
+
+
+class Leased(Protocol):
+    """The parts of a running job that its requests need."""
+
+    id: str
+    queue: str
+    lease: str
+    keeps_attempts: bool
+
+
+class Member(NamedTuple):
+    """A job of a batch that has passed the hooks."""
+
+    job: OutgoingJob[Any]
+    #: The encoded body of `POST /jobs`, without an id.
+    data: bytes
+
+
+class Flows(Protocol):
+    """Stores workflows and steps. Bodies and return values have the form of the HTTP API."""
+
+    #: The addresses of the server. The fake has none.
+    urls: tuple[str, ...]
+
+    def start(self, body: dict[str, Any], jobs: Mapping[str, OutgoingJob[Any]]) -> dict[str, Any]:
+        """Starts a workflow. `jobs` has the job of each node that is not a batch."""
+
+    def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
+        """Returns a workflow. With `wait`, returns it once it has stopped running, or `None` after that many seconds."""
+
+    def cancel(self, name: str) -> None: ...
+
+    def terminate(self, name: str) -> None: ...
+
+    def delete(self, name: str) -> None: ...
+
+    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+        """Sends an encoded JSON value. Returns `False` if the node already had this signal."""
+
+    def retry(self, name: str) -> int: ...
+
+    def results(self, name: str, node: str) -> list[Any]: ...
+
+    def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
+        """`offset` is the position of the first job among those with this idempotency key, or in the whole batch."""
+
+    def close(self, name: str, node: str) -> int: ...
+
+    def steps(self, job: Leased) -> list[dict[str, Any]]: ...
+
+    def save(self, job: Leased, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
+        """Saves an encoded JSON value, and deletes the `steps` and `waits` in `forget`.
+
+        Returns whether the job was cancelled, and should be released for its compensation.
+        """
+
+    def wait(self, job: Leased, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]: ...
+
+    def wake_on_cancel(self, job: Leased) -> None: ...

@@ -1,0 +1,27 @@
+"""Corrects the headers that a new job may have inherited from the running one."""
+
+from typing import Any
+
+from .options import OutgoingJob
+from .rules import with_header
+from .running_job import running
+
+_UNIQUE = "windlass-unique"
+#: The server refuses a row of an outbox that feeds another namespace than this header names.
+_NAMESPACE = "windlass-namespace"
+
+
+def drop_forwarded_unique(job: OutgoingJob[Any]) -> None:
+    """A handler that passes on its headers must not give its own option `unique` to jobs of other kinds."""
+    if (value := (job.headers or {}).get(_UNIQUE)) is None:
+        return
+    jobs = running.get()
+    kinds = {it.kind for it in jobs if it.headers.get(_UNIQUE) == value}
+    if kinds and (job.kind not in kinds or job.unique is not None):
+        job.headers = {name: it for name, it in job.headers.items() if name != _UNIQUE}
+
+
+def with_namespace(body: dict[str, Any], namespace: str) -> dict[str, Any]:
+    """Returns the body of an outbox row that names its namespace, unless the job has no room for the header."""
+    body = body | {"headers": {name: value for name, value in body.get("headers", {}).items() if name != _NAMESPACE}}
+    return with_header(body, _NAMESPACE, namespace) or body

@@ -1,0 +1,113 @@
+"""The state of a running job, and the jobs of the handler that runs in the current context."""
+
+import asyncio
+import contextlib
+import math
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextvars import ContextVar
+from typing import Any
+
+from .attempt_log import AttemptLog
+from .flows import Flows
+from .logs import log
+from .options import REDELIVER_HEADER
+from .outage_clock import OutageClock
+
+
+class RunningJob:
+    """One run of a job. The worker, the steps and the client share this state, and a handler sees it through `Job`."""
+
+    def __init__(self, delivery: Mapping[str, Any], flows: Flows) -> None:
+        self.delivery, self.flows = delivery, flows
+        self.id: str = delivery["id"]
+        self.queue: str = delivery["queue"]
+        self.kind: str = delivery["kind"]
+        self.lease: str = delivery["lease"]
+        self.payload: Any = delivery["payload"]
+        self.headers: dict[str, str] = delivery["headers"]
+        self.attempt: int = delivery["attempt"]
+        self.max_attempts: int = delivery["max_attempts"]
+        self.timeout_ms: int | None = delivery.get("timeout_ms")
+        #: Whether an interrupted run may start again.
+        self.is_repeatable = self.max_attempts > 1 or REDELIVER_HEADER in self.headers
+        #: Set once the handler knows that this is its last attempt. Steps then no longer restore the attempts.
+        self.keeps_attempts = False
+
+        self.stop = threading.Event()
+        #: Whether the handler has read `stop`, so that it may return with its work undone.
+        self.watches_stop = False
+        self.uses_steps = self.has_returned = False
+        self.expects_lost_lease: Callable[[], bool] = bool
+        #: Once it is set, the job returns to its queue instead of beginning another step.
+        self.is_worker_stopping = False
+        #: Set before the worker kills the handler's subprocesses. A later result may be incomplete.
+        self.has_lost_subprocesses = False
+        self.first_deadline, self.outages = math.inf, OutageClock()
+        #: The task of an async handler while it runs.
+        self.task: asyncio.Task[Any] | None = None
+
+        #: Whether this run has enqueued or published something since its last new step.
+        self.has_enqueued = False
+        #: The kinds for which this run has repeated an idempotency key.
+        self.repeated_kinds: set[str] = set()
+        #: Describes the jobs that could not be sent after the handler's commit.
+        self.unsent: list[str] = []
+        #: Has an entry for each call of `result` in which the handler waits.
+        self.result_waits: list[None] = []
+
+        self.log = AttemptLog()
+        self.progress: tuple[int, str] | None = None
+        #: The handler's isolation scope and current scope, and whether Sentry has the failure of this attempt.
+        self.sentry_scopes: tuple[Any, Any] | None = None
+        self.is_captured = False
+
+    def __str__(self) -> str:
+        return f"job {self.id} ({self.kind})"
+
+    @property
+    def deadline(self) -> float:
+        """The monotonic time at which the attempt times out. It is infinite until a worker starts the handler."""
+        return math.inf if self.first_deadline == math.inf else self.first_deadline + self.outages.total()
+
+    def start_timeout(self) -> None:
+        if self.timeout_ms is not None:
+            self.first_deadline = time.monotonic() + self.timeout_ms / 1000
+
+    def has_timed_out(self) -> bool:
+        return time.monotonic() > self.deadline
+
+    def can_notice_stop(self) -> bool:
+        """Whether a `def` handler has a way to learn that it should stop."""
+        return self.watches_stop or self.has_lost_subprocesses or self.uses_steps
+
+
+running: ContextVar[Sequence[RunningJob]] = ContextVar("windlass_running", default=())
+#: The event loops of workers. A loop is removed after its first warning.
+worker_loops: weakref.WeakSet[asyncio.AbstractEventLoop] = weakref.WeakSet()
+
+
+def warn_if_blocking_worker() -> None:
+    """Warns before a blocking wait for a job. The wait never ends if the job needs the blocked event loop."""
+    with contextlib.suppress(RuntimeError, KeyError):
+        worker_loops.remove(asyncio.get_running_loop())
+        log.warning("result() blocks the event loop of a worker, so its async jobs cannot run; use await aresult()")
+
+
+@contextlib.contextmanager
+def waiting_for_result() -> Iterator[None]:
+    """Shows the worker that the running handler, if there is one, keeps its slot while it waits for another job."""
+    jobs = running.get()
+    waits = jobs[0].result_waits if jobs else []
+    waits.append(None)
+    try:
+        yield
+    finally:
+        waits.pop()
+
+
+def timeout_error(timeout_ms: int | None) -> str:
+    """Has the same wording as the server's error, which filters and alerts may match."""
+    return f"the job ran longer than its timeout of {timeout_ms} ms"

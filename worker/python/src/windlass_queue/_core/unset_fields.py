@@ -1,0 +1,84 @@
+"""Sends the defaults of a model's unset fields, so that filters and other languages see them.
+
+A header lists these fields, and a Python worker removes them again, so that they are unset in the handler's model too.
+The header has a checksum of their objects, because a payload can be edited without its headers.
+"""
+
+import base64
+import contextlib
+import copy
+import functools
+import json
+import operator
+import zlib
+from collections.abc import Sequence
+from typing import Any
+
+from .logs import warn_once
+from .rules import lacks_unique_paths, with_header
+
+#: The path of each model in a payload, with the defaults of its unset fields.
+Unset = Sequence[tuple[Sequence[Any], dict[str, Any]]]
+
+UNSET_HEADER = "windlass-unset"
+#: The limit of the decompressed header.
+_LISTING_BYTES_MAX = 1024 * 1024
+
+
+def with_defaults(body: dict[str, Any], unset: Unset) -> dict[str, Any]:
+    """Returns the body of `POST /jobs` with the defaults and the header."""
+    payload, fields, keyed = json.loads(json.dumps(body["payload"])), [], _keyed_paths(body)
+    for path, defaults in unset:
+        with contextlib.suppress(LookupError, TypeError, AttributeError):  # A hook has replaced the payload.
+            model = _at(payload, path)
+            if added := [it for it in defaults if it not in model and not _overlaps([*path, it], keyed)]:
+                model.update({name: defaults[name] for name in added})
+                fields.append([path, added])
+    if not fields:
+        return body
+    listing = json.dumps([_checksum(payload, fields), fields]).encode()
+    marked = with_header(body, UNSET_HEADER, base64.b64encode(zlib.compress(listing)).decode())
+    if marked is None or len(listing) > _LISTING_BYTES_MAX:
+        warn_once(body["kind"], "%s: the defaults of unset fields are not sent, because their list exceeds the headers")
+        return body
+    return marked | {"payload": payload}
+
+
+def without_defaults(payload: Any, header: str | None) -> Any:
+    """Reverses `with_defaults`. It ignores a header that does not fit the payload."""
+    if header is None:
+        return payload
+    with contextlib.suppress(ValueError, LookupError, TypeError, RecursionError, zlib.error):
+        checksum, fields = json.loads(zlib.decompressobj().decompress(base64.b64decode(header), _LISTING_BYTES_MAX))
+        if checksum == _checksum(payload, fields):
+            original = copy.deepcopy(payload)
+            for path, added in fields:
+                for name in added:
+                    del _at(original, path)[name]
+            return original
+    return payload
+
+
+def _keyed_paths(body: dict[str, Any]) -> list[list[str]]:
+    """Returns the paths that get no defaults, because a unique key must equal that of a job from version 0.1.2."""
+    if (unique := body.get("unique")) is None:
+        return [[]] if "windlass-unique" in body.get("headers", ()) else []
+    # A replaced payload would keep the header of the earlier one.
+    if unique.get("on_conflict") in ("replace", "debounce") or not unique.keys() & {"key", "by"}:
+        return [[]]
+    paths = [] if lacks_unique_paths(by := unique.get("by", []), body["payload"]) else [it.split(".") for it in by]
+    return paths + [it[1:] for it in paths if it[0] in ("args", "payload", "$") and it[1:]]
+
+
+def _overlaps(field: Sequence[Any], paths: list[list[str]]) -> bool:
+    """Indexes are ignored, because a path without one selects from all elements."""
+    own, *others = ([part for part in path if not str(part).isdecimal()] for path in (field, *paths))
+    return any(all(b in (a, "*") for a, b in zip(own, other, strict=False)) for other in others)
+
+
+def _at(payload: Any, path: Sequence[Any]) -> Any:
+    return functools.reduce(operator.getitem, path, payload)
+
+
+def _checksum(payload: Any, fields: list[Any]) -> int:
+    return sum(zlib.crc32(json.dumps(_at(payload, path), sort_keys=True).encode()) for path, _ in fields)

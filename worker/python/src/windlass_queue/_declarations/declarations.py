@@ -1,0 +1,272 @@
+"""Collects subscriptions, schedules, limits and retention, and stores them on the server."""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import weakref
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any, Literal, NamedTuple, TypedDict
+from zoneinfo import ZoneInfo
+
+from .._client import ForeignTask, is_task, task_adapter
+from .._core import Origin, OutgoingJob, check_range, check_string, log, queue_name, refuse_unknown, without_none
+from .._errors import WindlassError, ignoring, is_transient, malformed
+from .._quantities import Duration, encode_settings, milliseconds, start_rate, timestamp_ms
+from .._transport import Connection, segment
+from .._workflows import Workflow
+from .stored_settings import StoredSettings, specificity
+
+#: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
+_DECLARED_BY = "windlass-declared-by"
+
+#: The declarations of every `Windlass` of the process.
+_instances: weakref.WeakSet[Declarations] = weakref.WeakSet()
+
+
+class Retention(TypedDict, total=False):
+    """The arguments of `Windlass.retain`. An absent one stays as it is, and `None` restores the server's default."""
+
+    succeeded: Duration | None
+    cancelled: Duration | None
+    expired: Duration | None
+    dead: Duration | None
+    max_bytes: int | str | None
+
+
+class Timing(TypedDict, total=False):
+    """The options of `Windlass.schedule` and `Windlass.put_schedule`."""
+
+    cron: str | None
+    every: Duration | None
+    zone: str | ZoneInfo | None
+    catch_up: Literal["latest", "skip", "all"] | None
+    catch_up_max: int | None
+    overlap: Literal["allow", "skip", "queue", "cancel"] | None
+    spread: Duration | None
+    from_: datetime | None
+    until: datetime | None
+
+
+def schedule_name(name: str) -> str:
+    check_string("the name of a schedule", name)
+    if not name.strip():
+        raise ValueError("the name of the schedule is empty")
+    return name.strip()
+
+
+class Declaration(NamedTuple):
+    path: str
+    body: dict[str, Any]
+
+
+class Declarations:
+    """The settings that an application declares. Each is stored with one request, which is safe to repeat."""
+
+    def __init__(self, name: str | None, origin: Origin, defaults: int | None) -> None:
+        if name is not None and not (isinstance(name, str) and name.strip() and name.isprintable()):
+            raise ValueError(f"the name of an application must be a line of text such as 'shop', not {name!r}")
+        self.name = name and name.strip()
+        self._origin, self.defaults = origin, defaults
+        #: They are compared with `_origin` only when they are stored, because the environment may be loaded late.
+        self._scheduled_jobs: list[OutgoingJob[Any]] = []
+        #: The key describes the declaration in messages.
+        self._declared: dict[str, Declaration] = {}
+        #: The topics and the filter of each queue that has subscribers.
+        self.subscriptions: dict[str, dict[str, Any]] = {}
+        _instances.add(self)
+
+    def require_name(self) -> None:
+        if self.name is None:
+            raise ValueError('pruning needs a name that marks the schedules of the application: Windlass(name="shop")')
+
+    def _add(self, description: str, path: str, body: dict[str, Any]) -> None:
+        if description in self._declared:
+            raise ValueError(f"{description} is declared twice")
+        self._declared[description] = Declaration(path, body)
+
+    def subscribe(self, queue: str, topics: list[str], filter: str) -> None:
+        # The server keeps one list of topics and one filter for each queue.
+        first = Declaration(f"/subscriptions/{segment(queue)}", {"topics": [], "filter": filter})
+        body = self._declared.setdefault(f"the subscription of the queue {queue}", first).body
+        if body["filter"] != filter:
+            raise ValueError(f"all subscribers of the queue {queue} must have the same filter; use another queue")
+        body["topics"] += topics
+        self.subscriptions[queue] = body
+
+    def schedule(
+        self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, timing: Mapping[str, object]
+    ) -> None:
+        body = _schedule_body(name, job, timing)
+        if self.name is not None:
+            for marked in _jobs_of(body):
+                marked["headers"] = {**marked.get("headers", {}), _DECLARED_BY: self.name}
+        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body)
+        self._scheduled_jobs += _outgoing_jobs(job)
+
+    def put_schedule(self, server: Connection, name: str, job: object, timing: Mapping[str, object]) -> None:
+        """Stores a schedule without declaring it, and without the application's name."""
+        body = _schedule_body(name, job, timing)
+        for it in _outgoing_jobs(job):
+            self._origin.warn_if_foreign(it.kind, it._origin)
+        server.request("PUT", f"/schedules/{segment(name)}", body)
+
+    def limit(
+        self,
+        queue: str,
+        kind: str | None,
+        group: str | None,
+        rate: str | None,
+        burst: int | None,
+        limits: dict[str, Any],
+        inherit: bool | None,
+    ) -> None:
+        if kind is not None and group is not None:
+            raise ValueError("a limit applies to a kind or to a group, not both")
+        if burst is not None and rate is None:
+            raise ValueError("burst needs a rate")
+        body = {name: value for name, value in limits.items() if value is not False}
+        if group is None and (misplaced := sorted(body.keys() - {"at_once"})):
+            raise ValueError(f'{misplaced[0]} applies only to groups; add group="*" or the name of a group')
+        if rate is not None:
+            body["rate"] = start_rate(rate) | without_none({"burst": burst})
+        path = f"/queues/{segment(queue)}"
+        if group is not None:
+            if group != "*" and (limits or rate) and (self.defaults if inherit is None else inherit):
+                body |= limits | {"inherit": True}
+            self._add(f"the limit of the group {group} in {queue}", f"{path}/groups", {"groups": group, **body})
+        elif kind is not None:
+            self._add(f"the limit of the kind {kind} in {queue}", f"{path}/kinds", {"kind": kind, **body})
+        else:
+            self._add(f"the limit of the queue {queue}", f"{path}/limits", body)
+
+    def limit_length(self, queue: str, max_length: int | None, max_bytes: int | str | None) -> None:
+        if max_length is not None:
+            check_range("max_length", max_length, 0, 2**64 - 1)
+        body = {"max_length": max_length, **encode_settings({"max_bytes": max_bytes})}
+        queue = queue_name(queue)
+        self._add(f"the length limit of the queue {queue}", f"/queues/{segment(queue)}/length", body)
+
+    def retain(self, queue: str, retention: Mapping[str, Any]) -> None:
+        refuse_unknown(retention, Retention)
+        if not retention:
+            raise TypeError(f"retain needs at least one of {', '.join(sorted(Retention.__optional_keys__))}")
+        queue = queue_name(queue)
+        self._add(
+            f"the retention of the queue {queue}", f"/queues/{segment(queue)}/retention", encode_settings(retention)
+        )
+
+    def listed(self, is_first: bool) -> list[tuple[str, Declaration]]:
+        """A schedule must fire only once, so it is stored only in the first of an application's namespaces."""
+        for job in self._scheduled_jobs:
+            self._origin.warn_if_foreign(job.kind, job._origin)
+        listed = [it for it in self._declared.items() if is_first or not it[1].path.startswith("/schedules/")]
+        # A limit that inherits is stored after the wider patterns.
+        return sorted(listed, key=lambda it: specificity(it[1].body["groups"]) if "inherit" in it[1].body else -1)
+
+    def store(self, server: Connection, *, is_first: bool) -> list[str]:
+        """Stores the declarations and returns their descriptions."""
+        stored, settings = [], StoredSettings(server, log.warning)
+        if is_first:
+            self.warn_about_foreign_schedules(server)
+        for description, (path, body) in self.listed(is_first):
+            try:
+                settings.apply(description, path, body)
+                stored.append(description)
+            except WindlassError as error:
+                if is_transient(error):
+                    raise
+                raise refusal_of(description, error) from None
+        return stored
+
+    def warn_about_foreign_schedules(self, server: Connection) -> None:
+        paths = {path for path, _ in self._declared.values() if path.startswith("/schedules/")}
+        if self.name is None or not paths:
+            return
+        # The token may not be allowed to read schedules, and the next request reports any other error.
+        with contextlib.suppress(WindlassError):
+            for schedule in _schedules_in(server.send("GET", "/schedules")):
+                others = _owners_of(schedule) - {None, self.name}
+                if others and f"/schedules/{segment(schedule['name'])}" in paths:
+                    text = "the schedule %s of the application %s is replaced by that of %s; rename one of them"
+                    log.warning(text, schedule["name"], others.pop(), self.name)
+
+
+def refusal_of(description: str, error: WindlassError) -> WindlassError:
+    return WindlassError(f"cannot store {description}: {error}", error.code, error.status)
+
+
+def _schedules_in(response: Any) -> list[dict[str, Any]]:
+    if not isinstance(response, list):
+        raise malformed("the response is not a list of schedules")
+    return response
+
+
+def _owners_of(schedule: dict[str, Any]) -> set[str | None]:
+    return {(job.get("headers") or {}).get(_DECLARED_BY) for job in _jobs_of(schedule)}
+
+
+def prune_schedules(server: Connection, declarations: Sequence[Declarations]) -> list[str]:
+    """Deletes the schedules that have the name of one of these applications and that are no longer declared.
+
+    Objects with the same name are parts of one application, even if the caller has passed only one of them.
+    """
+    owners = {it.name for it in declarations} - {None}
+    gc.collect()  # An object that the application has replaced may still be in a reference cycle.
+    namesakes = [it for it in _instances if it.name in owners and it._origin.may_overlap(declarations[0]._origin)]
+    declared = {path for it in (*declarations, *namesakes) for path, _ in it._declared.values()}
+    deleted = []
+    for schedule in _schedules_in(server.request("GET", "/schedules")):
+        path = f"/schedules/{segment(schedule['name'])}"
+        if path in declared or not _owners_of(schedule) & owners:
+            continue
+        with ignoring("not_found"):  # An earlier try or another deployment has deleted it.
+            server.request("DELETE", path)
+        log.info("deleted the schedule %s, which is no longer declared", schedule["name"])
+        deleted.append(schedule["name"])
+    return deleted
+
+
+def _jobs_of(schedule: dict[str, Any]) -> list[dict[str, Any]]:
+    """Returns the parts of a schedule's body that have the keys of a job."""
+    if "workflow" not in schedule:
+        return [schedule]
+    return [node for node in schedule["workflow"]["nodes"].values() if "batch" not in node]
+
+
+def _outgoing_jobs(job: object) -> list[OutgoingJob[Any]]:
+    jobs = [node._job for node in job._nodes] if isinstance(job, Workflow) else [job]
+    return [it for it in jobs if isinstance(it, OutgoingJob)]
+
+
+def _schedule_body(name: str, job: object, timing: Mapping[str, Any]) -> dict[str, Any]:
+    refuse_unknown(timing, Timing)
+    body: dict[str, Any] = {}
+    for option, value in without_none(timing).items():
+        if option in ("every", "spread"):
+            body[f"{option}_ms"] = milliseconds(value, option)
+        elif option in ("from_", "until"):
+            body[option.rstrip("_")] = timestamp_ms(value, option)
+        else:
+            body[option] = str(value) if option == "zone" else value
+    if ("cron" in body) == ("every_ms" in body):
+        raise ValueError(f"the schedule {name} needs either cron or every")
+    return _scheduled(job) | body
+
+
+def _scheduled(job: object) -> dict[str, Any]:
+    """Returns the keys that say what a schedule starts."""
+    if isinstance(job, Workflow):
+        return {"workflow": job._body_for_schedule()}
+    if is_task(job):
+        job, _ = task_adapter().job_around_nodes(job, (), {})
+    if not isinstance(job, OutgoingJob):
+        raise TypeError(f"a schedule takes a job such as report.job(...) or a workflow, not {type(job).__name__}")
+    for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
+        if getattr(job, option) is not None:
+            if option == "run_at" and job._run_at_name != option:
+                # Django's `using` ignores `None`.
+                raise ValueError(f"a scheduled task cannot have {job._run_at_name}; pass the task without it")
+            raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
+    return job.body()

@@ -1,0 +1,12 @@
+"""Calls a handler and determines the outcome. Workers and the test helpers share this code."""
+
+
+# The names that other folders use.
+# mypy: implicit-reexport
+
+from .application import Application, Around, open_lifespan
+from .handlers import Handler, Many, Registry, runs_alone, topic_matches
+from .invocation import aexecute, execute, load_checks, wants_checks
+from .log_handler import AttemptLogHandler
+from .outcome import OF_ATTEMPT, RELEASED, STOPPED, Outcome, failure
+from .sentry import capture, filter_logs

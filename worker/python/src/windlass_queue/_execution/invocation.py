@@ -1,0 +1,312 @@
+"""Calls a handler and returns the outcome of each job. It sends no requests and raises nothing.
+
+Each call needs its own copy of the context variables.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import decimal
+import inspect
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from typing import TYPE_CHECKING, Any
+
+from .._client import current_spans
+from .._core import (
+    UNSET_HEADER,
+    RunningJob,
+    ending_forks,
+    log,
+    pause,
+    run_blocking,
+    running,
+    unsent_error,
+    unsent_jobs,
+    without_defaults,
+)
+from .._errors import Suspended
+from .._patches.started_work import track_unsent_jobs
+from .._steps import TURN_POLL, Checks, Ending, Steps, describe_unfinished
+from .._values import Arguments
+from . import sentry
+from .application import Application
+from .handlers import Handler
+from .job import Job, visible_jobs
+from .outcome import RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
+
+if TYPE_CHECKING:
+    from .._client.spans import Spans
+
+
+#: The server turns the success of a job that it has woken for its compensation into a cancellation.
+_OUTCOME_OF_ENDING = {"suspended": SUSPENDED, "released": RELEASED, "compensated": SUCCEEDED}
+
+
+_creating_steps = threading.Lock()
+
+
+def load_checks(is_development: bool) -> type[Checks]:
+    if not is_development:
+        return Checks
+    from .._checks.development import DevelopmentChecks, observe_drivers
+
+    observe_drivers()
+    return DevelopmentChecks
+
+
+def wants_checks(default: bool) -> bool:
+    text = os.environ.get("WINDLASS_CHECKS", "").strip()
+    if text not in ("", "0", "1"):
+        raise ValueError(f"WINDLASS_CHECKS must be 1 or 0, not {text!r}")
+    return text == "1" if text else default
+
+
+def execute(
+    handler: Handler,
+    jobs: Sequence[RunningJob],
+    app: Application,
+    checks: type[Checks],
+    run_coroutine: Callable[[Any], Any],
+) -> list[Outcome]:
+    """Runs a `def` handler in this thread. `jobs` has one entry unless the handler takes many.
+
+    `run_coroutine` is used if the function returns a coroutine, as an `async def` behind a plain decorator does.
+    """
+    return run_blocking(_Call(handler, jobs, app, checks).run(run_coroutine))
+
+
+async def aexecute(
+    handler: Handler, jobs: Sequence[RunningJob], app: Application, checks: type[Checks]
+) -> list[Outcome]:
+    """Runs an `async def` handler in this task. Cancelling the task fails the attempt."""
+    return await _Call(handler, jobs, app, checks).run(None)
+
+
+class _Call:
+    """One call of a handler. A job whose payload does not fit fails alone and is left out of `jobs`."""
+
+    def __init__(self, handler: Handler, jobs: Sequence[RunningJob], app: Application, checks: type[Checks]) -> None:
+        self.jobs: list[RunningJob] = []
+        self.result: Any = None
+        self._error: BaseException | None = None
+        self._has_unwound = False
+        self._handler, self._all_jobs = handler, jobs
+        self._arguments: list[Arguments] = []
+        self._outcomes: dict[RunningJob, Outcome] = {}
+        self._spans = spans = current_spans()
+        self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
+        self._app, self.checks = app, checks(jobs[0].kind if jobs else "")
+        #: Created at first use, so that jobs without steps do not pay for it.
+        self._steps: Steps | None = None
+        if "windlass_queue.django.apps" in sys.modules:  # Only Django's application sends jobs after a commit.
+            track_unsent_jobs()
+        for job in jobs:
+            job.unsent = jobs[0].unsent
+            try:
+                self._arguments.append(
+                    handler.decode_arguments(without_defaults(job.payload, job.headers.get(UNSET_HEADER)))
+                )
+                self.jobs.append(job)
+            except BaseException as error:  # noqa: BLE001  A custom validator can raise anything.
+                self._outcomes[job] = failure([job], error)
+
+    async def run(self, run_coroutine: Callable[[Any], Any] | None) -> list[Outcome]:
+        if not self.jobs:
+            return self.finish()
+        with self.guard():
+            async with contextlib.AsyncExitStack() as stack:
+                await self._enter_hooks(stack)
+                with self.until_suspended(), self.checks.around_handler():
+                    try:
+                        self.jobs[0].task = None if run_coroutine else asyncio.current_task()
+                        with ending_forks():
+                            self.result = self.invoke() if run_coroutine else await self.invoke()
+                        if run_coroutine and inspect.iscoroutine(self.result):
+                            self.result = run_coroutine(self.result)
+                        if self._steps is not None and self._steps.ending is None:
+                            self._steps.check_awaited()
+                    except (Exception, Suspended):
+                        await self.finish_steps()
+                        raise
+                    await self.finish_steps()
+        return self.finish()
+
+    async def _enter_hooks(self, stack: contextlib.AsyncExitStack) -> None:
+        for wrap in self._app.around:
+            if isinstance(manager := wrap(), AbstractAsyncContextManager) and self._handler.is_async:
+                await stack.enter_async_context(manager)
+            elif isinstance(manager, AbstractContextManager):
+                stack.enter_context(manager)
+            else:
+                raise TypeError(
+                    f"`around` must return a context manager, and a plain one if {self._handler.name} is not async"
+                )
+            stack.push(self.keep_error)
+
+    def _open_steps(self) -> Steps:
+        if self._handler.many:
+            raise TypeError("steps, waits and batches need a handler for one job; use @jobs.job instead of @jobs.many")
+        with _creating_steps:
+            self._steps = self._steps or Steps(self.jobs[0], self._app, self.checks)
+            return self._steps
+
+    def invoke(self) -> Any:
+        if self._handler.many:
+            return self._handler.function([args[0] for args, _ in self._arguments])
+        args, kwargs = self._arguments[0]
+        return self._handler.function(*args, **kwargs)
+
+    async def finish_steps(self) -> None:
+        """A step that outlives its handler would be repeated by the next attempt, or act after the job's success."""
+        self.jobs[0].task = None
+        while self._steps is not None and self._steps.is_finishing():
+            await pause(TURN_POLL)
+
+    @contextlib.contextmanager
+    def until_suspended(self) -> Iterator[None]:
+        """Ends the handler's call without an exception if the job is suspended, so that `around` sees no error."""
+        try:
+            yield
+        except BaseException as error:
+            if self._steps is not None and isinstance(error, Exception):
+                self._steps.check_not_snoozed()
+            if self._steps is None or self._steps.ending is None or not _is_suspension(error):
+                raise
+            self._has_unwound = True
+        else:
+            if self._steps is not None:
+                self._steps.check_not_snoozed()
+            self.checks.check_awaited()
+
+    def _record_suspension(self, job: RunningJob, ending: Ending) -> None:
+        """Replaces the outcome, because the job's work is not done."""
+        error = self._outcomes[job].error
+        if error is None and not self._has_unwound:
+            advice = "raise it again, or catch Exception instead of BaseException"
+            error = RuntimeError(f"{self._handler.name} caught Suspended at {ending.name!r} and went on; {advice}")
+            log.error("%s is %s, but %s", job, ending.cause, error)
+        self._outcomes[job] = _OUTCOME_OF_ENDING[ending.cause]._replace(error=error)
+
+    def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
+        """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
+        if error is not None:
+            self._error = error
+
+    @contextlib.contextmanager
+    def guard(self) -> Iterator[None]:
+        """Sets the current jobs, and turns the result or any exception into their outcomes."""
+        running.set(self.jobs)
+        visible_jobs.set(([Job(job, self._open_steps) for job in self.jobs], self._handler.many is not None))
+        unsent_jobs.set(self.jobs[0].unsent)
+        with sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
+            try:
+                # The copies of the context variables share one mutable decimal context.
+                with decimal.localcontext():
+                    yield
+                if self._error is not None:
+                    raise self._error
+                self._record_results()
+                self._outcomes.update({job: STOPPED for job in self.jobs if self._has_stopped_early(job)})
+            except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
+                self._outcomes.update(outcomes_of(self.jobs, error))
+            finally:
+                running.set(())
+                job = self.jobs[0]
+                job.has_returned = True
+                if self._steps is not None and self._steps.ending is not None:
+                    self._record_suspension(job, self._steps.ending)
+                if job.unsent and self._outcomes[job].action != "suspended":
+                    self._record_unsent(job)
+
+    def _record_unsent(self, job: RunningJob) -> None:
+        """Replaces any outcome after which the job would succeed or run again."""
+        error, own = unsent_error(job.unsent), self._outcomes[job].error
+        if own is None or own.args != error.args:
+            error.__cause__ = own
+            self._outcomes.update(outcomes_of(self.jobs, error))
+
+    @contextlib.contextmanager
+    def _traced(self, spans: Spans) -> Iterator[None]:
+        """Makes the job's span the current one, or for many jobs a new span of the whole call."""
+        of_jobs = [self._span_of[job] for job in self.jobs]
+        span = spans.batch(self.jobs[0], of_jobs) if self._handler.many else of_jobs[0]
+        with spans.inside(span):
+            yield
+        if self._handler.many:
+            outcomes = (self._outcomes[job] for job in self.jobs)
+            spans.end(span, next((outcome.error for outcome in outcomes if outcome.action == "fail"), None))
+
+    def _has_stopped_early(self, job: RunningJob) -> bool:
+        """A handler that watches `stop` returns normally from a cancelled job, with its work undone."""
+        return job.watches_stop and job.stop.is_set() and self._outcomes[job].action == "ack"
+
+    def _record_results(self) -> None:
+        handler, result = self._handler, self.result
+        is_strict = self._app.strict_values or self.checks.is_strict
+        if (error := _as_error(handler, result)) is not None:
+            raise error
+        if handler.many and result is None and any(job.watches_stop and job.stop.is_set() for job in self.jobs):
+            _share_noticed_stop(handler, self.jobs)
+        if not handler.many or result is None:
+            if isinstance(result, (list, tuple)) and (
+                errors := [e for it in result if (e := _unfinished(handler, it))]
+            ):
+                raise errors[0]
+            self._outcomes.update({job: success(job, result, handler.encode_result, is_strict) for job in self.jobs})
+            return
+        if not isinstance(result, (list, tuple)) or len(result) != len(self.jobs):
+            found = f"{len(result)} outcomes" if isinstance(result, (list, tuple)) else f"a {type(result).__name__}"
+            advice = "return a list with one outcome for each job, or None if all succeeded"
+            raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
+        for job, value in zip(self.jobs, result, strict=True):
+            if (error := _as_error(handler, value)) is None:
+                self._outcomes[job] = success(job, value, handler.encode_result, is_strict)
+            else:
+                self._outcomes.update(outcomes_of([job], error))
+
+    def finish(self) -> list[Outcome]:
+        """Ends the spans of the jobs, and returns their outcomes."""
+        if self._spans:
+            for job, span in self._span_of.items():
+                self._spans.end(span, self._outcomes[job].error)
+        return [self._outcomes[job] for job in self._all_jobs]
+
+
+def _share_noticed_stop(handler: Handler, jobs: Sequence[RunningJob]) -> None:
+    """A handler that has noticed one stop may have left its loop, so no job that should stop has succeeded."""
+    for job in jobs:
+        job.watches_stop = True
+    if not all(job.stop.is_set() for job in jobs):
+        advice = "if the handler skips them too, it must return one outcome for each job"
+        log.warning("%s: a job of the call was stopped, and the others count as done; %s", handler.name, advice)
+
+
+def _is_suspension(error: BaseException) -> bool:
+    """A task group raises a group of exceptions, and a task that is cancelled meanwhile has not failed either."""
+    grouped = getattr(error, "exceptions", None)
+    if isinstance(grouped, tuple):
+        return all(map(_is_suspension, grouped))
+    return isinstance(error, (Suspended, asyncio.CancelledError))
+
+
+def _as_error(handler: Handler, value: Any) -> BaseException | None:
+    """Returns the exception that a returned value stands for, or `None` if the value is a result."""
+    if isinstance(value, BaseException):
+        return value
+    if isinstance(value, type) and issubclass(value, BaseException):
+        try:
+            return value()
+        except Exception as error:  # noqa: BLE001  As with `raise`, a class that needs arguments is a `TypeError`.
+            return error
+    return _unfinished(handler, value)
+
+
+def _unfinished(handler: Handler, value: Any) -> TypeError | None:
+    """Returns an error if the value is work that may not have been done."""
+    description = describe_unfinished(value)
+    return None if description is None else TypeError(f"{handler.name} returned {description}")

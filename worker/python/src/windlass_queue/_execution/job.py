@@ -1,0 +1,496 @@
+"""Defines a running job as its handler sees it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextvars import ContextVar
+from datetime import datetime, timedelta, timezone
+from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
+
+from .._core import (
+    REDELIVER_HEADER,
+    THROTTLES_HEADER,
+    UNSET_HEADER,
+    OutgoingJob,
+    RunningJob,
+    has_event_loop,
+    in_thread,
+    log_entry,
+    run_blocking,
+    safe_text,
+)
+from .._quantities import Duration, milliseconds
+from .._steps import Children, Loop, Receive, Signal, Sleep, Steps, TriedStep, Wait, WaitForFirst, compensate, run_step
+from .._values import TimedOut
+from .._workflows import AnyJobs, Jobs
+
+P = ParamSpec("P")
+T = TypeVar("T")
+#: The return type of an async method.
+Async = Coroutine[Any, Any, T]
+
+#: The server's limit for a progress message.
+_PROGRESS_BYTES_MAX = 512
+
+
+#: These headers describe only their own job, and a handler may pass its headers on to other jobs.
+_HIDDEN_HEADERS = (REDELIVER_HEADER, THROTTLES_HEADER, UNSET_HEADER)
+
+#: The jobs of the running handler, and whether it is a handler for many jobs.
+visible_jobs: ContextVar[tuple[Sequence[Job], bool]] = ContextVar("windlass_jobs")
+
+
+class Job:
+    """One attempt of a running job, as `current_job` returns it.
+
+    ```python
+    from windlass_queue import Dead, current_job
+
+    @jobs.job
+    def export(rows: int) -> int:
+        job = current_job()
+        if rows < 0:
+            raise Dead("the number of rows is negative")
+        for row in range(rows):
+            if job.stop.is_set():
+                raise InterruptedError
+            job.progress(100 * row / rows, f"row {row}")
+        return rows
+    ```
+
+    The methods from `step` on save the job's progress and suspend it, as the manual's page "Steps and signals"
+    explains. In Python, these rules apply too:
+
+    - An `async def` handler must await their async forms, such as `astep`. The attempt fails if the handler returns
+      without having awaited one. A `@jobs.many` handler has no steps.
+    - A wait ends the run by raising `Suspended`. So does the next step in a stopping worker, and the job then continues
+      on another worker without using an attempt.
+    - Once `stop` is set, the next step raises `asyncio.CancelledError`, also in a `def` handler.
+    - Steps may run concurrently, for example with `asyncio.gather`. A wait, an error or the return of the handler
+      lets running steps finish first.
+    - A wait cannot be inside a step. Concurrent waits are served one after the other, so use `wait_for_first` and not
+      `asyncio.wait`.
+
+    **Open and commit a transaction inside a step's function**, because a rollback does not undo the record of a step.
+
+    The development checks on the manual's page "The Python worker" find most violations of this rule.
+    """
+
+    def __init__(self, run: RunningJob, durable: Callable[[], Steps]) -> None:
+        self._run, self._durable = run, durable
+        self.id: str = run.id
+        """The job's id, which is the same in all attempts."""
+        self.queue: str = run.queue
+        """The job's queue."""
+        self.kind: str = run.kind
+        """The kind. For a message it is the topic."""
+        self.payload: Any = run.payload
+        """The payload as plain JSON values."""
+        self.max_attempts: int = run.max_attempts
+        """The number of attempts that the job may use, including the first."""
+        self.tags: list[str] = run.delivery["tags"]
+        """The tags that the job was enqueued with."""
+        self.headers: dict[str, str] = {name: it for name, it in run.headers.items() if name not in _HIDDEN_HEADERS}
+        """The job's headers, including those that the server adds."""
+        self.throttles: int = int(count) if (count := run.headers.get(THROTTLES_HEADER, "")).isdecimal() else 0
+        """How many earlier runs have ended with `Throttle`. It is always 0 with a server before 0.1.3."""
+
+    @property
+    def attempt(self) -> int:
+        """The number of this attempt, starting at 1.
+
+        It becomes 1 again when a step is saved under a new name or a turn of a loop ends, because the earlier failures
+        stop counting. The exception is a run in which `is_last_attempt` has returned true.
+        """
+        return self._run.attempt
+
+    @attempt.setter
+    def attempt(self, number: int) -> None:
+        self._run.attempt = number
+
+    def is_last_attempt(self) -> bool:
+        """Returns whether a failure now makes the job dead.
+
+        Once it has returned true, the steps of this run no longer restore the job's attempts, so the handler can undo
+        its work in a step and then fail. That needs a server of version 0.1.3 or later.
+        """
+        self._run.keeps_attempts |= self.attempt >= self.max_attempts
+        return self._run.keeps_attempts
+
+    @property
+    def stop(self) -> threading.Event:
+        """Set when the job is cancelled, times out or loses its lease, or the worker reaches its stop timeout.
+
+        Check it in a long `def` handler, which cannot be interrupted unless it is isolated.
+        """
+        self._run.watches_stop = True
+        return self._run.stop
+
+    @stop.setter
+    def stop(self, event: threading.Event) -> None:
+        self._run.stop = event
+
+    def __repr__(self) -> str:
+        return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"
+
+    @property
+    def group(self) -> str | None:
+        """The job's group, or `None`."""
+        return self.headers.get("windlass-group")
+
+    @property
+    def token(self) -> tuple[int, int]:
+        """The fencing token, which increases with every delivery of the job."""
+        return self._run.delivery["token"]["epoch"], self._run.delivery["token"]["delivery"]
+
+    @property
+    def enqueued_at(self) -> datetime:
+        """When the job was enqueued, in UTC."""
+        return datetime.fromtimestamp(self._run.delivery["enqueued_at"] / 1000, timezone.utc)
+
+    def log(self, message: object) -> None:
+        """Adds a line with the current time and the level `INFO` to the log of this attempt.
+
+        If the attempt fails, the last 4 KiB of that log are stored with its error. The line goes nowhere else.
+        """
+        self._run.log.add(log_entry("INFO", safe_text(message)))
+
+    def progress(self, percent: float, message: str = "") -> None:
+        """Reports progress from 0 to 100, with a message that is cut to 512 bytes.
+
+        It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
+        """
+        try:
+            percent = int(min(max(percent, 0), 100))
+        except (TypeError, ValueError):
+            percent = 0  # A wrong progress value must not fail the attempt.
+        self._run.progress = percent, safe_text(message).encode()[:_PROGRESS_BYTES_MAX].decode(errors="ignore")
+
+    def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Returns the value saved under `name`, or else calls the function and saves its result durably.
+
+        An exception is not saved. To enqueue in a step, return the handle's `id`.
+
+        The value always passes through JSON, and gets the function's return type. Without an annotation, as for a
+        `lambda` or `datetime.now`, it is plain JSON, whatever mypy infers. If the annotation cannot be evaluated, the
+        value must already be plain JSON.
+
+        The job is dead at once if the value cannot be saved, or if a proxy refuses it as too large for a minute,
+        because each attempt would repeat the effect.
+        """
+        return cast("T", run_blocking(run_step(self._blocking("step"), name, function, args, kwargs)))
+
+    @overload
+    def astep(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Async[T]: ...
+    @overload
+    def astep(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Async[T]: ...
+    def astep(self, name: str, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Async[Any]:
+        """Like `step`. A function that is not `async def` runs in a thread.
+
+        mypy infers `Any` for an async function that has a parameter of the type `Any` or is a job type.
+        """
+        steps = self._durable()
+        return steps.tracked(f"astep({name!r})", lambda: run_step(steps, name, function, args, kwargs))
+
+    def try_step(self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1) -> T:
+        """Like `step`, but saves an error too, and raises `StepFailed` for it in this run and all later ones.
+
+        It calls the function up to `attempts` times. In between it suspends the job, first for `backoff` (1 s by
+        default) and then twice as long each time, up to an hour; a longer `backoff` stays the same. This uses none of
+        the job's attempts. `Dead` from the function ends the tries, and `Retry(after=...)` replaces the backoff.
+
+        An error that snoozes the job, such as `Snooze` or `StoreFull`, is not saved. The job snoozes even if the
+        handler catches it, and later steps and waits raise it again.
+
+        To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
+        """
+        return cast("T", run_blocking(TriedStep(self._blocking("try_step"), name, function, attempts, backoff).run()))
+
+    @overload
+    def atry_step(
+        self, name: str, function: Callable[[], Awaitable[T]], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[T]: ...
+    @overload
+    def atry_step(
+        self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[T]: ...
+    def atry_step(
+        self, name: str, function: Callable[[], Any], *, attempts: int = 1, backoff: Duration = 1
+    ) -> Async[Any]:
+        """Like `try_step`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked(f"atry_step({name!r})", TriedStep(steps, name, function, attempts, backoff).run)
+
+    def on_cancel(self, function: Callable[[], object]) -> None:
+        """Asks for another run if the job is cancelled. In that run it calls the function, and then ends the job.
+
+        The function may use steps and waits. Call this once, before the first step that may have to be undone.
+
+        That run is a new one. It calls the function at the place of this call, once the job's earlier children have
+        ended, and then ends with `Suspended`. A list of compensations that the handler fills later is therefore empty;
+        read the steps with `saved` instead. A step whose name the handler has already saved does not run again, so give
+        the function's steps names of their own.
+        """
+        return run_blocking(compensate(self._blocking("on_cancel"), function))
+
+    def aon_cancel(self, function: Callable[[], object]) -> Async[None]:
+        """Like `on_cancel`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked("aon_cancel(...)", lambda: compensate(steps, function))
+
+    def loop(self, name: str, function: Callable[[T], T | None], start: T) -> T:
+        """Calls the function with `start` and then with each result, until that is `None`. Returns the last state.
+
+        After each turn it saves the state, which gets the function's return type, and deletes the steps, waits and
+        signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
+        `contextvars.copy_context().run`, or the job is dead.
+
+        `start` is saved before the first turn. A step or wait from before a turn begins again in that turn. The job is
+        dead if that wait is a `wait_for` that is still open, or if the loop goes on after taking a signal that a wait
+        outside it also uses.
+        """
+        return cast("T", run_blocking(Loop(self._blocking("loop"), name, function, start).run()))
+
+    @overload
+    def aloop(self, name: str, function: Callable[[T], Awaitable[T | None]], start: T) -> Async[T]: ...
+    @overload
+    def aloop(self, name: str, function: Callable[[T], T | None], start: T) -> Async[T]: ...
+    def aloop(self, name: str, function: Callable[[Any], Any], start: Any) -> Async[Any]:
+        """Like `loop`. A function that is not `async def` runs in a thread."""
+        steps = self._durable()
+        return steps.tracked(f"aloop({name!r})", Loop(steps, name, function, start).run)
+
+    def save(self, name: str, value: object) -> None:
+        """Saves or replaces a value durably, for example the cursor of a long loop."""
+        self._blocking("save").save(name, value)
+
+    def asave(self, name: str, value: object) -> Async[None]:
+        """Like `save`."""
+        steps = self._durable()
+        return steps.tracked(f"asave({name!r})", lambda: in_thread(steps.save, name, value))
+
+    @overload
+    def saved(self, name: str) -> Any: ...
+    @overload
+    def saved(self, name: str, of: type[T]) -> T | None: ...
+    def saved(self, name: str, of: Any = Any) -> Any:
+        """Returns the value saved under `name` as the type `of`, or `None` if there is none.
+
+        Without `of`, the value is plain JSON.
+        """
+        return self._blocking("saved").saved(name, of)
+
+    @overload
+    def asaved(self, name: str) -> Async[Any]: ...
+    @overload
+    def asaved(self, name: str, of: type[T]) -> Async[T | None]: ...
+    def asaved(self, name: str, of: Any = Any) -> Async[Any]:
+        """Like `saved`."""
+        steps = self._durable()
+        return steps.tracked(f"asaved({name!r})", lambda: in_thread(steps.saved, name, of))
+
+    def sleep(self, name: str, duration: Duration) -> None:
+        """Suspends the job until `duration` after the first call. The handler then runs again from its start."""
+        run_blocking(Sleep(self._blocking("sleep"), name, Any, milliseconds(duration, "duration", clamp=True)).run())
+
+    def asleep(self, name: str, duration: Duration) -> Async[None]:
+        """Like `sleep`."""
+        steps, duration_ms = self._durable(), milliseconds(duration, "duration", clamp=True)
+
+        return steps.tracked(f"asleep({name!r})", Sleep(steps, name, Any, duration_ms).run)
+
+    @overload
+    def wait_for(self, name: str, *, timeout: Duration | None = None) -> Any: ...
+    @overload
+    def wait_for(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
+    @overload
+    def wait_for(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
+    @overload
+    def wait_for(self, name: str, timeout: Duration, /) -> Any: ...
+    def wait_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Returns the value of the signal `name` as the type `of`, or `TIMED_OUT` once `timeout` has passed.
+
+        Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
+        plain JSON. The first call fixes the deadline, and without `timeout` there is none.
+        """
+        return run_blocking(Wait(self._blocking("wait_for"), name, *_type_and_timeout(of, timeout)).run())
+
+    @overload
+    def await_for(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
+    @overload
+    def await_for(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def await_for(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    @overload
+    def await_for(self, name: str, timeout: Duration, /) -> Async[Any]: ...
+    def await_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+        """Like `wait_for`."""
+        steps = self._durable()
+        return steps.tracked(f"await_for({name!r})", Wait(steps, name, *_type_and_timeout(of, timeout)).run)
+
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Signal[Any]: ...
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: Duration) -> Signal[Any] | TimedOut: ...
+    @overload
+    def wait_for_first(self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None) -> Signal[T]: ...
+    @overload
+    def wait_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
+    ) -> Signal[T] | TimedOut: ...
+    def wait_for_first(
+        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
+    ) -> Any:
+        """Like `wait_for`, but returns the `Signal` that has arrived first, out of up to 16.
+
+        The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives after
+        the timeout is kept for a later wait.
+        """
+        return run_blocking(
+            WaitForFirst(self._blocking("wait_for_first"), name, signals, *_type_and_timeout(of, timeout)).run()
+        )
+
+    @overload
+    def receive(self, name: str, *, timeout: Duration | None = None) -> Any: ...
+    @overload
+    def receive(self, name: str, of: type[T], *, timeout: None = None) -> T: ...
+    @overload
+    def receive(self, name: str, of: type[T], *, timeout: Duration) -> T | TimedOut: ...
+    def receive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Like `wait_for`, but returns the next value that `Handle.send` has appended to the series `name`.
+
+        Calls for one series must not overlap. After a deployment or a reset, a call that has no saved outcome continues
+        at the oldest unread value.
+        """
+        return run_blocking(Receive(self._blocking("receive"), name, *_type_and_timeout(of, timeout)).run())
+
+    @overload
+    def await_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Async[Signal[Any]]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], *, timeout: Duration
+    ) -> Async[Signal[Any] | TimedOut]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: None = None
+    ) -> Async[Signal[T]]: ...
+    @overload
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: type[T], *, timeout: Duration
+    ) -> Async[Signal[T] | TimedOut]: ...
+    def await_for_first(
+        self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
+    ) -> Async[Any]:
+        """Like `wait_for_first`."""
+        steps = self._durable()
+        wait = WaitForFirst(steps, name, signals, *_type_and_timeout(of, timeout))
+        return steps.tracked(f"await_for_first({name!r})", wait.run)
+
+    @overload
+    def areceive(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
+    @overload
+    def areceive(self, name: str, of: type[T], *, timeout: None = None) -> Async[T]: ...
+    @overload
+    def areceive(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
+    def areceive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
+        """Like `receive`."""
+        steps = self._durable()
+        return steps.tracked(f"areceive({name!r})", Receive(steps, name, *_type_and_timeout(of, timeout)).run)
+
+    @overload
+    def run_all(
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["success"] = "success",
+        results: Literal[True] = True,
+    ) -> list[T]: ...
+    @overload
+    def run_all(
+        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+    ) -> list[T | None]: ...
+    @overload
+    def run_all(
+        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+    ) -> None: ...
+    def run_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> list[Any] | None:
+        """Enqueues jobs once, suspends this job until they have succeeded, and returns their results in order.
+
+        A dead job keeps this one waiting, and a cancelled one raises `WorkflowFailed`. With `on="end"` both give
+        `None`.
+
+        With `results=False` it only waits, and returns `None`. A result that is too large or does not fit its type then
+        does not fail this job.
+
+        Every run must pass the same jobs in the same order, or the attempt fails. Their number, the order of their
+        kinds, and the values of up to 62 fields of their payloads are compared. A deployment may add or remove a field,
+        rename a kind or change a queue, but must not change a value. The order within a list or dict does not count.
+        """
+        return run_blocking(Children(self._blocking("run_all"), name, jobs, on, results).run())
+
+    @overload
+    def arun_all(
+        self,
+        name: str,
+        jobs: Iterable[OutgoingJob[T]],
+        *,
+        on: Literal["success"] = "success",
+        results: Literal[True] = True,
+    ) -> Async[list[T]]: ...
+    @overload
+    def arun_all(
+        self, name: str, jobs: Iterable[OutgoingJob[T]], *, on: Literal["end"], results: Literal[True] = True
+    ) -> Async[list[T | None]]: ...
+    @overload
+    def arun_all(
+        self, name: str, jobs: Jobs, *, on: Literal["success", "end"] = "success", results: Literal[False]
+    ) -> Async[None]: ...
+    def arun_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> Async[list[Any] | None]:
+        """Like `run_all`."""
+        steps = self._durable()
+        return steps.tracked(f"arun_all({name!r})", lambda: Children(steps, name, jobs, on, results).run())
+
+    def add_to_batch(self, jobs: Jobs) -> None:
+        """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""
+        self._blocking("add_to_batch").own_batch().send(jobs)
+
+    def aadd_to_batch(self, jobs: AnyJobs) -> Async[None]:
+        """Like `add_to_batch`. It also takes an async iterable."""
+        steps = self._durable()
+        return steps.tracked("aadd_to_batch(...)", lambda: steps.own_batch().asend(jobs))
+
+    def _blocking(self, method: str) -> Steps:
+        if has_event_loop():
+            raise TypeError(f"{method} would block the event loop; in an async def, write `await job.a{method}(...)`")
+        return self._durable()
+
+
+def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Any, int | None]:
+    """Accepts a timeout in the place of the type. A string is a type only if it begins as a name does."""
+    if isinstance(of, (int, float, timedelta)) or (isinstance(of, str) and not of[:1].isidentifier()):
+        if timeout is not None:
+            raise TypeError(f"expected the type of the signal's value, not {of!r}; the timeout is {timeout!r}")
+        of, timeout = Any, of
+    return of, None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
+
+
+def current_jobs() -> Sequence[Job]:
+    """Returns the jobs of the running handler, in the order of its items. Raises `LookupError` outside a handler."""
+    try:
+        return visible_jobs.get()[0]
+    except LookupError:
+        raise LookupError("no job is running; the function was not called by a worker") from None
+
+
+def current_job() -> Job:
+    """Returns the job of the running handler. Raises `LookupError` outside a handler and in a handler for many jobs."""
+    jobs = current_jobs()
+    if visible_jobs.get()[1]:
+        raise LookupError(
+            "a handler for many jobs is running; use current_jobs() instead of current_job(), or @jobs.job for steps"
+        )
+    return jobs[0]

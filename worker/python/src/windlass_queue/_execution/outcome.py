@@ -1,0 +1,153 @@
+"""Converts what a handler returned or raised into a report for the server."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Callable
+from typing import Any, Literal, NamedTuple
+
+from .._client import RESULT_NOT_KEPT
+from .._core import (
+    RunningJob,
+    class_path,
+    encode_json,
+    is_from_subprocess,
+    log,
+    room_delay_ms,
+    safe_text,
+    unwrapped,
+    waits_for_room,
+    without_none,
+)
+from .._errors import Dead, Retry, Snooze, Throttle
+from .._steps import find_unfinished
+
+#: The server's limit for a result.
+_RESULT_BYTES_MAX = 1024 * 1024
+#: The limits for the first line of an error and for its traceback.
+_SUMMARY_CHARACTERS_MAX, _TRACE_CHARACTERS_MAX = 4_000, 8_000
+#: So many characters at the end of an error survive every later cut.
+_CLASS_DISTANCE_MAX = 1_000
+
+
+#: The `extra` of a log record about a failure that `sentry.capture` reports.
+OF_ATTEMPT = {"windlass_attempt": True}
+
+
+class Outcome(NamedTuple):
+    """How an attempt ended."""
+
+    #: The last segment of the route that takes the report. A suspended job has no lease, and needs no report.
+    action: Literal["ack", "fail", "snooze", "release", "suspended"]
+    #: The body of the report, without the lease.
+    body: dict[str, Any]
+    #: The exception that the handler raised or returned.
+    error: BaseException | None = None
+    #: Whether a subprocess has caused the failure. Unlike `error`, it is passed on by the process of an isolated job.
+    is_from_subprocess: bool = False
+
+    #: The cause of a snooze. It is an optional member of the report, which an older server refuses.
+    reason: str = ""
+
+    def optional(self) -> dict[str, str]:
+        return {"reason": self.reason} if self.reason else {}
+
+    def with_log_of(self, job: RunningJob) -> Outcome:
+        """Appends the job's log lines to the error of a failure."""
+        if self.action != "fail":
+            return self
+        return self._replace(body=self.body | {"error": job.log.append_to(self.body["error"])})
+
+    def fallback(self, refusal: str) -> Outcome | None:
+        """Returns a simpler report to send after the server has refused this one, if there is any."""
+        if self.reason:
+            return self._replace(reason="")
+        if "result" in self.body:
+            return _without_result(refusal)
+        if self.action == "snooze":
+            return Outcome("snooze", {"delay_ms": self.body["delay_ms"]}) if "throttle" in self.body else RELEASED
+        essential = {name: value for name, value in self.body.items() if name == "outcome"}
+        return None if essential == self.body else Outcome(self.action, essential)
+
+
+RELEASED = Outcome("release", {})
+SUSPENDED = Outcome("suspended", {})
+#: The server knows why the job had to stop, and records it as cancelled or timed out.
+STOPPED = Outcome("fail", {"error": "the handler was stopped"})
+SUCCEEDED = Outcome("ack", {})
+
+
+def success(job: RunningJob, result: Any, encode: Callable[[Any], Any], is_strict: bool) -> Outcome:
+    """The job succeeds even if its result cannot be stored, unless the result contains work that is not done."""
+    try:
+        plain = encode(result)
+        if plain is None:
+            return SUCCEEDED
+        if (size := len(encode_json(plain))) <= _RESULT_BYTES_MAX:
+            return Outcome("ack", {"result": plain})
+        problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
+    except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
+        if (work := find_unfinished(result, is_strict=is_strict)) is not None:
+            return failure([job], TypeError(f"the result of {job.kind} is or contains {work}"))
+        problem = safe_text(error)
+    log.warning("%s succeeded, but %s: %s", job, RESULT_NOT_KEPT, problem)
+    return _without_result(problem)
+
+
+def _without_result(problem: str) -> Outcome:
+    return Outcome("ack", {"note": f"{RESULT_NOT_KEPT}: {problem}"[:_SUMMARY_CHARACTERS_MAX]})
+
+
+def outcomes_of(jobs: list[RunningJob], error: BaseException) -> dict[RunningJob, Outcome]:
+    """Returns the outcome that an exception of their handler gives to each of `jobs`."""
+    error = unwrapped(error)
+    waiting = [job for job in jobs if waits_for_room(job, error)]
+    outcomes = {
+        job: Outcome("snooze", {"delay_ms": room_delay_ms(job)}, error, reason=_summary(error)) for job in waiting
+    }
+    if waiting:
+        first = outcomes[waiting[0]]
+        text = "%s is snoozed for %.0f s, because its handler has raised %s"
+        log.warning(text, _subject(waiting), first.body["delay_ms"] / 1000, first.reason)
+    if others := [job for job in jobs if job not in outcomes]:
+        outcomes.update(dict.fromkeys(others, failure(others, error)))
+    return outcomes
+
+
+def _summary(error: BaseException | None) -> str:
+    return "" if error is None else f"{type(error).__name__}: {safe_text(error)[:_SUMMARY_CHARACTERS_MAX]}"
+
+
+def _subject(jobs: list[RunningJob]) -> str:
+    return str(jobs[0]) + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
+
+
+def failure(jobs: list[RunningJob], error: BaseException) -> Outcome:
+    """Returns the outcome that an exception gives to all of `jobs`, and logs it once."""
+    if isinstance(error, Snooze):
+        throttle = {"throttle": True} if isinstance(error, Throttle) else {}
+        return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error, reason=_summary(error.__cause__))
+    job, subject = jobs[0], _subject(jobs)
+    attempt = f"attempt {job.attempt} of {job.max_attempts}"
+    if isinstance(error, asyncio.CancelledError) and job.stop.is_set():
+        log.info("%s stopped in %s", subject, attempt)
+        return STOPPED._replace(error=error)
+    message = safe_text(error)[:_SUMMARY_CHARACTERS_MAX]
+    if isinstance(error, Dead):
+        log.error("%s failed and will not be retried: %s", subject, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
+        return Outcome("fail", {"error": message, "outcome": "dead"}, error)
+    if isinstance(error, Retry):
+        log.warning("%s failed in %s: %s", subject, attempt, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
+        return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
+    log.error("%s failed in %s", subject, attempt, exc_info=error, extra=OF_ATTEMPT)
+    # RunningJob lists show only the first line of the error.
+    return Outcome("fail", {"error": f"{_summary(error)}\n\n{_trace(error)}"}, error, is_from_subprocess(error))
+
+
+def _trace(error: BaseException) -> str:
+    """Returns the end of the traceback. Its last lines name the module of the class, which Django's results need."""
+    trace = safe_text("".join(traceback.format_exception(error, limit=-20)))[-_TRACE_CHARACTERS_MAX:]
+    path, end = safe_text(class_path(error)), trace[-_CLASS_DISTANCE_MAX:]
+    is_named = "." not in path or f"\n{path}:" in end or f"\n{path}\n" in end
+    return trace if is_named else f"{trace}{path}: (see above)\n"

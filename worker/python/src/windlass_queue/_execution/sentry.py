@@ -1,0 +1,117 @@
+"""Gives each call of a handler its own Sentry scope, and sends one event for each failed attempt.
+
+It does nothing unless the application has initialised `sentry_sdk`, and never imports that package by itself.
+"""
+
+import contextlib
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from .._core import MARK, RunningJob, log, running
+from .._errors import Dead, Retry
+from .outcome import Outcome
+
+#: How long a process that is about to be killed may take to send its events, in seconds.
+_FLUSH_TIME = 2.0
+
+
+class AttemptFailed(Exception):
+    """Stands for a failure that the worker has decided, such as a timeout or a crash."""
+
+
+def _sdk() -> Any:
+    """Returns the module if it is initialised. Versions before 2.0 lack the scopes."""
+    sdk = sys.modules.get("sentry_sdk")
+    if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
+        return None
+    # It must come before the processor that drops an exception which it has seen.
+    if _drop_logged_failure not in (processors := sdk.scope.global_event_processors):
+        processors.insert(0, _drop_logged_failure)
+    return sdk
+
+
+def filter_logs() -> None:
+    """Keeps log records with `OF_ATTEMPT` from Sentry, also in a process that has called no handler."""
+    _sdk()
+
+
+def _drop_logged_failure(event: Any, hint: Any) -> Any:
+    """Sentry's logging integration would send a second event for the attempt."""
+    record = (hint or {}).get("log_record")
+    is_from_django = getattr(record, "name", "") == "django.tasks" and bool(running.get())
+    return None if is_from_django or hasattr(record, "windlass_attempt") else event
+
+
+def scope_of(jobs: Sequence[RunningJob]) -> contextlib.AbstractContextManager[None]:
+    """Keeps the user, tags and breadcrumbs of this call apart from those of other jobs."""
+    return contextlib.nullcontext() if (sdk := _sdk()) is None else _scope_of(sdk, jobs)
+
+
+@contextlib.contextmanager
+def _scope_of(sdk: Any, jobs: Sequence[RunningJob]) -> Iterator[None]:
+    with sdk.isolation_scope() as scope:
+        scope.clear_breadcrumbs()
+        # Otherwise all jobs of the process would have one trace, and Sentry would show their errors as related.
+        scope.set_new_propagation_context()
+        _label(sdk, jobs[0])
+        for job in jobs:
+            job.sentry_scopes = scope, _current_scope(sdk)
+        yield
+
+
+def _current_scope(sdk: Any) -> Any:
+    """The first versions of sentry-sdk 2 have the function only as a method of the class."""
+    return (sdk if hasattr(sdk, "get_current_scope") else sdk.Scope).get_current_scope()
+
+
+def _label(sdk: Any, job: RunningJob) -> None:
+    # The first versions of sentry-sdk 2 lack `set_tags`.
+    sdk.set_tag("windlass.kind", job.kind)
+    sdk.set_tag("windlass.queue", job.queue)
+    _current_scope(sdk).set_transaction_name(job.kind, "task")
+
+
+def capture(job: RunningJob, outcome: Outcome) -> None:
+    """Sends the event if the attempt has failed and has none yet. It raises nothing."""
+    if outcome.action != "fail" or job.is_captured or (sdk := _sdk()) is None:
+        return
+    job.is_captured = True
+    try:
+        with contextlib.ExitStack() as stack:
+            if job.sentry_scopes is not None:
+                stack.enter_context(sdk.scope.use_isolation_scope(job.sentry_scopes[0]))
+                stack.enter_context(sdk.scope.use_scope(job.sentry_scopes[1]))
+            # The handler may still be running, and must not see these changes.
+            scope = stack.enter_context(sdk.isolation_scope())
+            if job.sentry_scopes is None:
+                scope.set_new_propagation_context()
+            _label(sdk, job)
+            details = {
+                "id": job.id,
+                "attempt": job.attempt,
+                "max_attempts": job.max_attempts,
+                "group": job.headers.get("windlass-group"),
+            }
+            scope.set_context("job", details)
+            if (error := outcome.error) is None:
+                error = AttemptFailed(outcome.body["error"].partition(MARK)[0])
+                # Without a traceback, Sentry would group these failures across all kinds.
+                scope.fingerprint = ["windlass", job.kind, str(error).partition(";")[0].partition("\n")[0]]
+            if not isinstance(error, (Dead, Retry)):
+                scope.add_event_processor(_mark_unhandled)
+            sdk.capture_exception(error)
+    except Exception:
+        log.warning("the failure of job %s could not be sent to Sentry", job.id, exc_info=True)
+
+
+def _mark_unhandled(event: Any, _hint: Any) -> Any:
+    """Alerts often select unhandled errors, and `capture_exception` marks every error as handled."""
+    for exception in event.get("exception", {}).get("values", ()):
+        exception["mechanism"] = {**(exception.get("mechanism") or {}), "type": "windlass", "handled": False}
+    return event
+
+
+def flush() -> None:
+    if (sdk := _sdk()) is not None:
+        sdk.flush(_FLUSH_TIME)

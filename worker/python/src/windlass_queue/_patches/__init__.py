@@ -1,0 +1,1 @@
+"""The changes to other packages that correct jobs depend on. The page "The Python worker" lists them."""

@@ -1,0 +1,77 @@
+"""Describes the jobs of a `run_all` in parts, so that a later run detects other jobs but accepts a harmless change.
+
+A digest is a list of `name:value` pairs, and only the names that two digests share are compared. A deployment can
+therefore add or remove a parameter, rename a kind or change a queue. The server compares in the same way.
+"""
+
+from __future__ import annotations
+
+import collections
+import hashlib
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from .._core import OutgoingJob
+from .._workflows import sorted_json
+
+#: With the pairs for the number and the kinds of the jobs, these fill the 1,024 bytes that the server accepts.
+_PATHS_MAX = 62
+#: Another language may encode the same jobs differently, so its names must differ.
+_SALT = b"py"
+
+#: The rank of a job's kind, and the names of the members that lead to a scalar.
+_Path = tuple[object, ...]
+
+
+def digest_of(jobs: Sequence[OutgoingJob[Any]]) -> str:
+    ranks: dict[str, int] = {}
+    by_path: dict[_Path, hashlib._Hash] = {}
+    for index, job in enumerate(jobs):
+        texts: dict[_Path, list[str]] = collections.defaultdict(list)
+        for path, scalar in _scalars((ranks.setdefault(job.kind, len(ranks)),), _with_named_arguments(job.payload)):
+            if path not in by_path and len(by_path) < _PATHS_MAX:
+                by_path[path] = hashlib.sha256(_SALT)
+            if path in by_path:
+                texts[path].append(sorted_json(scalar).decode())
+        for path, found in texts.items():
+            # An array may come from a set, whose order differs between processes.
+            by_path[path].update(sorted_json([index, sorted(found)]))
+    pairs = {
+        _hash(["count"])[:6]: _hash(len(jobs)),
+        _hash(["kinds", sorted(ranks)])[:6]: _hash([job.kind for job in jobs]),
+        **{_hash(path)[:6]: value.hexdigest() for path, value in by_path.items()},
+    }
+    return ",".join(f"{name}:{value[:8]}" for name, value in pairs.items())
+
+
+def digests_agree(stored: str | None, new: str) -> bool:
+    """A batch that an older version has started has no digest, or one without pairs."""
+    values = _pairs(stored or "")
+    return all(values.get(name, value) == value for name, value in _pairs(new).items())
+
+
+def _pairs(digest: str) -> dict[str, str]:
+    return dict(pair.split(":", 1) for pair in digest.split(",") if ":" in pair)
+
+
+def _hash(value: object) -> str:
+    return hashlib.sha256(_SALT + sorted_json(value)).hexdigest()
+
+
+def _with_named_arguments(payload: Any) -> Any:
+    """A Django task has its positional arguments in an array, but their order matters."""
+    match payload:
+        case {"args": list(args), "kwargs": dict()}:
+            return {**payload, "args": dict(enumerate(args))}
+    return payload
+
+
+def _scalars(path: _Path, value: Any) -> Iterator[tuple[_Path, Any]]:
+    if isinstance(value, dict):
+        for name in sorted(value):
+            yield from _scalars((*path, name), value[name])
+    elif isinstance(value, (list, tuple)):
+        for item in value:
+            yield from _scalars(path, item)
+    else:
+        yield path, value

@@ -1,0 +1,78 @@
+"""Tracks which step and which turn of a loop the current thread or task is running in."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import math
+from collections.abc import Iterator
+from contextvars import ContextVar
+
+from .._errors import Dead
+from .._workflows import ContentKeys
+from .table import Key
+
+#: The server's limit for the names that one save deletes.
+TURN_NAMES_MAX = 1_000
+
+_current: ContextVar[Scope | None] = ContextVar("windlass_scope", default=None)
+
+
+@dataclasses.dataclass(eq=False)
+class Scope:
+    """The handler itself, one call of a step's function, or one turn of a loop."""
+
+    parent: Scope | None = None
+    #: The name of the innermost step.
+    step: str | None = None
+    #: Names the enclosing turns, as in `@pages:3`. It is empty outside loops.
+    turns: str = ""
+    #: The server's time at which the innermost turn began. It is infinite if that was during this run.
+    began_at: float = -math.inf
+    #: The names that were used here and in inner scopes. The handler's own scope keeps none.
+    used: set[Key] = dataclasses.field(default_factory=set)
+    #: The series that were read here and in inner scopes.
+    series: set[str] = dataclasses.field(default_factory=set)
+    #: A signal that was taken here or in an inner scope, and that a wait outside this scope keeps from being deleted.
+    kept_signal: str | None = None
+    #: The number of steps and waits in progress, here and in inner scopes.
+    active: int = 0
+    #: Whether the function of a turn has returned.
+    has_returned: bool = False
+    #: The idempotency keys of `add_to_batch`.
+    additions: ContentKeys | None = None
+
+    def current(self) -> Scope:
+        """Given the handler's scope, returns that of the caller. A context may have been copied from another job."""
+        root = inner = _current.get()
+        while root is not None and root.parent is not None:
+            root = root.parent
+        return inner if inner is not None and root is self else self
+
+    def for_step(self, name: str) -> Scope:
+        return Scope(self, name, self.turns, self.began_at)
+
+    def for_turn(self, loop: str, turn: int, began_at: float) -> Scope:
+        return Scope(self, self.step, f"{self.turns}@{loop}:{turn}", began_at)
+
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        token = _current.set(self)
+        try:
+            yield
+        finally:
+            _current.reset(token)
+
+    def chain(self) -> Iterator[Scope]:
+        """Yields this scope and the enclosing ones, without the handler's."""
+        scope = self
+        while scope.parent is not None:
+            yield scope
+            scope = scope.parent
+
+    def use(self, key: Key) -> None:
+        for scope in self.chain():
+            if scope.turns and key not in scope.used and len(scope.used) >= TURN_NAMES_MAX:
+                advice = "do less in each turn, or use an inner loop"
+                raise Dead(f"a turn of a loop may have at most {TURN_NAMES_MAX} steps, waits and signals; {advice}")
+            scope.used.add(key)

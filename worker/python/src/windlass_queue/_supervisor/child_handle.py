@@ -1,0 +1,197 @@
+"""The supervisor's side of a child process. It renews and ends the jobs of a child that cannot."""
+
+import contextlib
+import dataclasses
+import math
+import threading
+import time
+import uuid
+
+from .._core import kill_marked, log, marking, start_thread, stat
+from .._errors import WindlassError, is_from_proxy, is_transient
+from .._execution import RELEASED, Outcome
+from .._transport import Connection
+from .._worker import endings
+from .._worker.connection import WorkerConnection, announce_stop, heartbeat, leave
+from .._worker.fetcher import FETCH_WAIT
+from .._worker.leases import TICK
+from .._worker.options import DEFAULT_LEASE_MS
+from .._worker.status import SharedLease, SharedStatus
+from .._worker.worker import REPORT_GRACE
+from .child import main
+from .gil import GilWatch, waiting_threads
+from .guard import Guard
+from .process import Plan, processes
+
+#: If it is unknown whether an overdue job or a healthy one holds the GIL, the stuck timeout is this many times longer.
+_DOUBT_FACTOR = 10
+#: Returns a job that had not started in a child that crashed. The server may still be serving that child's last fetch,
+#: which would receive a released job again and lose it.
+_AFTER_LAST_FETCH = Outcome("snooze", {"delay_ms": round((FETCH_WAIT + 1) * 1000)})
+
+
+class ChildHandle:
+    """Spawns a child. `seat` is its number among the children, which it passes on to its replacement."""
+
+    def __init__(self, plan: Plan, seat: int, declare: bool, has_fetched: bool) -> None:
+        self.seat, self.declares, self._options = seat, declare, plan.options
+        self.status: SharedStatus = processes.RawValue(SharedStatus)
+        self.status.has_fetched, self.status.withheld_slots = has_fetched, plan.options.concurrency
+        self.spawned_at = time.monotonic()
+        #: One for each namespace. It is empty until the child has imported the application.
+        self._servers: list[Connection] = []
+        self._worker_id = ""
+        #: For the index of each namespace: when its next heartbeat is due. It is infinite while one is in flight.
+        self._heartbeat_due: dict[int, float] = {}
+        #: For the leases of the child's current silence: when the server first asked to stop each, and which have been
+        #: reported in the child's place.
+        self._cancelled_at: dict[tuple[str, str], float] = {}
+        self._reported: set[tuple[str, str]] = set()
+        #: Why the supervisor has killed the child, as the cause for the jobs that this interrupted.
+        self._kill_cause: str | None = None
+        self._pipe, other_end = processes.Pipe()
+        self._mark = uuid.uuid4().hex
+        # An orphan that cannot send heartbeats must be gone before its jobs start elsewhere.
+        silence_max = (plan.options.lease_ms or DEFAULT_LEASE_MS) / 2000
+        self._guard = Guard(self._mark, silence_max) if Guard.is_supported() else None
+        with marking(self._mark):
+            arguments = plan, declare, self.status, self._mark, other_end, self._guard and self._guard.pipes
+            self.process = processes.Process(target=main, args=arguments, name="windlass")
+            self.process.start()
+        self.pid = self.process.pid or 0
+        other_end.close()
+        if self._guard is not None:
+            self._guard.close_pipes()
+        self.gil_watch = GilWatch(self.pid, self.status)
+
+    def receive(self) -> None:
+        with contextlib.suppress(EOFError, OSError):
+            if not self._servers and self._pipe.poll():
+                settings, self._worker_id = self._pipe.recv()
+                self._servers = [WorkerConnection(dataclasses.replace(it, timeout=REPORT_GRACE)) for it in settings]
+
+    def stop(self, timeout: float) -> None:
+        # A child whose handler holds the GIL could not announce its stop.
+        if self.status.read_leases():
+            announce_stop(self._servers, self._worker_id)
+        with contextlib.suppress(OSError):
+            self._pipe.send(timeout)
+        if not self._servers:
+            self.process.terminate()  # It is still importing the application.
+
+    def kill(self, reason: str, cause: str) -> None:
+        log.warning("process %d %s; killing it", self.pid, reason)
+        self._kill_cause = cause
+        # While the child lives, its subprocesses are found even if they have another environment.
+        kill_marked(self._mark)
+        self.process.kill()
+        self.process.join()
+
+    def clean_up(self, code: int) -> list[threading.Thread]:
+        """Ends the subprocesses of a child that has exited, and returns the threads that end its leases."""
+        kill_marked(self._mark)
+        if self._guard is not None:
+            self._guard.end()
+        if self.status.has_finished:
+            return []
+        return [start_thread("leases", self._end_leases, namespace, code) for namespace in range(len(self._servers))]
+
+    def _end_leases(self, namespace: int, code: int) -> None:
+        server = self._servers[namespace]
+        # After an error, and with a server that lacks the route `lost`, the remaining leases expire.
+        with contextlib.suppress(WindlassError):
+            for lease in self._leases(namespace):
+                if (outcome := self._outcome_after_exit(lease)) is not None:
+                    _report(server, lease, outcome)
+            if self._kill_cause is not None:
+                leave(server, self._worker_id)
+            else:
+                reason = f"its process {endings.describe_exit(code)}"
+                server.request("POST", f"/workers/{self._worker_id}/lost", {"reason": reason})
+
+    def _outcome_after_exit(self, lease: SharedLease) -> Outcome | None:
+        """Returns `None` for a job that counts as lost, because it may have caused the crash."""
+        if self._kill_cause is None:
+            return _AFTER_LAST_FETCH if lease.phase == "waiting" else None
+        if lease.phase == "waiting":
+            return RELEASED
+        if time.monotonic() > lease.due:
+            return self._timed_out(lease, "its process did not respond and was killed")
+        return endings.interrupted(lease.is_repeatable or self._options.release_on_stop, self._kill_cause)
+
+    def _timed_out(self, lease: SharedLease, consequence: str) -> Outcome:
+        outcome = endings.timed_out(lease.timeout_ms, consequence)
+        return endings.with_stall(outcome, time.monotonic() - self.status.ticked_at)
+
+    def _all_leases(self) -> list[SharedLease]:
+        """Their `due` includes the wait for the GIL."""
+        return [it._replace(due=it.due + self.gil_watch.wait_of(it)) for it in self.status.read_leases()]
+
+    def _leases(self, namespace: int) -> list[SharedLease]:
+        return [it for it in self._all_leases() if it.namespace == namespace and it.key not in self._reported]
+
+    def renew_leases(self) -> None:
+        """Sends the heartbeats that are due in the child's place."""
+        if not self.status.is_silent():
+            self._cancelled_at, self._reported = {}, set()
+            return
+        for namespace in range(len(self._servers)):
+            if time.monotonic() >= self._heartbeat_due.get(namespace, 0) and not self._is_suspended():
+                self._heartbeat_due[namespace] = math.inf
+                # A namespace that does not respond must not delay the heartbeats of the others.
+                start_thread("leases", self._renew, namespace)
+
+    def _renew(self, namespace: int) -> None:
+        # The time is read before the leases. `Calls._begin` relies on that.
+        due = now = time.monotonic()
+        server, leases = self._servers[namespace], self._leases(namespace)
+        try:
+            with contextlib.suppress(WindlassError):
+                states = heartbeat(server, [{"id": lease.id, "lease": lease.lease} for lease in leases])
+                due = now + self.status.heartbeat_interval - TICK
+                for lease, state in zip(leases, states, strict=True):
+                    if state == "cancel_requested":
+                        self._cancelled_at.setdefault(lease.key, now)
+                    # The next heartbeat comes first, however many jobs are left.
+                    if time.monotonic() < due + TICK and (outcome := self._outcome_in_silence(lease, now)):
+                        _report(server, lease, outcome)
+                        self._reported.add(lease.key)
+        finally:
+            self._heartbeat_due[namespace] = due
+
+    def _outcome_in_silence(self, lease: SharedLease, now: float) -> Outcome | None:
+        if lease.phase == "waiting":
+            return RELEASED if now > lease.due else None
+        # `is_stuck` has a head start, so that the error of a job whose process is killed says so.
+        is_overdue = now > lease.due + self._options.stuck_timeout + REPORT_GRACE
+        return self._timed_out(lease, "its process did not respond, and the job was abandoned") if is_overdue else None
+
+    def is_stuck(self) -> bool:
+        """Whether the GIL is held by a job that should have stopped. A healthy job may hold it for any time."""
+        if not self.status.is_silent():
+            return False
+        now, limit = time.monotonic(), self._options.stuck_timeout
+        running = [lease for lease in self._all_leases() if lease.phase == "running"]
+        delays = {it: now - min(it.due, self._cancelled_at.get(it.key, math.inf)) for it in running}
+        overdue = {lease.thread for lease in running if delays[lease] > limit}
+        healthy = {lease.thread for lease in running if delays[lease] <= limit}
+        if not overdue or not healthy:
+            return bool(overdue)
+        waiting = waiting_threads(self.pid, overdue | healthy)
+        if (overdue <= waiting) == (healthy <= waiting):
+            return max(delays.values()) > _DOUBT_FACTOR * limit and self.status.is_silent()
+        return healthy <= waiting and self.status.is_silent()
+
+    def _is_suspended(self) -> bool:
+        """The leases of a suspended process must expire. Only systems with `/proc` can tell."""
+        return stat(self.pid)[:1] in ([b"T"], [b"t"])
+
+
+def _report(server: Connection, lease: SharedLease, outcome: Outcome) -> None:
+    """Raises only if the server is unavailable. A refusal means that the lease has already ended."""
+    path = f"/jobs/{lease.id}/{outcome.action}"
+    try:
+        server.request("POST", path, {"lease": lease.lease, **outcome.body})
+    except WindlassError as error:
+        if is_transient(error) or is_from_proxy(error):
+            raise

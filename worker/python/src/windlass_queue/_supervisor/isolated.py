@@ -1,0 +1,325 @@
+"""The main function of a process that runs isolated jobs, one call at a time.
+
+The worker's process keeps the leases. It sends a `Run`, then `Orders` as they change, and `None` to end this process.
+This process sends its kinds when it is ready, and then a `State` whenever that changes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import copy
+import multiprocessing
+import os
+import queue
+import signal
+import sys
+import threading
+import time
+from collections.abc import Coroutine, Mapping, Sequence
+from concurrent.futures import Future
+from multiprocessing.connection import Connection
+from types import FrameType
+from typing import Any, NamedTuple
+
+from .._app import Windlass
+from .._client import ServerFlows
+from .._core import ISOLATED_MARK_VARIABLE, RunningJob, ending_forks, has_subprocesses, leftovers, start_thread
+from .._execution import STOPPED, Handler, Outcome, Registry, aexecute, execute, load_checks, open_lifespan, sentry
+from .._patches.sql_statements import CANCEL_TIME, cancel_statements
+from .._patches.started_work import track_executors
+from .._worker import endings
+from .._worker.connection import WorkerConnection
+from .._worker.options import STOP_GRACE, WorkerOptions
+from .._worker.stacks import log_stack
+from .guard import die_with
+from .process import Plan, load_application, on_stop_signals, run_loop
+
+#: The interval at which both processes look for changes, in seconds.
+POLL = 0.05
+#: How long a `def` handler may react to `job.stop` before an exception is raised in it, in seconds.
+_RAISE_DELAY = 1.0
+
+
+class Run(NamedTuple):
+    """The jobs of one call, each with the index of its namespace."""
+
+    deliveries: list[tuple[int, Mapping[str, Any]]]
+
+
+class Orders(NamedTuple):
+    #: Whether `job.stop` is set, for each job.
+    stops: list[bool]
+    is_worker_stopping: bool
+
+
+#: The attributes of a job that the worker's process needs.
+_SHARED = ("progress", "is_captured", "result_waits", "unsent")
+
+
+class State(NamedTuple):
+    #: The id and lease of each job, so that an outcome cannot be taken for that of another call.
+    leases: list[tuple[str, str]]
+    #: For each job: the `_SHARED` attributes, the log, and the seconds of outages.
+    jobs: list[tuple[dict[str, Any], list[bytes], float]]
+    #: `None` until the handler has ended.
+    outcomes: list[Outcome] | None
+    #: It is sent before the handler is called, so that an earlier end of the process costs no attempt.
+    has_started: bool
+    #: Whether the process takes no further call, because its lifespan has failed.
+    is_ending: bool
+    #: Whether the handler has left work behind that is going to end, and that could crash the next job.
+    has_leftovers: bool = False
+    #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
+    resident: str = ""
+
+
+def main(plan: Plan, mark: str, worker: Connection) -> None:
+    # The worker kills this group, which the handlers' subprocesses inherit. The mark finds those that leave it.
+    os.setpgid(0, 0)
+    if (parent := multiprocessing.parent_process()) is not None:
+        die_with(parent.sentinel)
+    os.environ[ISOLATED_MARK_VARIABLE] = mark
+    _Process(load_application(plan), worker, plan.options).run()
+
+
+class _Call:
+    """One call of a handler, as this process knows it."""
+
+    def __init__(self, handler: Handler, jobs: list[RunningJob]) -> None:
+        self.handler, self.jobs = handler, jobs
+        self.has_started = self.is_stopped = self.should_raise = self.has_ended = False
+        #: Whether the handler has failed and left a thread, task or subprocess, which must not run beside the retry.
+        self.is_unclean = False
+        #: The task of the handler's coroutine. Only the event loop uses it.
+        self.task: asyncio.Task[Any] | None = None
+        self.sent: State | None = None
+        self.leftovers = leftovers.Leftovers()
+        self.are_statements_cancelled = threading.Event()
+
+
+class _Process:
+    """Runs `def` handlers in the main thread, where a signal can interrupt them. The event loop has its own thread."""
+
+    def __init__(self, apps: Sequence[Windlass], worker: Connection, options: WorkerOptions) -> None:
+        self._apps, self._worker = apps, worker
+        #: How long after a stop the worker kills this process, in seconds.
+        self._kill_delay = min(STOP_GRACE, options.stuck_timeout)
+        self._checks = load_checks(options.checks)
+        self._flows = [ServerFlows(WorkerConnection(server.settings)) for server in apps[0]._servers()]
+        self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        self._handlers = Registry(self._app_of)
+        self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
+        self._call: _Call | None = None
+        self._sending = threading.Lock()
+        self._started: Future[None] = Future()
+        self._finished: Future[None] = Future()
+        self._is_ending = False
+
+    def run(self) -> None:
+        # A service manager may signal every process of the worker, which then decides when the job stops.
+        on_stop_signals(self._raise_if_due)
+        # A new thread lacks the context variables that the application has set at import, such as decimal's rounding.
+        context = contextvars.copy_context()
+        # It is no daemon, because the threads that coroutines start would inherit that.
+        loop_thread = threading.Thread(target=context.run, args=(run_loop, self._keep_loop()), name="windlass")
+        loop_thread.start()
+        try:
+            self._serve()
+        finally:
+            self._finished.set_result(None)
+        loop_thread.join()
+
+    def _serve(self) -> None:
+        start_thread("worker", self._listen)
+        self._started.result()
+        self._first_threads = set(threading.enumerate())
+        self._worker.send({handler.kinds for handler in self._app_of})
+        while (call := self._calls.get()) is not None:
+            call.has_started = True
+            earlier = self._activities()
+            self._send_state(call, None)
+            try:
+                outcomes = self._execute(call)
+                call.should_raise = False
+            except asyncio.CancelledError:  # It was raised just outside the handler.
+                outcomes = [STOPPED] * len(call.jobs)
+            signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
+            if any(outcome.action == "fail" for outcome in outcomes):
+                call.is_unclean = self._has_work_since(earlier)
+            _capture_failures(call, outcomes)
+            has_events = any(job.is_captured for job in call.jobs)
+            # An interrupted process is killed once it has reported. In any other, Sentry must not use up the timeout.
+            is_interrupted = any(job.stop.is_set() or job.has_timed_out() for job in call.jobs)
+            if is_interrupted:
+                cancel_statements()
+            if has_events and is_interrupted:
+                sentry.flush()
+            # An exception may be impossible to pickle, and the worker does not need it.
+            self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
+            if has_events and not is_interrupted:
+                sentry.flush()
+
+    def _activities(self) -> set[object]:
+        """Returns the tasks and the threads, except those of this package and those that are idle in a pool."""
+        idle = {ident for ident, frame in sys._current_frames().items() if _waits_for_work(frame)}
+        threads = (it for it in threading.enumerate() if it.ident not in idle and not it.name.startswith("windlass"))
+        return {*threads, *asyncio.all_tasks(self._loop)}
+
+    def _has_work_since(self, earlier: set[object]) -> bool:
+        if self._activities() - earlier:
+            time.sleep(POLL)  # A thread that has just delivered its result may not be idle yet.
+        return bool(self._activities() - earlier) or has_subprocesses()
+
+    async def _keep_loop(self) -> None:
+        """The last call needs the event loop even if the lifespan has ended before it."""
+        finished = asyncio.wrap_future(self._finished)
+        try:
+            await self._keep_lifespan(finished)
+        finally:
+            await finished
+
+    async def _keep_lifespan(self, finished: asyncio.Future[None]) -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                for app in self._apps:
+                    await stack.enter_async_context(open_lifespan(app))
+            except BaseException as error:  # noqa: BLE001  The main thread raises it.
+                self._started.set_exception(error)
+                return
+            self._loop, self._context = asyncio.get_running_loop(), contextvars.copy_context()
+            track_executors()
+            self._started.set_result(None)
+            try:
+                await asyncio.shield(finished)
+            except asyncio.CancelledError:
+                # A task group of the lifespan has a failed task. The lifespan stays open for the current call.
+                self._is_ending = True
+                self._calls.put(None)
+                await asyncio.shield(finished)
+                raise
+
+    def _execute(self, call: _Call) -> list[Outcome]:
+        async def cancellable(coroutine: Coroutine[Any, Any, Any]) -> Any:
+            call.task = asyncio.current_task()
+            if call.is_stopped:
+                self._loop.call_soon(_cancel, call)
+            with ending_forks():
+                return await coroutine
+
+        def run_coroutine(coroutine: Coroutine[Any, Any, Any]) -> Any:
+            return asyncio.run_coroutine_threadsafe(cancellable(coroutine), self._loop).result()
+
+        for job in call.jobs:
+            job.start_timeout()
+        app, context = self._app_of[call.handler], self._context.copy()
+        context.run(leftovers.current.set, call.leftovers)
+        if call.handler.is_async:
+            outcomes: list[Outcome] = context.run(run_coroutine, aexecute(call.handler, call.jobs, app, self._checks))
+            return outcomes
+        return context.run(execute, call.handler, call.jobs, app, self._checks, run_coroutine)
+
+    def _listen(self) -> None:
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                if (call := self._call) is not None:
+                    self._send_state(call, None)
+                if self._worker.poll(None if call is None or call.has_ended else POLL):
+                    self._receive(self._worker.recv())
+        # The worker's process is gone, so the job is about to run elsewhere.
+        os.killpg(0, signal.SIGKILL)
+
+    def _receive(self, message: Run | Orders | None) -> None:
+        if message is None:
+            self._calls.put(None)
+        elif isinstance(message, Run):
+            jobs = [RunningJob(delivery, self._flows[namespace]) for namespace, delivery in message.deliveries]
+            handler = self._handlers.find(jobs[0].queue, jobs[0].kind)
+            assert handler is not None, "the worker has checked the kinds of this process"
+            self._call = _Call(handler, jobs)
+            self._calls.put(self._call)
+        elif self._call is not None:
+            self._obey(self._call, message)
+
+    def _obey(self, call: _Call, orders: Orders) -> None:
+        for job, should_stop in zip(call.jobs, orders.stops, strict=True):
+            job.is_worker_stopping = orders.is_worker_stopping
+            # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
+            if should_stop and not job.expects_lost_lease():
+                if not job.stop.is_set():
+                    log_stack(job, call.task, threading.main_thread().native_id)
+                job.stop.set()
+        if all(job.stop.is_set() for job in call.jobs) and not call.is_stopped:
+            call.is_stopped = True
+            self._loop.call_soon_threadsafe(_cancel, call)
+            threading.Timer(_RAISE_DELAY, _interrupt_main_thread, [call]).start()
+            # The handler may not end in time, for example because it waits for a statement in another thread.
+            threading.Timer(max(self._kill_delay - CANCEL_TIME, 0), cancel_statements).start()
+
+    def _raise_if_due(self) -> None:
+        if (call := self._call) is not None and call.should_raise and not call.has_ended:
+            call.should_raise = False
+            # The handler's clean-up may close a connection, after which its statement cannot be cancelled.
+            call.are_statements_cancelled.wait(CANCEL_TIME)
+            raise asyncio.CancelledError
+
+    def _send_state(self, call: _Call, outcomes: list[Outcome] | None) -> None:
+        with self._sending:
+            if call.has_ended:
+                return
+            call.has_ended = outcomes is not None
+            jobs = [
+                ({it: copy.copy(getattr(job, it)) for it in _SHARED}, job.log.entries(), job.outages.total())
+                for job in call.jobs
+            ]
+            leases = [(job.id, job.lease) for job in call.jobs]
+            state = State(leases, jobs, outcomes, call.has_started, self._is_ending)
+            if outcomes is not None:
+                has_leftovers, resident = self._left_behind(call)
+                state = state._replace(has_leftovers=has_leftovers, resident=resident)
+            if state != call.sent:
+                self._worker.send(state)
+                call.sent = state
+
+    def _left_behind(self, call: _Call) -> tuple[bool, str]:
+        """Returns `has_leftovers` and `resident` of the state."""
+        threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
+        has_leftovers = (
+            call.is_unclean or any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
+        )
+        return has_leftovers, next((thread.name for thread in threads), "")
+
+
+def _capture_failures(call: _Call, outcomes: list[Outcome]) -> None:
+    """Only this process has the exception and the handler's scope."""
+    for job, outcome in zip(call.jobs, outcomes, strict=True):
+        if job.has_timed_out() and outcome.action != "suspended":
+            sentry.capture(job, endings.timed_out(job.timeout_ms))
+        elif not job.stop.is_set():
+            sentry.capture(job, outcome)
+
+
+def _waits_for_work(frame: FrameType) -> bool:
+    return (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("concurrent.futures.thread", "_worker")
+
+
+def _is_pooled(thread: threading.Thread) -> bool:
+    """The threads of executors and of this package stay alive while they are idle."""
+    module = getattr(getattr(thread, "_target", None) or thread.run, "__module__", None) or ""
+    return module.startswith(("concurrent.futures", "multiprocessing", "anyio", "windlass_queue"))
+
+
+def _cancel(call: _Call) -> None:
+    if call.task is not None:
+        call.task.cancel()
+
+
+def _interrupt_main_thread(call: _Call) -> None:
+    """A coroutine has been cancelled instead, and may still be cleaning up."""
+    if call.task is None and not call.has_ended:
+        call.should_raise = True
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
+        # psycopg2 sees the signal only once its statement has ended.
+        cancel_statements()
+        call.are_statements_cancelled.set()

@@ -1,0 +1,57 @@
+"""Lets a framework tie jobs to its own transactions. The Django application replaces `current`."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+
+from .._core import log
+
+
+class CustomTransaction:
+    """A value of `tx` that is not a database connection. This base class never sends its jobs."""
+
+    def defer(self, send: Callable[[], object]) -> None:
+        """Calls `send` after the commit."""
+
+
+class CallersTransaction(NamedTuple):
+    """The open transaction of the thread that waits for a coroutine, as with asgiref's `async_to_sync`."""
+
+    tx: object
+    #: Calls a function in that thread, which alone may use the transaction.
+    run: Callable[[Callable[[], None]], Awaitable[None]]
+
+
+class Framework:
+    """This base class has no transactions."""
+
+    def transaction(self) -> object:
+        """Returns the `tx` for a job that was given none."""
+
+    async def callers_transaction(self) -> CallersTransaction | None:
+        """Like `transaction`, for a coroutine."""
+
+    def wait_for_outbox(self, queue: str) -> None:
+        """Waits until the server has taken the queue's committed rows that have unique keys."""
+
+    async def await_outbox(self, queue: str) -> None:
+        """Like `wait_for_outbox`."""
+
+    def on_rollback(self, function: Callable[[], object], *, in_tests: bool) -> None:
+        """Calls the function if the open transaction or savepoint is rolled back. `in_tests` includes that of a test."""
+
+
+current = Framework()
+
+
+def note_change(description: str) -> None:
+    """Call it after a request that has taken effect at once, although the caller may be in a transaction."""
+    text = "a transaction was rolled back, but %s stays in effect; make that call through transaction.on_commit"
+    current.on_rollback(partial(log.warning, text, description), in_tests=False)
+
+
+def resolve(tx: object) -> object:
+    """Returns the transaction that the option `tx` selects, or `None` if the job is to be sent at once."""
+    if tx is None:
+        return current.transaction()
+    return None if tx is False else tx

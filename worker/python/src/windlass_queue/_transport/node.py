@@ -1,0 +1,218 @@
+"""Keeps the connections to one node of a server, and sends single requests on them."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import functools
+import re
+import select
+import socket
+import ssl
+import time
+import urllib.parse
+import weakref
+from collections.abc import Callable
+from functools import partial
+
+from .._errors import Unreachable, malformed
+from .failures import ConnectError, connection_error, response_error
+from .response import ProtocolError, Response
+
+#: The number of idle connections that are kept.
+_IDLE_CONNECTIONS_MAX = 64
+#: The server closes a connection after 5 s without a request, and a request could be sent at that moment.
+_IDLE_SECONDS_MAX = 4.0
+_RECEIVE_BYTES, _SEND_BUFFER_BYTES = 64 * 1024, 4 * 1024
+
+_LINES_MAX = 64
+_TOKEN = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+_UNSAFE_IN_VALUE = re.compile(r"[\0\r\n]")
+_UNSAFE_IN_TARGET = re.compile(r"[^A-Za-z0-9_.~!$&'()*+,;=:@/?%-]+|%(?![0-9A-Fa-f]{2})")
+
+
+@functools.lru_cache(_LINES_MAX)
+def encode_headers(*headers: tuple[str, str]) -> str:
+    """Returns the lines of the headers. Raises `ValueError` for one that would end its line."""
+    for name, value in headers:
+        if not _TOKEN.fullmatch(name) or _UNSAFE_IN_VALUE.search(value):
+            raise ValueError(f"the header {name!r} has an invalid name or value")
+    return "".join(f"{name}: {value}\r\n" for name, value in headers)
+
+
+class Node:
+    """Threads may share it. A forked process needs a new one, because it would get its parent's responses."""
+
+    def __init__(self, url: str, tls_ca: str | None) -> None:
+        self.url = url
+        parts = urllib.parse.urlsplit(url)
+        self._tls = _tls_context(tls_ca) if parts.scheme == "https" else None
+        self._address = urllib.parse.unquote(parts.hostname or ""), parts.port or (443 if self._tls else 80)
+        self._prefix = f"{parts.path}/api/v1"
+        self._host = parts.netloc.removesuffix(":443" if self._tls else ":80").encode("idna").decode()
+        #: The connections with the times at which they became idle, oldest first.
+        self._idle: collections.deque[tuple[socket.socket, float]] = collections.deque()
+        weakref.finalize(self, _close_all, self._idle).atexit = False
+
+    def send(
+        self, method: str, path: str, headers: str, body: bytes | None, timeout: float, connect_timeout: float
+    ) -> Exchange:
+        """Sends a request. `timeout` limits each silence, in seconds. Raises `OSError`."""
+        length = "" if body is None and method in ("GET", "HEAD") else f"Content-Length: {len(body or b'')}\r\n"
+        head = f"{_request_line(method, self._prefix + path)}\r\nHost: {self._host}\r\n{headers}{length}\r\n".encode(
+            "latin-1"
+        )
+        if (connection := self._take_idle()) is None:
+            started = time.monotonic()
+            connection = self._connect(connect_timeout)
+            timeout = max(timeout - (time.monotonic() - started), timeout / 10)
+        try:
+            exchange = Exchange(self, connection, method, timeout)
+            exchange.write(head + body if body else head)
+            return exchange
+        except BaseException:
+            connection.close()
+            raise
+
+    def keep(self, connection: socket.socket) -> None:
+        if len(self._idle) < _IDLE_CONNECTIONS_MAX:
+            self._idle.append((connection, time.monotonic()))
+        else:
+            connection.close()
+
+    def close_idle(self) -> None:
+        _close_all(self._idle)
+
+    def _take_idle(self) -> socket.socket | None:
+        oldest = time.monotonic() - _IDLE_SECONDS_MAX
+        try:
+            while self._idle[0][1] < oldest:
+                self._idle.popleft()[0].close()
+            while _is_readable(connection := self._idle.pop()[0]):
+                connection.close()  # The other end has closed it.
+        except IndexError:
+            return None
+        return connection
+
+    def _connect(self, timeout: float) -> socket.socket:
+        try:
+            connection = socket.create_connection(self._address, timeout)
+            try:
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                if self._tls is None:
+                    return connection
+                return self._tls.wrap_socket(connection, server_hostname=self._address[0].partition("%")[0].rstrip("."))
+            except BaseException:
+                connection.close()
+                raise
+        except OSError as error:
+            raise ConnectError(str(error) or type(error).__name__) from error
+
+
+class Exchange:
+    """One request on one connection. The caller must `read` or `close` it."""
+
+    def __init__(self, node: Node, connection: socket.socket, method: str, timeout: float) -> None:
+        self.node, self._connection, self._method, self._timeout = node, connection, method, timeout
+        self._received = b""
+
+    def write(self, data: bytes) -> None:
+        # A small request fits into the socket's buffer, so the previous timeout can stay. That saves a system call.
+        if len(data) > _SEND_BUFFER_BYTES:
+            self._connection.settimeout(self._timeout)
+        # A proxy may refuse a large body and close the connection early. Its response can still be read.
+        try:
+            self._connection.sendall(data)
+        except (ConnectionError, ssl.SSLEOFError):
+            return
+
+    def responds_within(self, seconds: float) -> bool:
+        """A broken connection counts as a response, which `read` then reports."""
+        try:
+            self._received = self._receive(seconds)
+        except ProtocolError as error:
+            return not isinstance(error.__cause__, TimeoutError)
+        return True
+
+    def _receive(self, timeout: float) -> bytes:
+        if data := self._received:
+            self._received = b""
+            return data
+        if self._connection.gettimeout() != timeout:
+            self._connection.settimeout(timeout)
+        try:
+            return self._connection.recv(_RECEIVE_BYTES)
+        except OSError as error:
+            # This tells it apart from an error of the file that a download is written to.
+            raise ProtocolError(str(error) or type(error).__name__) from error
+
+    def read(self, write: Callable[[bytes], object] | None = None) -> bytes:
+        """Returns the body of a successful response, or passes a download to `write`. Raises `WindlassError`."""
+        response = None
+        try:
+            response = Response(partial(self._receive, self._timeout), self._method)
+            if response.status >= 300:
+                raise response_error(self.node.url, response, response.read())
+            if write is None:
+                return response.read()
+            _download(response, write)
+            return b""
+        except ProtocolError as cause:
+            raise connection_error(self.node.url, cause) from None
+        finally:
+            if response is not None and response.is_reusable:
+                self.node.keep(self._connection)
+            else:
+                self.close()
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+@functools.lru_cache(_LINES_MAX)
+def _request_line(method: str, path: str) -> str:
+    if not _TOKEN.fullmatch(method):
+        raise ValueError(f"{method!r} is not an HTTP method")
+    target = _UNSAFE_IN_TARGET.sub(lambda it: urllib.parse.quote(it[0]), path.partition("#")[0])
+    return f"{method} {target} HTTP/1.1"
+
+
+def _download(response: Response, write: Callable[[bytes], object]) -> None:
+    if response.headers.get(b"content-type") != b"application/octet-stream":
+        raise malformed("the response is not a download", response.status)
+    try:
+        for part in response.parts():
+            write(part)
+    except ProtocolError as cause:
+        error = Unreachable(
+            "the download ended before it was complete; see the server's log, and try again", "unreachable"
+        )
+        error.retry = "never"  # Another try would append to the parts that were written.
+        raise error from cause
+
+
+def _is_readable(connection: socket.socket) -> bool:
+    # `select` fails for descriptors from 1,024 on, but Windows has no `poll`.
+    if not hasattr(select, "poll"):
+        return bool(select.select([connection], [], [], 0)[0])
+    poll = select.poll()
+    poll.register(connection, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _close_all(idle: collections.deque[tuple[socket.socket, float]]) -> None:
+    # Closing sends nothing while another process has the socket, so it is safe after a fork.
+    with contextlib.suppress(IndexError):
+        while True:
+            idle.pop()[0].close()
+
+
+def _tls_context(tls_ca: str | None) -> ssl.SSLContext:
+    try:
+        context = ssl.create_default_context(cafile=tls_ca)
+    except OSError as error:
+        raise ValueError(f"the CA file {tls_ca} cannot be read as PEM: {error}") from None
+    # Python 3.13 would refuse a private CA without the key usage extension, which the other clients accept.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.set_alpn_protocols(["http/1.1"])
+    return context

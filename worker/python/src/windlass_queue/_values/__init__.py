@@ -1,0 +1,26 @@
+"""Converts arguments, results and saved values to and from JSON."""
+
+
+# The names that other folders use.
+# mypy: implicit-reexport
+
+from .codec import Codec
+from .comparison import is_built_in
+from .iterables import Unreadable, is_validating, try_read_iterators
+from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, signature_of
+from .stored import (
+    NAME_BYTES_MAX,
+    TIMED_OUT,
+    TimedOut,
+    check_function,
+    check_name,
+    check_series_name,
+    codec_for,
+    codec_of,
+    decode,
+    encode,
+    encode_signal,
+    refuse_async,
+    result_codec,
+    unwrap,
+)

@@ -1,0 +1,168 @@
+"""Converts the values of an annotated type to and from plain JSON values."""
+
+import collections
+import contextlib
+import math
+import re
+from collections.abc import Mapping, Sequence
+from decimal import Decimal
+from functools import cached_property
+from pathlib import PurePath
+from typing import Any
+
+import pydantic
+import pydantic_core
+
+from .._core import Unset
+from .comparison import Comparison, at, check_validated, fingerprint, is_built_in
+from .iterables import read_iterators, with_lists
+from .models import Omitted, adjust, locate
+from .normal_forms import normalize, sort_sets
+from .positions import Position
+
+#: A payload, and the defaults that it lacks.
+Encoded = tuple[Any, Unset]
+CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+#: The maximum number of invalid fields that one error message names.
+_ERRORS_SHOWN_MAX = 5
+#: The texts that pydantic writes in place of NaN, infinity, secrets and the lone surrogates of keys.
+_LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********", "\ufffd".encode())
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
+
+
+class Codec:
+    """Converts the values of one type. Errors are `TypeError`s that begin with `subject` and name the field.
+
+    With `strict`, it also refuses the conversions that the manual lists. With `for_others`, it accepts a value that
+    `decode` would refuse, because programs in other languages may read it.
+    """
+
+    def __init__(self, annotation: Any, subject: str, *, strict: bool = False, for_others: bool = False) -> None:
+        self._subject, self._strict, self._for_others = subject, strict, for_others and not strict
+        self._comparison = Comparison(strict)
+        annotation = with_lists(annotation)
+        try:
+            # The tuple lets the configuration apply to models and dataclasses too, which refuse one of their own.
+            self._adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(tuple[annotation], config=CONFIG)
+        except pydantic.PydanticUserError as error:
+            cause = error.message.partition(". ")[0]
+            raise TypeError(f"{subject} cannot be sent as JSON ({cause}); use an id or plain data") from None
+
+    def encode(self, value: Any) -> Any:
+        """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
+        valid, plain = self._encode(value, False, {})
+        return sort_sets(valid, plain) if self._has_sets else plain
+
+    def encode_payload(self, value: Any, normalized: Sequence[str] | None) -> Encoded:
+        """Like `encode`, but also refuses a used iterator. `normalized` is the result of `normalized_paths`."""
+        omitted: Omitted = {}
+        valid, plain = self._encode(value, True, omitted)
+        if normalized is not None:
+            plain = normalize(valid, plain, normalized)
+        if self._has_sets:
+            sort_sets(valid, plain)
+        return plain, list(locate(plain, omitted)) if omitted else ()
+
+    def _encode(self, value: Any, refuses_used: bool, omitted: Omitted) -> tuple[Any, Any]:
+        """Returns the validated value too."""
+        try:
+            if not self._strict and not is_built_in(value):
+                value = read_iterators(value, refuses_used=refuses_used)
+            valid = self._adapter.validate_python((value,))
+            if not self._strict and self._has_iterators:
+                valid = read_iterators(valid)
+            data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
+            plain = pydantic_core.from_json(data)[0]
+            if not self._is_plain(value, data):
+                if any(mark in data for mark in _LOSSY_MARKS):
+                    # A set of models has no such form. The comparison covers its members.
+                    with contextlib.suppress(TypeError):
+                        dumped = self._adapter.dump_python(valid, round_trip=True, warnings=False)[0]
+                        _refuse_lossy(read_iterators(dumped), ())
+                if not self._strict:
+                    check_validated(value, valid[0], self._position)
+                plain = self._checked(value if self._strict else valid[0], valid[0], plain, data, omitted)
+            return valid[0], plain
+        except ValueError as error:
+            raise self._invalid(error) from None
+
+    def _is_plain(self, value: Any, data: bytes) -> bool:
+        """A quick check that the value has only built-in types, and arrives exactly."""
+        if (sent := fingerprint(value)) is None or b"NaN" in data or b"Infinity" in data:
+            return False
+        try:
+            return sent == fingerprint(self._adapter.validate_json(data)[0])
+        except ValueError:
+            return False
+
+    def _checked(self, sent: Any, valid: Any, plain: Any, data: bytes, omitted: Omitted) -> Any:
+        if self._has_models:
+            adjusted = pydantic_core.from_json(data)[0]
+            adjust(valid, adjusted, self._position, self._strict, omitted)
+            if adjusted != plain:
+                try:
+                    self._check(sent, pydantic_core.to_json((adjusted,)))
+                    return adjusted
+                except ValueError:
+                    # A union may need the omitted fields to choose the class.
+                    if self._strict:
+                        raise
+                    omitted.clear()
+        try:
+            self._check(sent, data)
+        except pydantic.ValidationError:
+            if not self._for_others:
+                raise
+        return plain
+
+    def _check(self, sent: Any, data: bytes) -> None:
+        self._comparison.check(sent, self._adapter.validate_json(data)[0], self._position)
+
+    @cached_property
+    def _position(self) -> Position:
+        return Position([self._adapter.core_schema], {}).child(0)
+
+    @cached_property
+    def _has_models(self) -> bool:
+        return _mentions(self._adapter.core_schema, "model")
+
+    @cached_property
+    def _has_iterators(self) -> bool:
+        return _mentions(self._adapter.core_schema, "generator")
+
+    @cached_property
+    def _has_sets(self) -> bool:
+        return _mentions(self._adapter.core_schema, "set", "frozenset")
+
+    def decode(self, value: Any) -> Any:
+        """Validates plain JSON values and converts them to the type."""
+        try:
+            # Strict models accept the JSON form of a date or UUID only if they read it from JSON text.
+            return self._adapter.validate_json(pydantic_core.to_json((value,)))[0]
+        except ValueError as error:
+            raise self._invalid(error) from None
+
+    def _invalid(self, error: ValueError) -> TypeError:
+        if not isinstance(error, pydantic.ValidationError):
+            return TypeError(f"invalid {self._subject}: {error}")
+        problems = [at(problem["loc"][1:], problem["msg"]) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
+        return TypeError(f"invalid {self._subject}: {'; '.join(problems)}")
+
+
+def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
+    if (isinstance(value, float) and not math.isfinite(value)) or (isinstance(value, Decimal) and value.is_nan()):
+        raise ValueError(at(path, f"JSON cannot represent {value}"))
+    if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
+        raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
+    if isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
+        for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+            if isinstance(key, (str, PurePath)) and _SURROGATE.search(str(key)):
+                raise ValueError(at(path, f"the key {key!r} has a lone surrogate, which UTF-8 cannot represent"))
+            _refuse_lossy(key, path)
+            _refuse_lossy(item, (*path, key))
+
+
+def _mentions(schema: Any, *types: str) -> bool:
+    if isinstance(schema, Mapping):
+        return schema.get("type") in types or any(_mentions(it, *types) for it in schema.values())
+    return isinstance(schema, (list, tuple)) and any(_mentions(it, *types) for it in schema)

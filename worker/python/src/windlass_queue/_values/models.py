@@ -1,0 +1,85 @@
+"""Adjusts the JSON form of pydantic models, so that the receiver builds the same models from it."""
+
+import typing
+from collections.abc import Iterator
+from typing import Any
+
+import pydantic
+from pydantic.fields import FieldInfo
+
+from .normal_forms import members
+from .positions import Position
+
+#: The defaults that were removed from the JSON object of each model, by the `id` of that object.
+Omitted = dict[int, dict[str, Any]]
+
+
+def adjust(value: Any, plain: Any, position: Position, strict: bool, omitted: Omitted) -> None:
+    """Changes `plain`, which pydantic has made from `value`.
+
+    It omits the unset fields that must stay unset, and adds fields under the names from which their models read them.
+    A custom serialiser can give `plain` any form, so the caller must check the result.
+    """
+    if position.is_untyped or not isinstance(plain, (dict, list)):
+        return
+    if isinstance(value, pydantic.RootModel):
+        adjust(value.root, plain, position, strict, omitted)
+    elif isinstance(value, pydantic.BaseModel):
+        if isinstance(plain, dict):
+            _adjust_model(value, plain, position, strict, omitted)
+    else:
+        for key, member in members(value, plain):
+            adjust(member, plain[key], position.child(key), strict, omitted)
+
+
+def locate(plain: Any, omitted: Omitted, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, dict[str, Any]]]:
+    """Yields the path and the omitted defaults of each model. Call it after sets have been sorted."""
+    if id(plain) in omitted:
+        yield path, omitted[id(plain)]
+    if isinstance(plain, (dict, list)):
+        for key, item in plain.items() if isinstance(plain, dict) else enumerate(plain):
+            yield from locate(item, omitted, (*path, key))
+
+
+def _adjust_model(
+    model: pydantic.BaseModel, plain: dict[str, Any], position: Position, strict: bool, omitted: Omitted
+) -> None:
+    fields = type(model).model_fields
+    # Other defaults stay and count as set, because existing unique keys contain them.
+    omits_defaults = strict or not any(field.is_required() for field in fields.values())
+    for name, field in fields.items():
+        if (written := field.serialization_alias or name) not in plain:
+            continue
+        value = model.__dict__.get(name)
+        if name not in model.model_fields_set and (value is None or omits_defaults) and _is_default(value, field):
+            if (default := plain.pop(written)) is not None:
+                omitted.setdefault(id(plain), {})[written] = default
+            continue
+        adjust(value, plain[written], position.child(name), strict, omitted)
+        if [written] not in (paths := validation_paths(name, field)):
+            # Workers in other languages go on reading the written name, if the model tolerates it.
+            keeps_both = model.model_config.get("extra") in (None, "ignore")
+            _insert(plain, paths[0], plain[written] if keeps_both else plain.pop(written))
+
+
+def _is_default(value: object, field: FieldInfo) -> bool:
+    """Whether the receiver restores this value by itself. It needs a `Literal` to choose a class of a union."""
+    if typing.get_origin(field.annotation) is typing.Literal:
+        return False
+    if field.default_factory is not None:
+        return field.default_factory in (list, dict, set) and not value
+    return value is field.default or (type(value) is type(field.default) and (value == field.default) is True)
+
+
+def validation_paths(name: str, field: FieldInfo) -> list[list[Any]]:
+    """Returns the paths at which validation looks for a field."""
+    alias = field.validation_alias or name
+    choices = alias.choices if isinstance(alias, pydantic.AliasChoices) else [alias]
+    return [[choice] if isinstance(choice, str) else choice.path for choice in choices]
+
+
+def _insert(plain: Any, path: list[Any], value: object) -> None:
+    for key in path[:-1]:
+        plain = plain.setdefault(key, {}) if isinstance(plain, dict) and isinstance(key, str) else None
+    if isinstance(plain, dict) and isinstance(path[-1], str):
+        plain.setdefault(path[-1], value)

@@ -1,0 +1,51 @@
+"""Defines the state of one call of a handler in the worker."""
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Any
+
+from .._core import Leftovers, leftovers
+from .._execution import Handler
+from .leases import LeasedJob
+
+
+class Call:
+    """One call of a handler, with one job or with the jobs that are gathered for it."""
+
+    def __init__(self, handler: Handler, is_isolated: bool) -> None:
+        self.handler, self.is_isolated = handler, is_isolated
+        self.jobs: list[LeasedJob] = []
+        self.has_started = False
+        #: The monotonic time since which all of its jobs should stop.
+        self.stopped_at: float | None = None
+        #: Cancels the handler's coroutine, from any thread.
+        self.cancel: Callable[[], object] | None = None
+        self.task: asyncio.Task[None] | None = None
+        self.leftovers = Leftovers()
+        #: The total of the process's stalls when the call started.
+        self.stalls = 0.0
+
+    def owns(self, task: asyncio.Task[Any]) -> bool:
+        """Before Python 3.12, it does not recognise the tasks that the handler has created."""
+        context = task.get_context() if hasattr(task, "get_context") else {}
+        return task is self.task or context.get(leftovers.current) is self.leftovers
+
+    @property
+    def needs_thread(self) -> bool:
+        return self.is_isolated or not self.handler.is_async
+
+    def expect_kill(self) -> None:
+        """Call it before killing subprocesses, because the handler may then return or save its step at once."""
+        for job in self.jobs:
+            job.has_lost_subprocesses = True
+
+    def end_timeouts(self) -> None:
+        """A wait after the handler's end must not turn its error into a timeout."""
+        for job in self.jobs:
+            if not job.has_timed_out():
+                job.first_deadline = math.inf
+
+    def can_notice_stop(self) -> bool:
+        """A coroutine and an isolated handler get an exception, which they may catch."""
+        return self.is_isolated or self.cancel is not None or any(it.can_notice_stop() for it in self.jobs)

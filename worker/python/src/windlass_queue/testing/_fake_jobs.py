@@ -1,0 +1,65 @@
+"""The jobs of the fake, and the operations on them that its workflows need."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import threading
+from typing import Any, Protocol
+
+from .._client import Backend, Receipt
+from .._core import THROTTLES_HEADER, Flows, OutgoingJob, RunningJob
+from .._execution import runs_alone
+from .._steps import ON_CANCEL_HEADER
+from ._fake_steps import FakeSteps
+
+#: The server's default.
+_MAX_ATTEMPTS = 20
+
+
+@dataclasses.dataclass(eq=False)
+class StoredJob:
+    #: The job as the HTTP API shows it.
+    view: dict[str, Any]
+    #: The body of the request. Every run parses it again, so that a handler cannot change the record.
+    data: bytes
+    #: The value of `advanced_ms` from which the job is due.
+    due_ms: float
+    #: The entry of `Fake.jobs`.
+    record: OutgoingJob[Any]
+    steps: FakeSteps = dataclasses.field(default_factory=FakeSteps)
+    #: The value of `ON_CANCEL_HEADER`.
+    on_cancel: str | None = None
+    #: Whether the job was cancelled while it ran.
+    is_cancelling: bool = False
+    #: The value of `advanced_ms` from which the job no longer starts for the first time.
+    expiry_ms: float | None = None
+
+    throttles: int = 0
+
+    def runs_alone(self) -> bool:
+        return runs_alone(self.view["attempt"] + 1, json.loads(self.data).get("max_attempts", _MAX_ATTEMPTS))
+
+    def start(self, flows: Flows) -> RunningJob:
+        body = json.loads(self.data)
+        self.view.update(state="running", attempt=self.view["attempt"] + 1)
+        if self.steps.awaited is not None:
+            self.steps.awaited, self.view["reason"] = None, ""
+        steps = {"windlass-steps": ""} if self.steps.entries else {}
+        steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
+        steps |= {THROTTLES_HEADER: str(self.throttles)}
+        group = {"windlass-group": body["group"]} if "group" in body else {}
+        defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
+        return RunningJob(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
+
+
+class JobStore(Backend, Protocol):
+    advanced_ms: int
+    lock: threading.RLock
+
+    def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt: ...
+    def stored(self, id: str, queue: str | None) -> StoredJob: ...
+    def suspend(self, stored: StoredJob, name: str, due_ms: float) -> None: ...
+    def wake_if_signalled(self, stored: StoredJob) -> None: ...
+    def request_cancellation(self, stored: StoredJob, *, compensates: bool = True) -> None: ...
+    def end_cancelled_run(self, stored: StoredJob) -> None: ...

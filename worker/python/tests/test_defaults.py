@@ -1,0 +1,77 @@
+"""The option `defaults`, and the options that it turns on."""
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import StoreFull, Windlass, current_job
+
+
+@pytest.fixture
+def app(proxy):
+    return Windlass(proxy.url, defaults=2027, timeout=DEADLINE)
+
+
+@pytest.fixture
+def work(app):
+    return app.job(kind="work")(lambda: current_job().stop.wait(DEADLINE))
+
+
+def test_version_is_checked_and_an_explicit_option_wins(app):
+    with pytest.raises(ValueError, match="the number 2027, not '2027'"):
+        Windlass(defaults="2027")
+    assert app.strict_values and not Windlass(defaults=2027, strict_values=False).strict_values
+
+
+def test_only_jobs_with_several_attempts_are_redelivered(work, server):
+    handles = [work.using(**it).enqueue() for it in ({}, {"group": "a"}, {"max_attempts": 1}, {"redeliver": False})]
+    assert ["windlass-redeliver" in dict(server.job(it)["headers"]) for it in handles] == [True, True, False, False]
+
+
+def test_stop_is_announced_and_releases_a_job_with_redeliver(app, proxy):
+    headers = []
+    work = app.job(kind="once", max_attempts=1, redeliver=True)(
+        lambda: headers.append(current_job().headers) or current_job().stop.wait(DEADLINE)
+    )
+    handle = work.enqueue()
+    with running_worker(app, stop_timeout=0) as worker:
+        until(lambda: headers)
+    assert (handle.status().state, "windlass-redeliver" in headers[0]) == ("ready", False)
+    until(lambda: proxy.bodies(f"/workers/{worker.id}/stopping"))
+
+
+def test_quota_raises_at_once_and_an_outage_is_retried(work, proxy):
+    proxy.fail_once("/jobs", (503, {"code": "store_full", "detail": "quota"}))
+    with pytest.raises(StoreFull):
+        work.enqueue()
+    proxy.fail_once("/jobs", (503, {"code": "store_full", "detail": "no database", "outage": True}))
+    work.enqueue()
+
+
+def test_limit_of_a_group_inherits(app, server, caplog):
+    app.limit("mail", group="acme", weight=3)
+    app.limit("mail", group="fast", in_order=False)
+    app.limit("mail", group="*", in_order=True, rate="10/s")
+    app.limit("mail", group="free", weight=2, inherit=False)
+    app.apply()
+    limits = server.request("GET", "/queues/mail/groups")["limits"]
+    found = {it["groups"]: (bool(it.get("in_order")), bool(it["rate"])) for it in limits}
+    assert found == {"*": (True, True), "acme": (True, True), "free": (False, False), "fast": (False, True)}
+    assert "turns off the in_order" in caplog.text
+
+
+def test_worker_keeps_the_limit_of_an_operator(app, work, server, caplog):
+    server.request("PUT", "/queues/mail/limits", {"at_once": 1})
+    app.limit("mail", at_once=5, rate="10/s")
+    app.limit_length("mail", max_length=9)
+    app.retain("mail", succeeded=60)
+    with running_worker(app):
+        stored = server.request("GET", "/queues/mail/settings")
+    assert (stored["at_once"], stored["rate"]["starts"], stored["max_length"]) == (1, 10, 9)
+    assert stored["retention"]["succeeded_ms"] == 60_000 and "an operator has set it to 1" in caplog.text
+
+
+def test_handle_from_an_id_waits_for_the_outbox(work, proxy):
+    id = work.using(idempotency_key="row").enqueue().id
+    missing = [(404, {"code": "not_found", "detail": "there is no such job"})] * 2
+    proxy.fault = lambda *_: missing and missing.pop()
+    assert work.handle(id).status().state == "ready"

@@ -1,0 +1,108 @@
+"""The behaviour of a worker without the development checks."""
+
+import email.utils
+import time
+
+import pytest
+import sqlalchemy.orm
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import Throttle, Windlass, current_job
+
+
+@pytest.mark.parametrize("statement", ["SELECT 7", "INSERT INTO t VALUES (1)"])
+def test_step_inside_a_transaction_succeeds_and_a_write_gets_one_warning(jobs, caplog, statement):
+    @jobs.job(max_attempts=1)
+    def charge() -> None:
+        engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
+        with sqlalchemy.orm.Session(engine) as session, session.begin():
+            session.execute(sqlalchemy.text("CREATE TABLE t (a)"))
+            for name in "ab":
+                current_job().step(name, lambda: session.execute(sqlalchemy.text(statement)).close())
+
+    with running_worker(jobs):
+        charge.enqueue().result(DEADLINE)
+    assert caplog.text.count("has not committed") == statement.count("INSERT")
+
+
+@pytest.mark.parametrize(("checks", "state"), [(None, "succeeded"), (True, "dead")])
+def test_exception_inside_a_result_fails_only_with_the_checks(jobs, server, checks, state):
+    handle = jobs.job(kind="mail", max_attempts=1)(lambda: [1, OSError()]).enqueue()
+    with running_worker(jobs, checks=checks):
+        until(lambda: server.job(handle)["ended_at"])
+    assert handle.status().state == state
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_new_members_are_sent_unless_the_server_refuses_them(proxy, server, is_old):
+    def refuse(_, body):
+        for key in ("reason", "keep_attempts"):
+            if is_old and repr(key) in str(body):
+                return 422, {"code": "invalid", "detail": f'there is no key "{key}"'}
+
+    jobs, proxy.fault = Windlass(proxy.url, timeout=DEADLINE), refuse
+
+    @jobs.job(max_attempts=1, group="acme")
+    def call() -> None:
+        assert current_job().is_last_attempt()
+        current_job().step("note", int)
+        raise Throttle("1h") from OSError("status 429")
+
+    handle = call.enqueue()
+    with running_worker(jobs):
+        until(lambda: "snoozed" in dict(server.history(handle)))
+    assert ("OSError: status 429" in str(server.history(handle))) != is_old
+
+
+def test_throttle_takes_the_text_of_retry_after():
+    date = email.utils.formatdate(time.time() + 3600, usegmt=True)
+    assert Throttle(date).delay_ms == pytest.approx(Throttle("3600").delay_ms, abs=DEADLINE * 1000)
+
+
+APP = """
+import asyncio, os, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from windlass_queue import Dead, Windlass
+jobs, pool = Windlass(), ThreadPoolExecutor(1)
+
+@jobs.job
+async def fail(leftover: str):
+    await asyncio.to_thread(lambda: pool.submit(int).result())
+    if leftover == "task":
+        asyncio.create_task(asyncio.sleep(600))
+    elif leftover == "thread":
+        threading.Thread(target=time.sleep, args=[600], daemon=True).start()
+    elif leftover == "pool":
+        pool.submit(time.sleep, 600)
+    raise Dead(str(os.getpid()))
+
+@jobs.job
+async def export():
+    await asyncio.to_thread(lambda: print("exporting", flush=True) or time.sleep(600))
+"""
+
+
+def test_isolated_process_is_replaced_only_if_a_failure_leaves_work(jobs, server, start_worker, tmp_path):
+    def process_of(leftover):
+        handle = fail.enqueue(leftover)
+        until(lambda: handle.status().state == "dead")
+        return server.history(handle)[0][1]
+
+    (tmp_path / "app.py").write_text(APP)
+    fail = jobs.job(kind="fail")(lambda leftover: None)
+    worker = start_worker(server, "app:jobs", "--isolate", "--concurrency", "1", cwd=tmp_path)
+    first = process_of("")
+    assert "two releases" not in worker.log()
+    (tmp_path / "app.py").touch()
+    later = [process_of(it) for it in ("pool", "task", "thread", "")]
+    assert (later[0], len(set(later))) == (first, 4)
+    assert "app.py has changed since the worker started" in worker.log()
+
+
+def test_process_does_not_wait_for_the_thread_of_a_released_job(jobs, server, start_worker, tmp_path):
+    (tmp_path / "app.py").write_text(APP)
+    handle = jobs.job(kind="export")(lambda: None).enqueue()
+    worker = start_worker(server, "app:jobs", "--stop-timeout", "0", cwd=tmp_path)
+    until(lambda: "exporting" in worker.log())
+    worker.process.terminate()
+    assert (worker.wait(), handle.status().state, "after its worker stopped" in worker.log()) == (0, "ready", False)

@@ -1,0 +1,58 @@
+"""The meaning of errors, and connections that stay silent."""
+
+import json
+import threading
+import types
+from pathlib import Path
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import Windlass
+from windlass_queue._transport import connection
+from windlass_queue._transport.failures import response_error
+
+VECTORS = json.loads((Path(__file__).parents[2] / "conformance/errors.json").read_text())
+
+
+@pytest.mark.parametrize("vector", VECTORS, ids=lambda it: it["name"])
+def test_error_has_the_shared_meaning(vector):
+    body = vector["body"] if isinstance(vector["body"], str) else json.dumps(vector["body"])
+    error = response_error("url", types.SimpleNamespace(status=vector["status"], headers={}), body.encode())
+    assert {name: getattr(error, name) for name in vector["expect"]} == vector["expect"]
+
+
+@pytest.fixture
+def echo(proxy, monkeypatch):
+    monkeypatch.setattr(connection, "SILENCE", 0.2)
+    return Windlass(proxy.url, timeout=DEADLINE).job(kind="echo", max_attempts=1)(lambda text: text)
+
+
+@pytest.mark.parametrize("silent", ["/jobs", "/fetch", "/reports"])
+def test_request_on_a_silent_connection_is_sent_on_another(proxy, server, echo, silent):
+    ended = threading.Event()
+    proxy.fault = lambda path, _: path == silent and len(proxy.bodies(path)) == 1 and ended.wait() and (502, b"")
+    with running_worker(echo.app):
+        handle = echo.enqueue("x")
+        assert (handle.result(25), handle.duplicate, len(server.jobs())) == ("x", False, 1)
+    ended.set()
+
+
+@pytest.mark.parametrize(
+    "answer", [(502, b""), (200, {"id": "a", "duplicate_of": "a"}), (409, {"code": "conflict", "detail": ""})]
+)
+def test_slow_response_takes_precedence_over_the_error_or_duplicate_of_a_copy(proxy, echo, answer, monkeypatch):
+    def respond(path, _):
+        if len(proxy.requests) > 1:
+            return answer
+        until(lambda: len(proxy.requests) > 1)
+
+    monkeypatch.setattr("windlass_queue._transport.race.SILENCE", DEADLINE)
+    proxy.fault = respond
+    assert not echo.using(idempotency_key="k").enqueue("x").duplicate
+
+
+def test_request_without_an_id_is_not_copied(proxy, echo):
+    proxy.fault = lambda *_: threading.Event().wait(0.6)
+    echo.app.server.request("POST", "/jobs", {"kind": "echo"})
+    assert len(proxy.requests) == 1

@@ -1,0 +1,38 @@
+"""The package has no import cycle, and a production worker patches only what the manual lists."""
+
+import ast
+import graphlib
+import importlib.util
+import re
+from pathlib import Path
+
+import pytest
+from support import DEADLINE
+
+SOURCE = Path(__file__).parent.parent / "src"
+
+
+def test_modules_have_no_import_cycle():
+    """Imports inside functions and under `TYPE_CHECKING` count too."""
+    files = {".".join(it.relative_to(SOURCE).with_suffix("").parts): it for it in SOURCE.rglob("*.py")}
+    graph = {name.removesuffix(".__init__"): set() for name in files}
+    for name, file in files.items():
+        imported = graph[name.removesuffix(".__init__")]
+        for node in ast.walk(ast.parse(file.read_text())):
+            if isinstance(node, ast.Import):
+                imported.update(it.name for it in node.names)
+            elif isinstance(node, ast.ImportFrom):
+                base = importlib.util.resolve_name("." * node.level + (node.module or ""), name.rpartition(".")[0])
+                imported.update(f"{base}.{it.name}" if f"{base}.{it.name}" in graph else base for it in node.names)
+    assert "windlass_queue._app" in graph["windlass_queue"]
+    graphlib.TopologicalSorter(graph).prepare()
+
+
+@pytest.mark.parametrize("flag", ["--concurrency=1", "--no-patches", "--checks"])
+def test_manual_lists_the_functions_that_a_worker_replaces(jobs, server, start_worker, flag):
+    start_worker(server, "apps.patched:jobs", flag)
+    replaced, has_checks = jobs.job(kind="replaced")(lambda: None).enqueue().result(2 * DEADLINE)
+    section = (SOURCE / "../../../docs/python-worker.md").read_text().partition("## Patches")[2].partition("\n## ")[0]
+    assert has_checks == ("Cursor.execute" in replaced) == (flag == "--checks")
+    if not has_checks:
+        assert replaced == ([] if flag == "--no-patches" else sorted(re.findall(r"(?m)^\| `([\w.]+)` \|", section)))

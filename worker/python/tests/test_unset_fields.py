@@ -1,0 +1,66 @@
+"""The defaults of a model are sent, and a Python handler still knows which fields were unset."""
+
+import base64
+import json
+import zlib
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from pydantic import BaseModel
+
+from windlass_queue import Unique, Windlass
+from windlass_queue._core import without_defaults
+
+
+class Line(BaseModel):
+    count: int = 1
+    note: str | None = None
+
+
+class Event(BaseModel):
+    kind: str = "paid"
+    total: int = 0
+    lines: list[Line] = []
+
+
+def given_fields(event: Event) -> dict:
+    return event.model_dump(exclude_unset=True)
+
+
+def test_filter_sees_a_default(windlass_server):
+    app = Windlass()
+    app.subscribe("events", queue="billing", filter="args.kind:paid")(given_fields)
+    assert app.publish("events", Event(total=5)).queues == 1
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_nested_fields_are_sent_and_stay_unset(runner, strict):
+    app, event = Windlass(strict_values=strict), Event(total=0, lines=[Line(), Line(count=1)] * 500)
+    job = app.job(given_fields)
+    handle, flow = job.enqueue(event), app.chain(job.job(event)).start()
+    assert app.backend.get(handle.id, None)["payload"] == {"event": event.model_dump(exclude_none=True)}
+    runner.run_all(app)
+    assert handle.result() == flow.result() == given_fields(event)
+
+
+def test_edited_value_is_not_removed(runner):
+    job = Windlass().job(given_fields)
+    handle = job.enqueue(Event(total=1, lines=[]))
+    handle.update(payload=job.job(edited := Event(total=1, lines=[], kind="refunded")))
+    runner.run_all(job.app)
+    assert handle.result() == given_fields(edited)
+
+
+@pytest.mark.parametrize("by", [[], ["event"], ["event.total"], ["event.total", "event.kind"], ["event.lines.count"]])
+def test_unique_key_equals_that_of_a_payload_without_defaults(jobs, server, by):
+    event, unique = Event(total=5, lines=[Line(), Line(count=2)]), Unique(by=by)
+    body = {"kind": "given_fields", "payload": {"event": given_fields(event)}, "unique": unique.body()}
+    job = jobs.job(unique=unique)(given_fields)
+    assert server.request("POST", "/jobs", body)["id"] == job.enqueue(event).id == job.find(event).id
+
+
+@given(st.text(), st.recursive(st.sampled_from([0, 1, "a", None]), st.lists))
+def test_foreign_header_leaves_the_payload_unchanged(text, listing):
+    for header in (text, base64.b64encode(zlib.compress(json.dumps(listing).encode())).decode()):
+        assert without_defaults({"a": [1]}, header) == {"a": [1]}
