@@ -24,7 +24,7 @@ rmSync("dist/worker/thread", { recursive: true });
 
 // Node itself loads the ES modules even with `require`, so that a process has one copy. The CommonJS build is for Jest.
 const files = readdirSync("dist", { recursive: true }).map((file) => join("dist", file));
-buildSync({ entryPoints: files.filter((file) => file.endsWith(".js")), outbase: "dist", outdir: "dist/cjs", format: "cjs", platform: "node" });
+buildSync({ entryPoints: files.filter((file) => file.endsWith(".js")), outbase: "dist", outdir: "dist/cjs", format: "cjs", platform: "node", supported: { "dynamic-import": false } });
 writeFileSync("dist/cjs/package.json", '{ "type": "commonjs", "sideEffects": false }\n');
 
 // Both builds have the same declarations, because tsc takes two copies of a class with private members for different types.

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass({ strictJson: true });
+const jobs = new Windlass({ defaults: 2027 });
 const onboard = jobs.define<{ user: string }, string>("onboard");
 
 const mails: string[] = [];
@@ -20,7 +20,7 @@ const deploy = (version: number) => [
     await job.sleep("grace", "4d");
     await job.step("close", () => mail(user, "goodbye"));
     return "closed";
-  }, { unwind: true }),
+  }),
 ];
 
 await using server = await startServer();

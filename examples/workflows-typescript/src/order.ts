@@ -22,7 +22,7 @@ interface Order {
   address: string;
 }
 
-const jobs = new Windlass({ strictJson: true });
+const jobs = new Windlass({ defaults: 2027 });
 const fulfil = jobs.define<Order, "shipped" | "refunded">("fulfil");
 
 const handler = fulfil.handle(async ({ order, address }, job) => {
@@ -40,7 +40,7 @@ const handler = fulfil.handle(async ({ order, address }, job) => {
   }
   await undo();
   return "refunded";
-}, { unwind: true });
+});
 
 await using server = await startServer();
 

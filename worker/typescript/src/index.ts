@@ -24,7 +24,7 @@
  * import { Windlass } from "windlass-queue";
  * import { z } from "zod";
  *
- * export const jobs = new Windlass({ name: "shop", strictJson: true });
+ * export const jobs = new Windlass({ name: "shop", defaults: 2027 });
  * export const sendReceipt = jobs.define("send_receipt", {
  *   payload: z.object({ order: z.number() }),
  *   result: z.object({ id: z.string() }),
@@ -38,28 +38,29 @@
 
 // This entry must work with only `fetch` and Web Crypto, and so must not import anything of Node.
 
-export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations.js";
-export type { Duration } from "./duration.js";
-export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, StoreFull, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./errors.js";
-export type { Fetch } from "./fetch-transport.js";
-export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./handle.js";
-export type { Handler, HandlerOptions, Job, JobContext, ManyOptions, SingleOptions } from "./handler.js";
-export type { JobRequest, JobType, MessageRequest, Subscription } from "./job-type.js";
-export type { JsonOptions } from "./json.js";
-export type { Logger } from "./log.js";
-export type { JobDefaults, JobOptions, MessageOptions, Unique } from "./options.js";
-export type { OutboxRow, Transaction, TransactionOption } from "./outbox.js";
-export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle } from "./outcomes.js";
-export type { EnqueueOutcome, OutgoingJob, Published, PublishedMany } from "./producer.js";
-export { type Schema, SchemaError } from "./schema.js";
-export type { JobQuery, ListedJob } from "./search.js";
-export type { Sentry } from "./sentry.js";
-export type { Size } from "./size.js";
-export type { OpenTelemetry } from "./spans.js";
-export type { Delivered, FirstSignal, FlowMethods, StepMethods, Stored, TryStepOptions, WaitOptions } from "./steps.js";
-export type { StreamMessage } from "./stream-reader.js";
-export type { Stream, StreamConsumer, StreamReadOptions, StreamSettings, StreamStart, StreamStatus, StreamSubscribeOptions } from "./stream.js";
-export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./windlass.js";
+export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations/declarations.js";
+export type { Duration } from "./common/duration.js";
+export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, StoreFull, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./common/errors.js";
+export type { Fetch } from "./transport/fetch-transport.js";
+export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./client/handle.js";
+export type { Handler, HandlerOptions, Job, JobContext, ManyOptions, SingleOptions } from "./client/handler.js";
+export type { JobRequest, MessageRequest } from "./client/draft.js";
+export type { JobType, Subscription } from "./client/job-type.js";
+export type { JsonOptions } from "./common/json.js";
+export type { Logger } from "./common/log.js";
+export type { JobDefaults, JobOptions, MessageOptions, Unique } from "./client/options.js";
+export type { OutboxRow, Transaction, TransactionOption } from "./client/outbox.js";
+export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle } from "./common/outcomes.js";
+export type { EnqueueOutcome, OutgoingJob, Published, PublishedMany } from "./client/producer.js";
+export { type Schema, SchemaError } from "./common/schema.js";
+export type { JobQuery, ListedJob } from "./client/search.js";
+export type { Sentry } from "./telemetry/sentry.js";
+export type { Size } from "./common/size.js";
+export type { OpenTelemetry } from "./telemetry/spans.js";
+export type { Delivered, FirstSignal, FlowMethods, StepMethods, Stored, TryStepOptions, WaitOptions } from "./client/steps.js";
+export type { StreamMessage } from "./streams/stream-reader.js";
+export type { Stream, StreamConsumer, StreamReadOptions, StreamSettings, StreamStart, StreamStatus, StreamSubscribeOptions } from "./streams/stream.js";
+export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./client/windlass.js";
 export type { JobSource } from "./workflow/additions.js";
 export type { NodeOptions, Workflow, WorkflowOptions } from "./workflow/builder.js";
 export type { NodeStatus, WorkflowHandle, WorkflowState, WorkflowStatus } from "./workflow/handle.js";

@@ -6,13 +6,15 @@
  * @module windlass-queue/worker
  */
 
-import { noMoreOptions } from "./check.js";
-import type { Handler } from "./handler.js";
-import { checkSentry } from "./sentry.js";
-import type { Windlass } from "./windlass.js";
+import type { Handler } from "./client/handler.js";
+import type { Windlass } from "./client/windlass.js";
+import { flag, noMoreOptions } from "./common.js";
+import { useChecks, wantsChecks } from "./development.js";
+import { patches } from "./patches/install.js";
+import { checkSentry } from "./telemetry/sentry.js";
 import { readAssignment, serveWorker } from "./worker/isolate/runner.js";
+import { listenForSignals } from "./worker/process/signals.js";
 import { readSettings, type WorkOptions } from "./worker/settings.js";
-import { listenForSignals } from "./worker/signals.js";
 import { Worker } from "./worker/worker.js";
 
 export type { WorkOptions };
@@ -46,12 +48,16 @@ export async function work(windlass: Windlass, handlers: readonly Handler[], opt
   if (!windlass?.producer) throw new TypeError("the first argument of work() must be your Windlass");
   checkSentry(windlass.producer.options.sentry);
   const worker = new Worker(windlass, handlers, readSettings(handlers, options));
+  patches.areAllowed &&= flag("patches", options.patches ?? true);
+  // Node passes `--watch` to the program as this variable, and Bun as a flag.
+  const isWatched = "WATCH_REPORT_DEPENDENCIES" in process.env || process.execArgv.includes("--watch");
+  if (wantsChecks(options.checks, isWatched)) useChecks(await import("./checks.js"));
   const assignment = readAssignment();
   if (assignment) return serveWorker(assignment, handlers);
   const stop = (): void => worker.stop();
   if (options.signal?.aborted) return;
   options.signal?.addEventListener("abort", stop);
-  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker);
+  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker, windlass.producer.log);
   try {
     await worker.run();
   } finally {

@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { describe, it } from "node:test";
 import { JobFailed, PartlyEnqueued, ResultGone, SchemaError, TimeoutError, Unreachable, Windlass } from "windlass-queue";
 import { z } from "zod";
-import { Connection } from "../dist/connection.js";
+import { Connection } from "../dist/transport/connection.js";
 import { node, project } from "./support/project.js";
 import { problem, proxy, range, server, startWorker, until } from "./support/server.js";
 

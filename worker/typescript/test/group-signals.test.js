@@ -39,6 +39,15 @@ describe("a signal to all processes", { concurrency: 2 }, () => {
     assert.equal(await handle.result({ timeout: "30s" }), "done");
   });
 
+  it("does not excuse a subprocess that SIGKILL has ended", async (t) => {
+    const { jobs, job, start, errorOf } = await incidents(t, { releaseOnStop: true });
+    const [handle] = await jobs.enqueueMany([job("act", "encode")]);
+    const worker = start();
+    process.kill(Number(await subprocessOf(worker)), "SIGKILL");
+    worker.kill("SIGTERM");
+    assert.match(await errorOf(handle), /^Error: status null/);
+  });
+
   it("is not assumed if only a subprocess gets one", async (t) => {
     const { jobs, job, start, errorOf } = await incidents(t);
     const [handle] = await jobs.enqueueMany([job("act", "encode")]);

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { project } from "./support/project.js";
-import { launch, server, until } from "./support/server.js";
+import { gate, launch, proxy, server, until, workerProcess } from "./support/server.js";
 
 const PRELUDE = `
   import { Windlass } from "windlass-queue";
@@ -23,7 +23,29 @@ async function application(t, code, { file = "app.js", files, env, maxAttempts =
   return { site, main, handle, worker, logged };
 }
 
-describe("a process for isolated jobs", () => {
+describe("a process for isolated jobs", { concurrency: 3 }, () => {
+  it("keeps its job during a slow start", async (t) => {
+    const { site, handle } = await application(t, `
+      if (process.send) await new Promise((resolve) => setTimeout(resolve, 5_000));
+      await work(jobs, [main.handle(() => {})], { isolate: true });`);
+    assert.equal((await site.state(handle, "succeeded")).attempts.length, 1);
+  });
+
+  it("runs the worker's release after a link has moved, and warns if the file itself changes", async (t) => {
+    const { main, handle, logged } = await application(t, `
+      import fs from "node:fs";
+      if (!process.send) fs.symlinkSync("app.js", "current.js");
+      const deploy = () => {
+        fs.rmSync("current.js");
+        fs.appendFileSync("app.js", " ");
+        process.exit();
+      };
+      await work(jobs, [main.handle((n) => n ?? deploy())], { isolate: true, isolateProgram: "current.js" });`);
+    await assert.rejects(handle.result());
+    assert.equal(await (await main.enqueue(7)).result({ timeout: "1m" }), 7);
+    await logged(/app.js has changed/);
+  });
+
   it("runs the application instead of the wrapper of pm2's cluster mode", async (t) => {
     // The real wrapper also removes a variable that it needs, and so cannot run again in a child process.
     const wrapper = "JSON.parse(process.env.pm2_env); delete process.env.pm2_env; await import('./app.js');";
@@ -63,7 +85,28 @@ const WAITING = `
   }));
 `;
 
-describe("a worker in an application", () => {
+describe("a worker in an application", { concurrency: 3 }, () => {
+  it("lets the code after work() take its time", async (t) => {
+    const { handle, worker } = await application(t, `await work(jobs, [main.handle(() => {})]); setTimeout(console.log, 6_000, "flushed");`);
+    await handle.result();
+    worker.kill("SIGTERM");
+    assert.deepEqual([await worker.ended, worker.lines], [[0, null], ["flushed"]]);
+  });
+
+  it("announces its stop, so that a later SIGKILL is no crash of its job", async (t) => {
+    const site = await server(t);
+    const announced = gate();
+    const front = await proxy(t, site, ({ path }, forward) => forward().finally(() => path.endsWith("/stopping") && announced.open()));
+    const handle = await site.client().define("sleep").enqueue([600_000]);
+    const worker = workerProcess(t, front.url, { lease: "3s" });
+    await until(() => worker.lines.includes("started 1"));
+    worker.kill("SIGTERM");
+    await announced;
+    worker.kill("SIGKILL");
+    await until(async () => (await site.job(handle)).state !== "running");
+    assert.equal((await site.job(handle)).crashes, 0);
+  });
+
   it("finishes its jobs when the application raises the signal again, and then ends the process", async (t) => {
     const { handle, worker, logged } = await application(t, `${WAITING}
       process.once("SIGTERM", () => setTimeout(() => {

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import fc from "fast-check";
-import { segment, withoutBase64 } from "../dist/names.js";
+import { segment, withoutBase64 } from "../dist/transport/names.js";
 import { NGINX, nginx } from "./support/nginx.js";
 import { REPOSITORY } from "./support/project.js";
 import { proxy, range, server, startWorker, TIMEOUT_MS } from "./support/server.js";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { milliseconds, parseRate } from "../dist/duration.js";
-import { findEndpoint } from "../dist/endpoint.js";
-import { toJson } from "../dist/json.js";
-import { bytes } from "../dist/size.js";
+import { milliseconds, parseRate } from "../dist/common/duration.js";
+import { findEndpoint } from "../dist/transport/endpoint.js";
+import { toJson } from "../dist/common/json.js";
+import { bytes } from "../dist/common/size.js";
 import { topicMatches } from "../dist/worker/router.js";
 import { range, seeded } from "./support/server.js";
 

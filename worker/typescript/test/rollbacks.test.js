@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import postgresJs from "postgres";
 import { Windlass } from "windlass-queue";
+import { fake } from "windlass-queue/testing";
 import { z } from "zod";
 import { postgres } from "./support/postgres.js";
 import { defer, gate, range, server } from "./support/server.js";
@@ -65,6 +66,28 @@ test("a rollback during a call with tx", async (t) => {
     await callsOf(client({ beforeEnqueue }))[0](tx);
     await tx.query("COMMIT");
     assert.equal(await takeRows(), 1);
+  });
+
+  await t.test("is noticed through Drizzle, without replacing a method of the driver", async () => {
+    const drizzle = (client) => ({ query: {}, _: { session: { client } } });
+    const [call] = callsOf(client({ beforeEnqueue: async () => assert.ok(!Object.hasOwn(tx, "query")) }));
+    await tx.query("BEGIN");
+    await call(drizzle(tx));
+    assert.equal(await takeRows(), 1);
+    await Promise.all([assert.rejects(call(drizzle(tx)), /transaction ended/), tx.query("ROLLBACK")]);
+    await assert.rejects(call(drizzle(pool)), /tx is a pool/);
+  });
+
+  await t.test("removes the job from the fake with the defaults of 2027", async (t) => {
+    const queue = fake();
+    t.after(queue.restore);
+    const main = client({ defaults: 2027 }).define("main");
+    for (const end of ["COMMIT", "ROLLBACK", "ROLLBACK TO early", "SAVEPOINT late; ROLLBACK TO late"]) {
+      await tx.query("BEGIN; SAVEPOINT early");
+      await main.enqueue(end, { tx });
+      await tx.query(`${end}; COMMIT`);
+    }
+    assert.deepEqual(queue.enqueued(main), ["COMMIT", "SAVEPOINT late; ROLLBACK TO late"]);
   });
 
   await t.test("leaves no row with postgres.js", async () => {

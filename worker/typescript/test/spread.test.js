@@ -7,7 +7,7 @@ import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Unreachable, Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
-import { jobBytes, Rendezvous } from "../dist/rendezvous.js";
+import { jobBytes, Rendezvous } from "../dist/client/rendezvous.js";
 import { gate, problem, proxy, range, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const NAMES = ["orders-0", "orders-1"];

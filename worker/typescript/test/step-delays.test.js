@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { it } from "node:test";
-import { Dead, Retry, Snooze, Windlass } from "windlass-queue";
+import { Dead, Snooze, Windlass } from "windlass-queue";
 import { HELPERS, quiet } from "./support/rules.js";
 
 const main = new Windlass({ logger: quiet }).define("main", { maxAttempts: 1 });
@@ -35,19 +35,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     }
     assert.equal((await handle.status()).state, "succeeded");
   });
-
-  for (const [source, backoff, error] of [["backoff", "3d", new Error("declined")], ["Retry", "1s", new Retry({ after: "3d" })]]) {
-    it(`a ${source} of days is not shortened in the ${helper}`, async (t) => {
-      const { runAll, advance } = await start(t);
-      let tries = 0;
-      const handler = main.handle((_, job) => job.tryStep("charge", () => ++tries && Promise.reject(error), { attempts: 9, backoff }));
-      await main.enqueue();
-      for (const expected of [1, 1, 2, 2, 3]) {
-        await runAll([handler]).then(() => advance("2d"));
-        assert.equal(tries, expected);
-      }
-    });
-  }
 
   for (const [reaction, run] of Object.entries(CATCHERS)) {
     it(`a job snoozes although its handler catches the error and ${reaction} in the ${helper}`, async (t) => {

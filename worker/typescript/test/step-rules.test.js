@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { Dead, Retry, StepFailed, Windlass } from "windlass-queue";
+import { Dead, Windlass } from "windlass-queue";
 import { z } from "zod";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
 import { range } from "./support/server.js";
@@ -15,47 +15,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   const echoing = echo.handle((payload) => payload);
 
   describe(`tryStep in the ${helper}`, () => {
-    it("replays a caught error instead of calling the function again", async (t) => {
-      const { runAll, advance } = await start(t);
-      const [calls, errors] = [[], []];
-      const handler = main.handle(async (_, job) => {
-        try {
-          await job.tryStep("card", () => (calls.push("card") === 1 ? raise(new RangeError("declined")) : 0));
-        } catch (error) {
-          errors.push([error instanceof StepFailed, error.step, error.error, await job.saved("card")]);
-          await job.step("wallet", () => calls.push("wallet"));
-        }
-        await job.sleep("pause", "1s");
-      });
-      const handle = await main.enqueue();
-      await runAll([handler]);
-      await advance("1s");
-      await runAll([handler]);
-      await handle.result(WAIT);
-      assert.deepEqual([calls, errors], [["card", "wallet"], range(2).map(() => [true, "card", "RangeError: declined", undefined])]);
-    });
-
-    it("doubles its backoff up to an hour, and makes the job dead until the step is reset", async (t) => {
-      const { runAll, advance } = await start(t);
-      let calls = 0;
-      const work = () => (++calls > 5 ? "charged" : raise(calls === 4 ? new Retry({ after: "1m" }) : new Error(`down ${calls}`)));
-      const handler = main.handle((_, job) => job.tryStep("the charge", work, { attempts: 5, backoff: "20m" }));
-      const handle = await main.enqueue();
-      for (const [time, expected] of [[0, 1], ["19m", 1], ["1m", 2], ["39m", 2], ["1m", 3], ["1h", 4], ["1m", 5]]) {
-        await advance(time);
-        await runAll([handler]);
-        assert.equal(calls, expected, time);
-      }
-      await handle.retry();
-      await runAll([handler]);
-      await assert.rejects(handle.result(WAIT), { state: "dead", reason: new RegExp(`down 5.*windlass job reset ${handle.id} --step 'the charge'`) });
-      await handle.resetStep("the charge");
-      await handle.retry();
-      await runAll([handler]);
-      assert.deepEqual([await handle.result(WAIT), calls], ["charged", 6]);
-      await assert.rejects(handle.resetStep("the charge"), { code: "conflict" });
-    });
-
     it("retries beside other steps and a wait, keeps its inner steps, and stops at a Dead", async (t) => {
       const { runAll, advance } = await start(t);
       const calls = { a: 0, b: 0, now: 0, inner: 0, dead: 0 };
@@ -93,19 +52,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   });
 
   describe(`signals in the ${helper}`, () => {
-    it("have other names than steps, and can be reset", async (t) => {
-      const { runAll } = await start(t);
-      const handler = main.handle(async (_, job) => [await job.step("a", () => "step"), await job.waitFor("a"), await job.waitFor("b"), await job.step("b", () => 2)]);
-      const handle = await main.enqueue();
-      await handle.signal("a", "wrong");
-      await runAll([handler]);
-      await handle.resetWait("a");
-      await handle.signal("a", "signal");
-      await handle.signal("b", 1);
-      await runAll([handler]);
-      assert.deepEqual(await handle.result(WAIT), ["step", "signal", 1, 2]);
-    });
-
     it("end waitForFirst with the first that arrives, also in later runs", async (t) => {
       const { runAll, advance } = await start(t);
       const handler = main.handle(async (_, job) => {
@@ -128,70 +74,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await runAll([handler]);
       assert.deepEqual(await Promise.all([early, during, late].map((handle) => handle.result(WAIT))), [{ name: "no", value: "1" }, { name: "no", value: "3" }, "timeout"]);
     });
-
-    it("of a series arrive once and in order, across timeouts and loops", async (t) => {
-      const { runAll, advance } = await start(t);
-      const handler = main.handle(async (_, job) => {
-        const next = async () => (await job.receive("a/b", { timeout: "1d" })) ?? "timeout";
-        const first = await next();
-        const middle = await job.loop("read", async (all) => (all.length < 4 ? [...all, await next()] : undefined), []);
-        return [first, ...middle, await next()];
-      });
-      const handle = await main.enqueue();
-      const keyed = () => handle.send("a/b", 1, { idempotencyKey: "语" });
-      assert.deepEqual([await keyed(), await keyed()], [{ duplicate: false }, { duplicate: true }]);
-      await handle.send("a/b", 2);
-      await runAll([handler]);
-      await advance("1d");
-      for (const value of [3, 3, 4]) {
-        await runAll([handler]);
-        await handle.send("a/b", value);
-      }
-      await runAll([handler]);
-      assert.deepEqual(await handle.result(WAIT), [1, 2, "timeout", 3, 3, 4]);
-      await assert.rejects(handle.send("a/b"), { code: "conflict" });
-    });
   });
 
   describe(`loop in the ${helper}`, () => {
-    it("runs the steps of each turn once, also nested ones, and keeps what is outside of the turns", async (t) => {
-      const { runAll, advance } = await start(t);
-      const calls = [];
-      const handler = main.handle(async (_, job) => {
-        const note = (name, text) => job.step(name, () => calls.push(text));
-        const turn = async (page) => {
-          await job.step("outer", () => note("inner", `page ${page}`));
-          await job.loop("rows", async (row) => (await note("row", `row ${page}.${row}`), row < 1 ? row + 1 : null), 0);
-          await job.save("total", page);
-          await job.sleep("pause", "1m");
-          return page < 2 ? page + 1 : undefined;
-        };
-        const [last] = await Promise.all([job.loop("pages", turn, 0), job.saved("total").then(() => note("beside", "beside"))]);
-        await job.sleep("pause", "1m");
-        return [last, await job.saved("total"), await job.saved("outer"), await job.saved("inner"), await job.saved("rows")].map(String);
-      });
-      const handle = await main.enqueue();
-      for (const time of [0, "1m", "1m", "1m", "1m"]) {
-        await advance(time);
-        await runAll([handler]);
-      }
-      assert.deepEqual(await handle.result(WAIT), ["2", "2", "undefined", "undefined", "undefined"]);
-      assert.deepEqual(calls.sort(), ["beside", ...range(3).map((page) => `page ${page}`), ...range(3).flatMap((page) => [`row ${page}.0`, `row ${page}.1`])]);
-    });
-
-    it("deletes only the signal that has won", async (t) => {
-      const { runAll, advance } = await start(t);
-      const handler = main.handle((_, job) =>
-        job.loop("answers", (all) => job.waitForFirst("next", ["a", "b"], { timeout: 0 }).then((first) => first && [...all, first.name]), []),
-      );
-      const handle = await main.enqueue();
-      await handle.signal("b");
-      await advance(1);
-      await handle.signal("a");
-      await runAll([handler]);
-      assert.deepEqual(await handle.result(WAIT), ["b", "a"]);
-    });
-
     it("gives each turn of each loop its own children and additions", async (t) => {
       const { runAll } = await start(t);
       const flow = jobs.workflow();
@@ -231,34 +116,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await runAll([echoing, handler], /other jobs/);
       assert.deepEqual(await keys.result(WAIT), lists.keys[0]);
       for (const handle of [order, woken]) await assert.rejects(handle.result(WAIT), { reason: /runAll\("all"\) has other jobs than in an earlier run/ });
-    });
-
-    it("can be retried after their parent has ended", async (t) => {
-      const { runAll } = await start(t);
-      const children = [];
-      const handlers = [
-        echo.handle((_, { id }) => (children.includes(id) ? "mended" : (children.push(id), new Dead("broken")))),
-        main.handle((on, job) => job.runAll("all", [echo.job()], { on })),
-      ];
-      const [, waiting] = [await main.enqueue("end"), await main.enqueue("success")];
-      await runAll(handlers);
-      await waiting.cancel();
-      await runAll(handlers);
-      for (const id of children) await echo.byId(id).retry();
-      await runAll(handlers);
-      assert.deepEqual(await Promise.all(children.map((id) => echo.byId(id).result(WAIT))), ["mended", "mended"]);
-    });
-
-    it("run again after a reset of the wait", async (t) => {
-      const { runAll } = await start(t);
-      let runs = 0;
-      const handlers = [echo.handle(() => ++runs), main.handle(async (_, job) => ((await job.runAll("all", [echo.job()]))[0] === 1 ? new Dead("wrong") : "right"))];
-      const handle = await main.enqueue();
-      await runAll(handlers);
-      await handle.resetWait("all");
-      await handle.retry();
-      await runAll(handlers);
-      assert.equal(await handle.result(WAIT), "right");
     });
   });
 

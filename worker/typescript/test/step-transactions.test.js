@@ -37,7 +37,7 @@ test("steps and database transactions", async (t) => {
     const [site, client] = [await server(t), await pool.connect()];
     const jobs = site.client();
     const own = jobs.define("main");
-    startWorker(t, jobs, [own.handle((_, job) => job.step("a", () => client.query("BEGIN").then(() => client.query("SELECT 1")).then(() => 1)))]);
+    startWorker(t, jobs, [own.handle((_, job) => job.step("a", () => client.query("BEGIN").then(() => client.query("SELECT 1")).then(() => 1)))], { checks: true });
     await site.state(await own.enqueue(), "succeeded").finally(() => client.release(true));
     assert.match(site.logged.join("\n"), /step\("a"\) seems to leave its database transaction open/);
   });

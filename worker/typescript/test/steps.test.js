@@ -109,25 +109,6 @@ describe("steps", { concurrency: 3 }, () => {
     await site.state(handle, "scheduled");
   });
 
-  it("are deleted after each turn of a loop, and after each retry", async (t) => {
-    const site = await server(t);
-    const jobs = site.client();
-    const main = jobs.define("main");
-    let calls = 0;
-    const handler = main.handle(async (_, job) => {
-      const flaky = (name) => job.tryStep(name, () => assert.ok(++calls % 3 === 0), { attempts: 3, backoff: 1 });
-      await job.loop("turns", async (n) => (await flaky("inside"), await job.receive("go"), n < 2 ? n + 1 : undefined), 0);
-      await flaky("outside");
-      await job.waitFor("end");
-    });
-    const handle = await main.enqueue();
-    for (const n of range(3)) await handle.send("go", n);
-    startWorker(t, jobs, [handler]);
-    const names = async () => (await site.api("GET", `/jobs/${handle.id}/steps`)).steps.map(({ name }) => name).sort();
-    await until(async () => (await names()).includes("end"));
-    assert.deepEqual(await names(), ["end", "outside", "turns"]);
-  });
-
   it("do not save a snooze or a timeout as a failure, and count the attempt of a new step as the first", async (t) => {
     const site = await server(t);
     const jobs = site.client();

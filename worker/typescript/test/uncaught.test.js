@@ -7,6 +7,9 @@ import { describe, it } from "node:test";
 import { count, incidents } from "./support/incidents.js";
 import { defer, range, RUNTIME, until } from "./support/server.js";
 
+/** Bun does not reveal whether a callback comes from a connection or a timer. */
+const NEEDS_SOURCE = { skip: RUNTIME === "bun" };
+
 /** Starts a server that returns what it receives, and returns its port. */
 async function echoPort(t) {
   const listener = createServer((socket) => socket.on("error", () => {}).pipe(socket));
@@ -51,7 +54,7 @@ describe("an uncaught error", { concurrency: 3 }, () => {
     assert.doesNotMatch(worker.errors.join("\n"), /keeps its slot/);
   });
 
-  it("on a shared connection does not fail the job that has opened it", async (t) => {
+  it("on a shared connection does not fail the job that has opened it", NEEDS_SOURCE, async (t) => {
     const { site, jobs, job, start, errorOf } = await incidents(t);
     const port = await echoPort(t);
     const [opener] = await jobs.enqueueMany([job("act", ["healthyQuery", port])]);
@@ -67,7 +70,7 @@ describe("an uncaught error", { concurrency: 3 }, () => {
   });
 
   for (const source of ["subscription", "interval"]) {
-    it(`in a listener of a shared ${source} does not fail the job that has started it`, async (t) => {
+    it(`in a listener of a shared ${source} does not fail the job that has started it`, NEEDS_SOURCE, async (t) => {
       const { jobs, job, start } = await incidents(t);
       const sockets = [];
       const publisher = createServer((socket) => sockets.push(socket.on("error", () => {})));

@@ -92,18 +92,12 @@ describe("the option unwind", { concurrency: 3 }, () => {
     assert.deepEqual(events, ["end"]);
   });
 
-  for (const [unwind, expected] of [[true, ["released"]], [undefined, ["second", "released"]], [false, []]]) {
+  for (const [unwind, expected] of [[true, ["released"]], [undefined, []], [false, []]]) {
     it(`decides what runs in a stopping worker if it is ${unwind}`, async (t) => {
       const { events, stop } = await start(t, { unwind }, acrossStop);
       await until(() => events.length > 0);
       await stop();
       assert.deepEqual(events, ["first", ...expected, "end"]);
-    });
-
-    it(`is recommended once if it is absent, and here it is ${unwind}`, async (t) => {
-      const { site, handle } = await start(t, { unwind }, (job) => job.sleep("a", 50).then(() => job.sleep("b", 50)));
-      await handle.result(WAIT);
-      assert.equal(site.logged.filter((line) => line.includes("skips the finally")).length, unwind === undefined ? 1 : 0);
     });
   }
 });

@@ -8,7 +8,7 @@ import { after, describe, it } from "node:test";
 import fc from "fast-check";
 import { Dead, Windlass } from "windlass-queue";
 import { z } from "zod";
-import { parseResponse, parseValue, toJson } from "../dist/json.js";
+import { parseResponse, parseValue, toJson } from "../dist/common/json.js";
 import { incidents } from "./support/incidents.js";
 import { server, startWorker } from "./support/server.js";
 
@@ -202,7 +202,7 @@ describe("unfinished work", { concurrency: 2 }, () => {
     await Promise.all([flow.start(), jobs.enqueueMany(requests), jobs.publishMany(messages)]);
     const run = (name) => (unfinished[name] ?? finished[name])();
     const [single, many, stepped] = ["single", "many", "stepped"].map((kind) => jobs.define(kind, KEPT));
-    startWorker(t, jobs, [single.handle(run), many.handleMany((names) => Promise.all(names.map(run))), stepped.handle((name, job) => job.step("a", () => run(name)))]);
+    startWorker(t, jobs, [single.handle(run), many.handleMany((names) => Promise.all(names.map(run))), stepped.handle((name, job) => job.step("a", () => run(name)))], { checks: true });
     const [bad, good] = [Object.keys(unfinished), Object.keys(finished)];
     for (const type of [single, many, stepped]) {
       const names = type === stepped ? bad : [...bad, ...good];

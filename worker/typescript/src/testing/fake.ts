@@ -1,35 +1,26 @@
-// Replaces the server with a list in memory.
+// The test helper that records jobs in memory, and runs them on request.
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import { type Backend, type EncodedJob, type Fields, type JobJson, redirect, type StoredJob } from "../backend.js";
-import { noOptions } from "../check.js";
-import { type Duration, milliseconds } from "../duration.js";
-import { messageOf, WindlassError } from "../errors.js";
-import type { JobState } from "../handle.js";
-import { type Handler, runsAlone } from "../handler.js";
-import type { JobType } from "../job-type.js";
-import { copyOf } from "../json.js";
-import { logTo } from "../log.js";
-import type { OutgoingJob } from "../producer.js";
-import type { ScheduleJson } from "../pruning.js";
-import type { ListedJson, Search } from "../search.js";
+import { redirect } from "../client/backend.js";
+import { type Handler, runsAlone } from "../client/handler.js";
+import type { JobType } from "../client/job-type.js";
+import type { OutgoingJob } from "../client/producer.js";
+import { copyOf, type Duration, messageOf, milliseconds, noOptions, withoutOptions } from "../common.js";
+import { useChecks, wantsChecks } from "../development.js";
 import { attempt } from "../worker/attempt.js";
 import { NoRoom } from "../worker/no-room.js";
 import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
-import { ON_CANCEL_HEADER, type StepBackend } from "../worker/step-backend.js";
-import { cancelJob, conflict, decode, MemorySteps, staleLease } from "./steps.js";
-import { holdsKey } from "./unique.js";
-import { MemoryWorkflows } from "./workflows.js";
+import { ON_CANCEL_HEADER } from "../worker/steps/step-backend.js";
+import { type Entry, MemoryBackend } from "./backend.js";
+import { decode } from "./steps.js";
+import * as allChecks from "../checks.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
-
-const WAITING: JobState[] = ["ready", "scheduled"];
-const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
 
 /** A job or message with its options, after the hook `beforeEnqueue`. Its payload has passed through JSON. */
 export interface Recorded extends OutgoingJob {
@@ -37,222 +28,11 @@ export interface Recorded extends OutgoingJob {
   readonly id: string;
 }
 
-interface Entry {
-  recorded: Recorded;
-  job: JobJson;
-  enqueuedAt: number;
-  /** The time on the fake's clock from which the job no longer starts for the first time. */
-  expiry: number;
-  /** A purged job is still recorded, but can no longer be found or run. */
-  isPurged?: boolean;
-  steps?: MemorySteps;
-  /** The header `windlass-workflow`. */
-  membership: string | undefined;
-}
-
-class MemoryBackend implements Backend {
-  readonly entries = new Map<string, Entry>();
-  readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
-  readonly pausedQueues = new Set<string>();
-  /** The time of sleeps and waits, in milliseconds. */
-  now = 0;
-
-  get endpoint(): never {
-    throw new Error("a worker cannot run while fake() is active; call runAll() of the fake instead");
-  }
-
-  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
-    return jobs.map((job) => {
-      const kind = this.entries.get(job.id)?.job.kind;
-      if (kind === undefined) return { id: this.record(job).recorded.id };
-      return { id: job.id, duplicate_of: job.id, ...(kind !== job.outgoing.kind && { other_kind: kind }) };
-    });
-  }
-
-  record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
-    const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
-    const { expiresIn, expiresAt } = outgoing;
-    // A date is fixed, and the fake's clock is ahead of the real one by `now`.
-    const expiry = expiresIn === undefined ? (expiresAt?.getTime() ?? Infinity) - Date.now() : this.now + milliseconds("expiresIn", expiresIn);
-    const entry = { recorded: { ...outgoing, id, payload: decode(payload) }, job, membership, expiry, enqueuedAt: Date.now() };
-    this.entries.set(id, entry);
-    return entry;
-  }
-
-  expireIfDue(entry: Entry): void {
-    if (entry.job.state !== "ready" || entry.expiry > this.now) return;
-    entry.expiry = Infinity;
-    Object.assign(entry.job, { state: entry.membership ? "dead" : "expired", reason: "the job expired before it started" });
-  }
-
-  member(id: string): Entry {
-    return this.entries.get(id) as Entry;
-  }
-
-  stepsOf(entry: Entry): StepBackend {
-    const steps = (entry.steps ??= new MemorySteps(entry.job));
-    return {
-      workflows: this.workflows,
-      load: async () => steps.load(),
-      save: async (name, json, forget) => steps.save(name, json, forget),
-      wait: async (name, timeoutMs, signals) => steps.wait(name, timeoutMs, signals, this.now),
-      wakeOnCancel: async () => {
-        if ((steps.onCancel ??= "wake") === "wake") return;
-        const signal = this.workflows.awaitEarlierChildren(entry.recorded.id);
-        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended") throw staleLease();
-      },
-    };
-  }
-
-  async signal(id: string, _: unknown, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).signal(name, json, this.now);
-  }
-
-  async send(id: string, _: unknown, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).send(series, json, key, this.now);
-  }
-
-  async reset(id: string, _: unknown, table: "steps" | "signals", name: string): Promise<void> {
-    this.#stepsIn(id, ["ready", "scheduled", "dead"]).reset(table, name);
-    if (table === "signals") this.workflows.discardChildren(id, name);
-  }
-
-  #stepsIn(id: string, states: JobState[]): MemorySteps {
-    const entry = this.#entry(id, states);
-    return (entry.steps ??= new MemorySteps(entry.job));
-  }
-
-  async publish(message: EncodedJob): Promise<number> {
-    await this.enqueue([message]);
-    return 0;
-  }
-
-  async publishMany(messages: EncodedJob[]): Promise<number> {
-    return (await this.enqueue(messages)).length;
-  }
-
-  async callStreams(): Promise<never> {
-    throw new Error("streams need a real server, but fake() is active; use startServer()");
-  }
-
-  async insert(jobs: EncodedJob[]): Promise<void> {
-    await this.enqueue(jobs);
-  }
-
-  async get(id: string): Promise<JobJson> {
-    return this.#entry(id).job;
-  }
-
-  /** With `states`, the job must be in one of them. */
-  #entry(id: string, states?: JobState[]): Entry {
-    const entry = this.entries.get(id);
-    if (!entry || entry.isPurged) throw new WindlassError("not_found", `there is no job ${id}`, { status: 404 });
-    if (states && !states.includes(entry.job.state)) throw conflict(`job ${id} is ${entry.job.state}`);
-    return entry;
-  }
-
-  async wait(id: string): Promise<JobJson> {
-    const job = await this.get(id);
-    if (job.state === "ready" || job.state === "running") throw new Error(`job ${id} has not run; await runAll() of the fake first`);
-    if (job.state === "scheduled") throw new Error(`job ${id} ${job.reason}; send the signal or call advance(), and await runAll() of the fake again`);
-    return job;
-  }
-
-  async cancel(id: string): Promise<void> {
-    const states = { wake: UNFINISHED, woken: UNFINISHED.filter((state) => state !== "dead"), none: WAITING };
-    cancelJob(this.#entry(id, states[this.#entry(id).steps?.onCancel ?? "none"]), true);
-    this.workflows.updateAll();
-  }
-
-  async terminate(id: string): Promise<void> {
-    cancelJob(this.#entry(id, WAITING), false);
-    this.workflows.updateAll();
-  }
-
-  async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
-    const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
-    Object.assign(
-      this.#entry(id, ["ready", "scheduled", "dead"]).recorded,
-      payload !== undefined && { payload: decode(payload) },
-      priority !== undefined && { priority },
-      maxAttempts !== undefined && { maxAttempts },
-      (delay ?? runAt) !== undefined && { delay, runAt: runAt && new Date(runAt as string) },
-    );
-  }
-
-  async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
-    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled", "expired"]);
-    if (job.state === "cancelled" && (steps || membership)) throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
-    Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
-  }
-
-  /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
-  async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
-    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: decode(payload) };
-    return [...this.entries.values()].findLast(({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted))?.recorded.id;
-  }
-
-  async purge(queue: string, all: boolean): Promise<number> {
-    const purged = [...this.entries.values()].filter(
-      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
-    );
-    for (const entry of purged) entry.isPurged = true;
-    return purged.length;
-  }
-
-  async list({ queue, kind, states, filter }: Search): Promise<{ jobs: ListedJson[]; next: null }> {
-    if (filter.trim() !== "") throw new Error("a filter needs a real server, but fake() is active; use startServer()");
-    const jobs = [...this.entries.values()].flatMap(({ recorded, job, isPurged, enqueuedAt }) => {
-      if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
-      if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
-      const { id, payload, tags, priority = 0, maxAttempts = 20, group = null } = recorded;
-      return [{ ...job, id, queue: recorded.queue, payload, tags, priority, max_attempts: maxAttempts, group, enqueued_at: enqueuedAt }];
-    });
-    return { jobs, next: null };
-  }
-
-  async count(search: Search): Promise<number> {
-    return (await this.list(search)).jobs.length;
-  }
-
-  async setPaused(queue: string, isPaused: boolean): Promise<void> {
-    this.pausedQueues[isPaused ? "add" : "delete"](queue);
-  }
-
-  async schedules(): Promise<ScheduleJson[]> {
-    return [];
-  }
-
-  async deleteSchedule(): Promise<boolean> {
-    return false;
-  }
-
-  async hasOutbox(): Promise<boolean> {
-    return true;
-  }
-
-  async backup(): Promise<never> {
-    throw new Error("a backup needs a real server, but fake() is active; use startServer()");
-  }
-
-  async read(): Promise<undefined> {
-    return undefined;
-  }
-
-  async put(): Promise<void> {
-    // The fake has no routing, schedules or limits.
-  }
-
-  async addTopics(): Promise<number> {
-    return 0;
-  }
-}
-
 /**
  * Records jobs and messages instead of sending them. {@link fake} returns it.
  *
  * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated `idempotencyKey`
- *   records no second job.
+ *   records no second job. With `defaults: 2027`, a rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
@@ -288,9 +68,8 @@ export class Fake {
    * Rejects with the first error of a handler, even a `Snooze`, and that job is then dead. Call it again to run the nodes behind
    * `end` and `death` edges.
    */
-  runAll(handlers: readonly Handler[]): Promise<void>;
-  async runAll(handlers: readonly Handler[], extra?: unknown): Promise<void> {
-    noOptions("runAll()", extra);
+  @withoutOptions(1)
+  async runAll(handlers: readonly Handler[]): Promise<void> {
     checkHandlers(handlers);
     const router = new Router(handlers);
     const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
@@ -372,7 +151,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
     if (outcome.ok && steps?.onCancel === "woken") {
       Object.assign(job, { state: "cancelled", reason: "" });
     } else if (outcome.ok) {
-      const { json, note } = encodeResult(running, outcome.result, logTo(handler.source.hooks.logger));
+      const { json, note } = encodeResult(running, outcome.result, handler.source.producer.log);
       Object.assign(job, { state: "succeeded", result: decode(json), reason: note });
     } else {
       // The fake imitates no snoozes, so a test gets the handler's own error.
@@ -410,5 +189,6 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
 export function fake(): Fake;
 export function fake(extra?: unknown): Fake {
   noOptions("fake()", extra);
+  if (wantsChecks(undefined, true)) useChecks(allChecks);
   return new Fake();
 }

@@ -7,13 +7,13 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
-import { redirect, ServerBackend } from "../backend.js";
-import { checkKeys } from "../check.js";
-import { type Duration, milliseconds } from "../duration.js";
-import { findEndpoint } from "../endpoint.js";
-import { messageOf } from "../errors.js";
-import type { Handler } from "../handler.js";
-import { Windlass } from "../windlass.js";
+import * as allChecks from "../checks.js";
+import { redirect, ServerBackend } from "../client/backend.js";
+import type { Handler } from "../client/handler.js";
+import { Windlass } from "../client/windlass.js";
+import { checkKeys, type Duration, messageOf, milliseconds } from "../common.js";
+import { useChecks, wantsChecks } from "../development.js";
+import { findEndpoint } from "../transport.js";
 import { readSettings, type WorkOptions } from "../worker/settings.js";
 import { Worker } from "../worker/worker.js";
 
@@ -32,8 +32,8 @@ export interface ServerOptions {
 }
 
 /**
- * A server with an empty store in memory. {@link startServer} returns it. Delays, backoff, sleeps and schedules move only with
- * {@link advance}, while leases, timeouts and rate limits follow the real time.
+ * A server with an empty store in memory. {@link startServer} returns it. Delays, backoff, sleeps, schedules, rate limits and throttles move with
+ * {@link advance}, while leases and timeouts follow the real time.
  */
 export class TestServer {
   /** The server's URL, for `WINDLASS_URL` of other processes. It also serves the dashboard. */
@@ -53,7 +53,7 @@ export class TestServer {
   /** Moves the server's clock forward, and resolves once the delayed jobs, retries, sleeps and firings that became due are ready. */
   async advance(duration: Duration): Promise<void> {
     const body = JSON.stringify({ ms: milliseconds("the duration", duration) });
-    await this.#backend.call("POST", "/test/advance", body);
+    await this.#backend.call("POST", "/test/advance", undefined, { body });
   }
 
   /**
@@ -63,7 +63,7 @@ export class TestServer {
    * It stores no declarations, so call `jobs.apply()` first if the test needs subscriptions, schedules or limits.
    */
   async runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
-    const windlass = new Windlass({ logger: handlers?.[0]?.source?.hooks.logger });
+    const windlass = new Windlass({ logger: handlers?.[0]?.source?.producer.options.logger });
     const settings = readSettings(handlers, { concurrency: 1, ...options, untilEmpty: true });
     // Isolated handlers run here too, because a job process would run the test file again.
     // The next node of a workflow becomes ready only after the report of the one before has been answered.
@@ -95,6 +95,7 @@ export class TestServer {
  */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
   checkKeys("startServer()", options, ["binary", "args"]);
+  if (wantsChecks(undefined, true)) useChecks(allChecks);
   const [command, ...prefix] = findCommand(options.binary ?? process.env.WINDLASS_BINARY?.trim());
   // The developer's own settings, such as a token or an outbox, must not reach this server.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WINDLASS_")));

@@ -1,9 +1,9 @@
 // The steps, waits and signals of the fake's jobs.
 
-import type { JobJson } from "../backend.js";
-import { WindlassError } from "../errors.js";
-import { parseValue } from "../json.js";
-import type { Forget, StepJson } from "../worker/step-backend.js";
+import type { JobJson } from "../client/backend.js";
+import { parseValue, WindlassError } from "../common.js";
+import type { SaveOptions, StepJson } from "../worker/steps/step-backend.js";
+import type { Entry } from "./backend.js";
 
 interface Step {
   state: StepJson["state"];
@@ -30,7 +30,7 @@ const view = (name: string, { state, json, write }: Step): StepJson => ({ name, 
 export const staleLease = (): WindlassError => new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
 
 /** Cancels a job that is not running, or with `mayCompensate` wakes one that has asked for it. */
-export function cancelJob(member: { job: JobJson; steps?: MemorySteps; isTerminated?: boolean }, mayCompensate: boolean): void {
+export function cancelJob(member: Entry, mayCompensate: boolean): void {
   const { job, steps } = member;
   if (!mayCompensate) member.isTerminated = true;
   if (mayCompensate && steps?.onCancel) steps.requestCancel();
@@ -62,9 +62,9 @@ export class MemorySteps {
     return [...this.#saved, ...this.#waits].map(([name, step]) => view(name, step));
   }
 
-  save(name: string, json: string, forget: Forget | undefined): { cancelled: boolean } {
+  save(name: string, json: string, { forget, keepsAttempts }: SaveOptions): { cancelled: boolean } {
     if (this.#job.state !== "running") throw staleLease();
-    if (forget || !this.#saved.has(name)) this.#job.attempt = 1;
+    if (!keepsAttempts && (forget || !this.#saved.has(name))) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
     for (const wait of forget?.waits ?? []) {
       const [series, number] = placeInSeries(wait);
@@ -182,3 +182,5 @@ function endWith(wait: Step, signal: string, json: string): void {
 function hasTimedOut({ state, deadline = Infinity }: Step, now: number): boolean {
   return state === "timed_out" || (state === "suspended" && now >= deadline);
 }
+
+export const notFound = (message: string): WindlassError => new WindlassError("not_found", message, { status: 404 });

@@ -1,9 +1,8 @@
 // Compares unique keys for the fake's `find`.
 
-import type { JobState } from "../handle.js";
-import { stringifyExactly } from "../json.js";
-import { selectPath } from "../limits.js";
-import type { OutgoingJob } from "../producer.js";
+import type { JobState } from "../client/handle.js";
+import type { OutgoingJob } from "../client/producer.js";
+import { selectPath, stringifyExactly } from "../common.js";
 
 type Keyed = Pick<OutgoingJob, "kind" | "queue" | "payload" | "unique">;
 

@@ -1,41 +1,19 @@
 // The fake's workflows. It derives the states of the nodes from those of their jobs whenever they are needed.
 
-import type { EncodedJob, JobJson } from "../backend.js";
-import { WindlassError } from "../errors.js";
-import { timeOrderedId } from "../ids.js";
-import { copyOf, stringifyExactly } from "../json.js";
+import { copyOf, stringifyExactly, timeOrderedId, WindlassError } from "../common.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
 import type { Addition, Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
 import { digestsAgree } from "../workflow/digest.js";
 import type { BatchCounts, EdgeKind, WorkflowFailure } from "../workflow/nodes.js";
-import { cancelJob, conflict, decode, type MemorySteps } from "./steps.js";
+import type { Entry, MemoryBackend } from "./backend.js";
+import { cancelJob, conflict, decode, notFound } from "./steps.js";
 
 type State = NodeJson["state"];
-
-/** A job of the fake. */
-export interface Member {
-  recorded: { id: string; queue?: string | undefined };
-  job: JobJson;
-  isPurged?: boolean;
-  isTerminated?: boolean;
-  steps?: MemorySteps;
-  /** The header `windlass-workflow`. */
-  membership: string | undefined;
-}
-
-/** What workflows need from the rest of the fake. */
-export interface Jobs {
-  /** The fake's time in milliseconds. */
-  readonly now: number;
-  record(job: EncodedJob, membership: string): Member;
-  member(id: string): Member;
-  signal(id: string, queue: undefined, name: string, json: string): Promise<{ duplicate: boolean }>;
-}
 
 interface Node {
   spec: NodeSpec;
   state: State;
-  members: Member[];
+  members: Entry[];
   isOpen: boolean;
   /** The number of jobs that were added with each idempotency key. */
   keys: Map<string, number>;
@@ -82,16 +60,14 @@ const INPUT_BYTES_MAX = 4 * 1024 * 1024;
 /** The results of earlier jobs cannot be passed on. */
 class UnusableInput extends Error {}
 
-const notFound = (message: string): WindlassError => new WindlassError("not_found", message, { status: 404 });
-
 export class MemoryWorkflows implements WorkflowBackend {
-  readonly #jobs: Jobs;
+  readonly #jobs: MemoryBackend;
   /** By name and by id. */
   readonly #flows = new Map<string, Flow>();
   /** The workflows that each job has started with `runAll`, by its id. */
   readonly #children = new Map<string, Flow[]>();
 
-  constructor(jobs: Jobs) {
+  constructor(jobs: MemoryBackend) {
     this.#jobs = jobs;
   }
 
@@ -133,7 +109,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   async cancel(workflow: string): Promise<void> {
     const flow = this.#update(this.#flow(workflow));
     const state = stateOfFlow(flow);
-    if (state === "succeeded") throw conflict(`the workflow ${this.#flow(workflow).name} has succeeded`);
+    if (state === "succeeded") throw conflict(`the workflow ${flow.name} has succeeded`);
     // Its failure node is dead, so nothing is left to compensate.
     if (state === "dead" && flow.failure) flow.isTerminated = true;
     flow.failure ??= CANCELLED;
@@ -148,7 +124,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   async delete(workflow: string): Promise<void> {
     const flow = this.#update(this.#flow(workflow));
     const state = stateOfFlow(flow);
-    if (state === "running" || state === "dead") throw conflict(`the workflow ${this.#flow(workflow).name} is ${state}; cancel it first`);
+    if (state === "running" || state === "dead") throw conflict(`the workflow ${flow.name} is ${state}; cancel it first`);
     if (flow.parent && ["running", "dead"].includes(stateOf(this.#jobs.member(flow.parent.job)))) throw conflict(`the parent of ${workflow} can still run`);
     this.#remove(flow);
   }
@@ -174,9 +150,9 @@ export class MemoryWorkflows implements WorkflowBackend {
   async retry(workflow: string): Promise<number> {
     const flow = this.#update(this.#flow(workflow));
     const { state } = await this.get(workflow);
-    if (state === "cancelled") throw conflict(`the workflow ${this.#flow(workflow).name} was cancelled`);
+    if (state === "cancelled") throw conflict(`the workflow ${flow.name} was cancelled`);
     const dead = [...flow.nodes.values()].flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
-    if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${this.#flow(workflow).name} has no job to retry`);
+    if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${flow.name} has no job to retry`);
     for (const { job } of dead) Object.assign(job, { state: "ready", reason: "", attempt: 0 });
     return dead.length;
   }
@@ -227,7 +203,7 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   /** Returns whether a job of the workflow or of its descendants can still run, if only by a retry. */
   #canRun({ sorted, isTerminated }: Flow): boolean {
-    const canRun = (member: Member): boolean =>
+    const canRun = (member: Entry): boolean =>
       stateOf(member) === "running" || (stateOf(member) === "dead" && !isTerminated) || this.#childrenOf(member.recorded.id).some((child) => this.#canRun(child));
     return sorted.some(({ members }) => members.some(canRun));
   }
@@ -267,7 +243,7 @@ export class MemoryWorkflows implements WorkflowBackend {
     const parent = flow.parent && this.#jobs.member(flow.parent.job);
     const hasParentEnded = parent !== undefined && ["cancelled", "succeeded"].includes(stateOf(parent));
     const isParentWoken = parent?.steps?.onCancel === "woken" && !flow.isOfCompensation;
-    if (hasParentEnded || isParentWoken) this.#followParent(flow, parent as Member, isParentWoken);
+    if (hasParentEnded || isParentWoken) this.#followParent(flow, parent as Entry, isParentWoken);
     this.#updateNodes(flow);
     if (!flow.failure && (flow.failure = this.#failureOf(flow))) this.#updateNodes(flow);
     if (flow.failureNode) this.#updateFailureNode(flow, flow.failureNode);
@@ -282,12 +258,12 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   /** Applies the end or the cancellation of a job to the workflow that it has started. */
-  #followParent(flow: Flow, { membership, isTerminated }: Member, isWoken: boolean): void {
-    if (isWoken || this.#flows.get(membership?.split("/")[0] ?? "")?.endsDead) flow.endsDead = true;
+  #followParent(flow: Flow, { membership, isTerminated }: Entry, isWoken: boolean): void {
+    if (isWoken || isTerminated || this.#flows.get(membership?.split("/")[0] ?? "")?.endsDead) flow.endsDead = true;
     flow.sorted.forEach(deriveState);
     if (worstOf(flow.sorted) === "succeeded") return;
     if (isTerminated) flow.isTerminated = true;
-    if (isTerminated || flow.endsDead || !(flow.hasSignalled || flow.isDetached)) flow.failure ??= CANCELLED;
+    if (flow.endsDead || !(flow.hasSignalled || flow.isDetached)) flow.failure ??= CANCELLED;
   }
 
   #updateNodes(flow: Flow): void {
@@ -352,12 +328,12 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 }
 
-function stateOf({ job: { state }, isPurged }: Member): State {
+function stateOf({ job: { state }, isPurged }: Entry): State {
   if (state === "succeeded") return state;
   return isPurged || state === "cancelled" ? "cancelled" : state === "dead" ? state : "running";
 }
 
-const resultOf = ({ job }: Member): unknown => (job.state === "succeeded" ? job.result : null);
+const resultOf = ({ job }: Entry): unknown => (job.state === "succeeded" ? job.result : null);
 
 function countsOf({ members }: Node): BatchCounts {
   const count = (state: State): number => members.filter((member) => stateOf(member) === state).length;

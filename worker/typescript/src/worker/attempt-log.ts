@@ -1,6 +1,6 @@
 // Keeps the last lines that a handler has logged, and appends them to the error of a failed attempt.
 
-import type { Logger } from "../log.js";
+import type { Logger } from "../common.js";
 
 /** Separates an error from the log lines that follow it. */
 const MARK = "\n--- log ---\n";

@@ -1,13 +1,11 @@
 // Runs a handler, and determines the outcome of each job.
 
-import type { Handler } from "../handler.js";
-import { received } from "../json.js";
-import type { Log } from "../log.js";
-import { Dead, errorIn, Retry, Snooze } from "../outcomes.js";
-import { validate } from "../schema.js";
-import { unfinishedIn } from "../unfinished.js";
+import type { Handler } from "../client/handler.js";
+import { Dead, errorIn, type Log, received, Retry, Snooze, validate } from "../common.js";
+import { checks } from "../development.js";
 import { runAs } from "./blocking.js";
-import { CallContext, type CallOwner, subjectOf } from "./call-context.js";
+import { CallContext, subjectOf } from "./call-context.js";
+import type { Dispatcher } from "./dispatcher.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
 import { checkResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
@@ -22,7 +20,7 @@ export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknow
  * Calls a handler once, and passes the outcome of each job to `end`. A job is left out of the call if its payload does
  * not fit or if it should already stop. `owner` identifies the worker in the context of the call.
  */
-export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: CallOwner): Promise<void> {
+export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: Dispatcher): Promise<void> {
   const { payloadSchema, resultSchema, producer } = handler.source;
   if (all.length === 0) return;
   const telemetry = Telemetry.of(handler, all);
@@ -66,7 +64,7 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
     // A compensation has no result.
     for (const [index, outcome] of outcomes.entries()) if (outcome.ok && !jobs[index].isInterrupted) outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
   }
-  // Without the watch, the errors of the aborted work would end the process.
+  // The fake aborts nothing, because it does not catch uncaught errors, which would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
   if (failed.length > 0) context.subprocesses?.rememberDescendants();
   for (const job of failed) job.abortLeftovers();
@@ -120,7 +118,7 @@ function afterNoticedStop(jobs: RunningJob[], log: Log): Outcome[] {
 function outcomeOfEntry(entry: unknown): Outcome {
   if (isSettled(entry) && entry.status === "rejected") return { ok: false, error: entry.reason };
   const result = isSettled(entry) && entry.status === "fulfilled" ? entry.value : entry;
-  const error = errorIn(result) ?? unfinishedIn("result", result);
+  const error = errorIn(result) ?? checks?.unfinishedIn("result", result);
   return error ? { ok: false, error } : { ok: true, result };
 }
 

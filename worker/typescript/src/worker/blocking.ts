@@ -1,8 +1,8 @@
 // Measures which calls block the event loop, so that the timeout of a job does not count the blocking of other code.
 
 import { type AsyncHook, createHook } from "node:async_hooks";
+import { checks } from "../development.js";
 import { type CallContext, currentCall } from "./call-context.js";
-import { watchTransactions } from "./transactions.js";
 
 /** A shorter callback is ordinary sharing of the event loop. */
 const BLOCK_MS_MIN = 50;
@@ -31,7 +31,7 @@ export function stopMeasuringBlocking(): void {
 
 /** Runs the beginning of a handler, which has no callback of its own, in the context of its call. */
 export function runAs<Value>(call: CallContext, run: () => Value): Value {
-  watchTransactions();
+  checks?.watchTransactions();
   if (!hook) return currentCall.run(call, run);
   enter(call);
   try {

@@ -1,40 +1,32 @@
 // Identifies the call of a handler that has started the code that is running, also in timers and callbacks.
 
 import { AsyncLocalStorage } from "node:async_hooks";
-import { type Caller, callerFinders } from "../caller.js";
-import type { Producer } from "../producer.js";
+import type { Producer } from "../client/producer.js";
+import { callerFinders } from "../transport.js";
+import type { Dispatcher } from "./dispatcher.js";
+import type { Subprocesses } from "./process/subprocesses.js";
 import type { RunningJob } from "./running-job.js";
-import type { Subprocesses } from "./subprocesses.js";
 
 export const currentCall = new AsyncLocalStorage<CallContext>();
 callerFinders.push(() => currentCall.getStore());
 
-/** The running calls that have written to a socket that another call has opened. */
-export const socketBorrowers = new Set<CallContext>();
+export const runningCalls = new Set<CallContext>();
 
-/** The worker is told of a wait for another job's result after this time. */
+/** The worker is notified of a wait for another job's result after this time. */
 const LONG_WAIT_MS = 5_000;
 
 let begunCalls = 0;
 
-/** The worker that has made a call. */
-export interface CallOwner {
-  /** A call has added an entry to its `longWaits`. */
-  onLongWait(): void;
-}
-
-export class CallContext implements Caller {
+export class CallContext {
   /** Empty once the call has ended, because a connection that the handler has opened keeps its context for ever. */
   jobs: RunningJob[];
   /** Names the jobs in the log. */
   readonly subject: string;
   readonly producer: Producer;
   /** Tells the calls of several workers in one process apart. */
-  readonly owner: CallOwner | undefined;
+  readonly owner: Dispatcher | undefined;
   /** Whether the handler was told to stop, so that it may have left work unfinished. */
   wasStopped = false;
-  /** Whether another call has written to a socket that this one has opened. */
-  lendsSocket = false;
   /** How long its own code has blocked the event loop. */
   blockedMs = 0;
   subprocesses: Subprocesses | undefined;
@@ -42,11 +34,12 @@ export class CallContext implements Caller {
   readonly longWaits = new Set<{ queue: string }>();
   readonly #number = ++begunCalls;
 
-  constructor(jobs: RunningJob[], producer: Producer, owner: CallOwner | undefined) {
+  constructor(jobs: RunningJob[], producer: Producer, owner: Dispatcher | undefined) {
     this.jobs = jobs;
     this.subject = subjectOf(jobs);
     this.producer = producer;
     this.owner = owner;
+    runningCalls.add(this);
     for (const job of jobs) job.context = this;
   }
 
@@ -87,7 +80,7 @@ export class CallContext implements Caller {
 
   end(): void {
     this.jobs = [];
-    socketBorrowers.delete(this);
+    runningCalls.delete(this);
   }
 }
 

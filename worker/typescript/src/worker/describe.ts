@@ -1,7 +1,8 @@
 // Converts thrown values to text.
 
 import { inspect } from "node:util";
-import { isError } from "../errors.js";
+import { isError } from "../common.js";
+import { causesOf } from "./causes.js";
 
 /** The number of characters of an error that are reported. */
 export const ERROR_LENGTH_MAX = 8_000;
@@ -27,4 +28,13 @@ function describeError(error: Error, depth: number): string {
   const text = stack !== "" && stack.includes(error.message) ? stack : `${String(error)}\n${stack}`.trim();
   const cause = error instanceof AggregateError ? error.errors[0] : error.cause;
   return isError(cause) && depth < CAUSES_MAX ? `${text}\ncaused by ${describeError(cause, depth + 1)}` : text;
+}
+
+/** The number of characters of an error that a failed `tryStep` or a snooze stores. */
+const SUMMARY_LENGTH_MAX = 2_000;
+
+/** Like `describe`, but without stacks. */
+export function summarise(thrown: unknown): string {
+  const text = isError(thrown) ? causesOf(thrown).filter(isError).map(({ name, message }) => `${name}: ${message}`).join("; caused by ") : describe(thrown);
+  return text.slice(0, SUMMARY_LENGTH_MAX).toWellFormed();
 }

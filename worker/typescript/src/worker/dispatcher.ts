@@ -1,26 +1,23 @@
 // Holds the fetched jobs, calls their handlers in this process or in a job process, and ends the calls that do not stop.
 
-import { sleep, TIMER_MS_MAX } from "../duration.js";
-import { messageOf } from "../errors.js";
-import type { Handler } from "../handler.js";
-import type { Log } from "../log.js";
-import { Snooze } from "../outcomes.js";
+import type { Handler } from "../client/handler.js";
+import { type Log, messageOf, sleep, Snooze, TIMER_MS_MAX } from "../common.js";
 import { attempt, type Outcome } from "./attempt.js";
-import { type CallOwner, subjectOf } from "./call-context.js";
+import { runningCalls, subjectOf } from "./call-context.js";
 import { type Claim, take } from "./claim.js";
-import { SIGNAL_LAG_MS } from "./group-signals.js";
 import type { JobProcess } from "./isolate/job-process.js";
 import { Pool, WrongProgram } from "./isolate/pool.js";
 import type { JobCall } from "./isolate/protocol.js";
 import type { Network } from "./network.js";
+import { SIGNAL_LAG_MS } from "./process/group-signals.js";
 import { type Delivery, type LeaseState, RELEASE, type Report } from "./protocol.js";
 import { conclude } from "./report.js";
 import { type JobLink, linkTo, RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import type { Slots } from "./slots.js";
+import { UNWIND_MS } from "./steps/unwinding.js";
 import { Cancelled, EndedByStop, Interrupted, isUncaught, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
-import { UNWIND_MS } from "./unwinding.js";
 
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
@@ -29,7 +26,7 @@ const START_FAILURE_DELAY_MS = 5_000;
 /** How many times `stuckTimeout` an abandoned handler beyond the limit keeps its slot. It may never end, and the worker must go on. */
 const KEPT_SLOT_STUCK_TIMEOUTS = 20;
 
-export class Dispatcher implements CallOwner {
+export class Dispatcher {
   /** Whether jobs were released or abandoned while their handlers were running. */
   hasLeftHandlers = false;
   /** Increases whenever a job ends, which may make other jobs ready. */
@@ -121,6 +118,11 @@ export class Dispatcher implements CallOwner {
   }
 
   async #callIsolated(pool: Pool, handler: Handler, fetched: RunningJob[]): Promise<void> {
+    // The network thread would release the jobs during a slow start, and each delivery counts towards a rate limit.
+    for (const { lease } of fetched) {
+      const held = this.#held.get(lease);
+      if (held) take(held.claim, "main");
+    }
     let host: JobProcess;
     try {
       host = await pool.take();
@@ -173,7 +175,7 @@ export class Dispatcher implements CallOwner {
     // With `untilEmpty`, a delayed job would be left behind.
     for (const job of jobs) {
       if (this.#isStopping || this.#settings.untilEmpty) this.release(job);
-      else this.end(job, { ok: false, error: new Snooze(START_FAILURE_DELAY_MS) });
+      else this.end(job, { ok: false, error: new Snooze(START_FAILURE_DELAY_MS, { cause: error }) });
     }
     await sleep(this.#isStopping ? 0 : START_FAILURE_PAUSE_MS);
   }
@@ -239,6 +241,8 @@ export class Dispatcher implements CallOwner {
   /** Ends a job whose handler is still running. */
   #leave(job: RunningJob, note: string): void {
     this.hasLeftHandlers = true;
+    // The handler may never end, and must not stay in memory for that.
+    if (job.context) runningCalls.delete(job.context);
     job.telemetry?.end(job, { ok: false, error: job.firstStopReason });
     this.end(job, { ok: false, error: job.firstStopReason }, note);
     job.abort(new LeaseLost("the worker has abandoned the handler"));

@@ -1,6 +1,6 @@
 // Counts the timeout of a job, without outages of the server and without the time for which other code blocks the event loop.
 
-import { TIMER_MS_MAX } from "../duration.js";
+import { TIMER_MS_MAX } from "../common.js";
 import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { OutageClock } from "./outage-clock.js";
 

@@ -1,13 +1,16 @@
 // The worker's end of its network thread.
 
+import tls from "node:tls";
 import { Worker as Thread } from "node:worker_threads";
-import type { Log } from "../log.js";
+import type { Log } from "../common.js";
 import type { Calls, FromThread, LeaseState, Report, ThreadSettings, ToThread } from "./protocol.js";
 import { Replies } from "./replies.js";
 import { THREAD_SOURCE } from "./thread-source.js";
 
 /** How long an exiting process waits for its last requests. */
 const EXIT_WAIT_MS = 1_000;
+
+const NETWORK_FLAG = /^--(no-)?(use-env-proxy$|tls-m(in|ax)-|network-family-autoselection($|.*=)|dns-result-order=)/;
 
 export interface NetworkEvents {
   log: Log;
@@ -77,11 +80,13 @@ export class Network {
 }
 
 function startThread(workerData: ThreadSettings): Thread {
-  // The flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
+  if (workerData.endpoints.some(({ urls }) => urls.join().includes("https:"))) workerData.certificates = Object(tls).getCACertificates?.();
+  const flags = process.execArgv.filter((flag) => NETWORK_FLAG.test(flag));
+  // The other flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
   const start = (execArgv: string[]): Thread => new Thread(THREAD_SOURCE, { eval: true, execArgv, workerData });
   try {
     // The thread needs this flag to receive signals. It does not affect the application.
-    return start(workerData.stopTimeoutMs === undefined ? [] : ["--expose-internals"]);
+    return start(workerData.stopTimeoutMs === undefined ? flags : [...flags, "--expose-internals"]);
   } catch {
     return start([]);
   }

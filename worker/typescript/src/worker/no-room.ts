@@ -1,7 +1,6 @@
 // Lets a job wait if its handler has met a quota or a length limit, so that accepted work does not die of either.
 
-import { PartlyEnqueued, QueueFull, StoreFull, WindlassError } from "../errors.js";
-import { Dead, Retry, Snooze } from "../outcomes.js";
+import { Dead, PartlyEnqueued, QueueFull, Retry, Snooze, StoreFull, WindlassError } from "../common.js";
 import { causesOf } from "./causes.js";
 import type { RunningJob } from "./running-job.js";
 

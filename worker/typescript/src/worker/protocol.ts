@@ -1,9 +1,9 @@
 // The messages between a worker and its network thread.
 
-import type { Request } from "../connection.js";
-import type { Endpoint } from "../endpoint.js";
-import type { Logger } from "../log.js";
+import { type Logger, REDELIVER_HEADER } from "../common.js";
+import type { Endpoint } from "../transport.js";
 import type { Reply } from "./replies.js";
+import type { Session } from "./thread/session.js";
 
 /** The start of the note that is stored in place of a result. */
 export const RESULT_NOT_KEPT = "the result was not kept";
@@ -18,6 +18,8 @@ export interface ThreadSettings {
   stopTimeoutMs: number | undefined;
   releaseOnStop: boolean;
   stopUnconfirmed: boolean;
+  /** The trusted certificates of the main thread, which a new thread does not inherit. */
+  certificates?: string[] | undefined;
 }
 
 /** A job in the response to a fetch. */
@@ -34,6 +36,11 @@ export interface Delivery {
   timeout_ms: number | null;
   tags: string[];
   headers: Record<string, string>;
+}
+
+/** Returns whether a job is dead after an interruption, because it must not start twice. */
+export function startsOnlyOnce({ max_attempts, headers }: Delivery, releaseOnStop: boolean): boolean {
+  return max_attempts === 1 && !releaseOnStop && headers[REDELIVER_HEADER] !== "1";
 }
 
 export interface FetchRequest {
@@ -68,23 +75,12 @@ export type LeaseState = "held" | "cancel_requested" | "lost" | "unconfirmed";
 
 export type Backlog = "none" | "ready" | "rate_limited";
 
-/** The operations of the network thread that have a reply. */
-export interface Calls {
-  /** Returns undefined after a transient error and a pause. `namespace` is an index. */
+/** @internal The operations of the network thread that have a reply. `namespace` is an index. */
+export interface Calls extends Pick<Session, "progress" | "request" | "backlog" | "forget" | "flush" | "announceStop" | "leave"> {
   fetch(request: FetchRequest, options: FetchOptions, namespace: number): Promise<FetchResult | undefined>;
-  progress(lease: string, percent: number, message: string): Promise<LeaseState>;
-  /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
-  request(lease: string, request: Request): Promise<string>;
-  /** Returns whether these queues have ready jobs. A token that may not see this gets `none`. */
-  backlog(queues: string[]): Promise<Backlog>;
-  /** Stops renewing a lease that the server has ended. */
-  forget(lease: string): Promise<void>;
-  /** Resolves when no report is waiting to be sent. */
-  flush(): Promise<void>;
-  /** Unregisters from the server, which releases any remaining leases. */
-  leave(): Promise<void>;
 }
 
+/** @internal */
 export type ToThread =
   | ({ type: "report"; lease: string } & Report)
   | { type: "call"; call: number; name: keyof Calls; args: unknown[] }

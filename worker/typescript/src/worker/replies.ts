@@ -1,6 +1,6 @@
 // Matches the replies of another thread or process with their calls.
 
-import { messageOf, QueueFull, WindlassError } from "../errors.js";
+import { messageOf, QueueFull, WindlassError } from "../common.js";
 
 /** An error is sent as its fields, because a message does not keep its class. */
 export interface Reply {

@@ -1,13 +1,11 @@
 // Converts the outcome of a job to its report, and logs a failure.
 
-import { messageOf } from "../errors.js";
-import type { Log } from "../log.js";
-import { Dead, Retry, Snooze, Throttle } from "../outcomes.js";
+import { Dead, type Log, messageOf, Retry, Snooze, Throttle } from "../common.js";
 import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
-import { describe } from "./describe.js";
+import { describe, summarise } from "./describe.js";
 import { NoRoom } from "./no-room.js";
-import { RELEASE, type Report } from "./protocol.js";
+import { RELEASE, type Report, startsOnlyOnce } from "./protocol.js";
 import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
@@ -15,7 +13,7 @@ import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-re
 interface Circumstances {
   log: Log;
   releaseOnStop: boolean;
-  /** What became of a handler that did not stop by itself. */
+  /** How the worker has ended a handler that did not stop by itself. */
   note?: string | undefined;
 }
 
@@ -28,12 +26,12 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
   if (error instanceof NoRoom) {
     log("warn", `${subjectOf([job])} runs again in ${Math.round(error.delayMs / 1_000)} s without using an attempt: ${messageOf(error.cause)}`);
   }
-  if (error instanceof Snooze) return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle }) };
+  if (error instanceof Snooze) return { action: "snooze", body: JSON.stringify({ delay_ms: error.delayMs, throttle: error instanceof Throttle, reason: error.cause === undefined ? undefined : summarise(error.cause) }) };
   const subject = subjectOf([job]);
   const fail = (text: string, next?: object): Report => ({ action: "fail", body: JSON.stringify({ error: job.withLog(text), ...next }) });
   const noted = (text: string): string => (note ? `${text}; ${note}` : text);
   if (error === job.firstStopReason && error instanceof Interrupted) {
-    const isDead = job.maxAttempts === 1 && !releaseOnStop;
+    const isDead = startsOnlyOnce(job.delivery, releaseOnStop);
     log(isDead ? "error" : "warn", `${subject} ${error.event} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`);
     return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
@@ -41,12 +39,12 @@ export function conclude(job: RunningJob, outcome: Outcome, { log, releaseOnStop
   const reason = hasFailedInTime ? undefined : job.firstStopReason;
   if (reason instanceof TimedOut || reason instanceof Cancelled || (reason instanceof LeaseLost && !(reason instanceof Interrupted))) {
     log("warn", `${subject} has stopped: ${noted(reason.message)}`);
-    // These are the server's own words for the two cases.
+    // The server uses the same texts for a timeout and a cancellation.
     if (reason instanceof TimedOut) return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
     return reason instanceof Cancelled ? fail(noted("cancelled on request"), { outcome: "cancelled" }) : fail(describe(error));
   }
   const text = note ? `${describe(error)}\n${note}` : describe(error);
-  const attempt = job.hasAdvanced ? 1 : job.attempt;
+  const attempt = job.countedAttempt;
   const isLast = error instanceof Dead || attempt >= job.maxAttempts;
   log("error", `${subject} failed in attempt ${attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}: ${text}`);
   return fail(text, error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {});

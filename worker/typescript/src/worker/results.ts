@@ -1,10 +1,7 @@
 // Checks and encodes the result of a job. The work is done, so the job succeeds even if its result cannot be stored.
 
-import { messageOf } from "../errors.js";
-import { isPlain, parseValue, toJson } from "../json.js";
-import type { Log } from "../log.js";
-import type { Producer } from "../producer.js";
-import { type Schema, SchemaError, validate } from "../schema.js";
+import type { Producer } from "../client/producer.js";
+import { isPlain, type Log, messageOf, parseValue, type Schema, SchemaError, toJson, validate } from "../common.js";
 import { subjectOf } from "./call-context.js";
 import { ERROR_LENGTH_MAX } from "./describe.js";
 import { RESULT_NOT_KEPT } from "./protocol.js";

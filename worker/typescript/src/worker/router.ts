@@ -1,7 +1,7 @@
 // Finds the handler of a job.
 
-import type { Handler } from "../handler.js";
-import { byteLength } from "../json.js";
+import type { Handler } from "../client/handler.js";
+import { byteLength } from "../common.js";
 
 /** Returns whether a routing key matches a topic, in which `*` stands for one word and `#` for any number of words. */
 export function topicMatches(topic: string, routingKey: string): boolean {

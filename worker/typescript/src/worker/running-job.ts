@@ -1,26 +1,22 @@
 // A job from its delivery until its outcome is known.
 
-import { noOptions } from "../check.js";
-import { sleep } from "../duration.js";
-import type { Cleanup, Job, JobContext, Supervisor } from "../handler.js";
-import { parseResponse } from "../json.js";
-import type { Logger } from "../log.js";
-import { RunEnded } from "../outcomes.js";
-import type { Producer } from "../producer.js";
+import type { Job, JobContext } from "../client/handler.js";
+import type { Producer } from "../client/producer.js";
+import { type Logger, noOptions, parseResponse, RunEnded, sleep } from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import { causesOf } from "./causes.js";
 import { describe } from "./describe.js";
-import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./group-signals.js";
 import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
+import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./process/group-signals.js";
 import type { Delivery, LeaseState } from "./protocol.js";
-import { serverSteps, type StepBackend } from "./step-backend.js";
-import * as stepMethods from "./steps.js";
 import { StepRun } from "./steps/run.js";
+import { serverSteps, type StepBackend } from "./steps/step-backend.js";
+import { UNWIND_MS, Unwinding } from "./steps/unwinding.js";
 import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
-import { UNWIND_MS, Unwinding } from "./unwinding.js";
+import * as stepMethods from "./steps.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
@@ -45,7 +41,7 @@ export function linkTo(call: JobCall): JobLink {
   };
 }
 
-export class RunningJob implements JobContext, Supervisor {
+export class RunningJob implements JobContext {
   readonly id: string;
   readonly queue: string;
   readonly kind: string;
@@ -70,24 +66,29 @@ export class RunningJob implements JobContext, Supervisor {
   repeatedKinds: Set<string> | undefined;
   /** Set if the running handler has the option `unwind`. */
   unwinding: Unwinding | undefined;
+  /** Why the handler should stop, if it should. */
+  stopReason: Error | undefined;
+  /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
+  firstStopReason: Error | undefined;
+  hasStarted = false;
+  /** Whether its own promise in a call of many jobs has settled before the job was told to stop. */
+  hasSettled = false;
+  hasReturned = false;
+  hasEnded = false;
+  isWorkerStopping = false;
+  /** Whether `isLastAttempt()` has returned true, so that steps no longer restore the attempts. */
+  keepsAttempts = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
   readonly #failedSubprocessesBefore = failedSubprocesses();
-  #hasStarted = false;
   /** Created on demand, because it costs more than the rest of an empty job. */
   #controller: AbortController | undefined;
   #stoppingController: AbortController | undefined;
   #log: AttemptLog | undefined;
-  #stopReason: Error | undefined;
-  #firstStopReason: Error | undefined;
-  #isWorkerStopping = false;
   #hasThrownStopReason = false;
-  #hasSettled = false;
-  #hasReturned = false;
-  #hasEnded = false;
   /** Set once a handler of single jobs runs. */
-  #run: { producer: Producer; cleanup: Cleanup; end(ending: Ending): void } | undefined;
+  #run: { producer: Producer; end(ending: Ending): void } | undefined;
   #steps: StepRun | undefined;
   #interruption: Ending | undefined;
 
@@ -119,16 +120,6 @@ export class RunningJob implements JobContext, Supervisor {
     return this.#delivery.payload;
   }
 
-  /** Why the handler should stop, if it should. */
-  get stopReason(): Error | undefined {
-    return this.#stopReason;
-  }
-
-  /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
-  get firstStopReason(): Error | undefined {
-    return this.#firstStopReason;
-  }
-
   /** Whether a stop can make the handler's work end early without an error. */
   get mayBeCutShort(): boolean {
     return this.#controller !== undefined || this.mayHaveLostSubprocess;
@@ -139,28 +130,6 @@ export class RunningJob implements JobContext, Supervisor {
     return this.mayBeCutShort || this.#hasThrownStopReason;
   }
 
-  /** Whether the worker is stopping, and can end the run between two steps without skipping a `finally` block. */
-  get shouldBeReleased(): boolean {
-    return this.#isWorkerStopping && !this.#run?.cleanup.mayBeSkipped;
-  }
-
-  get hasStarted(): boolean {
-    return this.#hasStarted;
-  }
-
-  /** Whether its own promise in a call of many jobs has settled before the job was told to stop. */
-  get hasSettled(): boolean {
-    return this.#hasSettled;
-  }
-
-  get hasReturned(): boolean {
-    return this.#hasReturned;
-  }
-
-  get hasEnded(): boolean {
-    return this.#hasEnded;
-  }
-
   /** Whether the run has ended at a suspension, a misuse of steps or a compensation, although the handler has not returned. */
   get isInterrupted(): boolean {
     return this.#interruption !== undefined;
@@ -168,7 +137,7 @@ export class RunningJob implements JobContext, Supervisor {
 
   /** Whether the server has ended the lease at a wait, so that there is nothing to report. */
   get isSuspended(): boolean {
-    return this.#stopReason instanceof Suspended;
+    return this.stopReason instanceof Suspended;
   }
 
   /** The value of `performance.now()` at which the job has been here for half of its timeout. */
@@ -176,15 +145,27 @@ export class RunningJob implements JobContext, Supervisor {
     return this.#timeout?.halfTimeAt ?? Infinity;
   }
 
+  get throttles(): number {
+    return Number(this.headers["windlass-throttles"] ?? 0);
+  }
+
+  /** The number of this attempt as the server now counts it. */
+  get countedAttempt(): number {
+    return this.hasAdvanced ? 1 : this.attempt;
+  }
+
+  // This is a property, so that a handler can destructure it.
+  readonly isLastAttempt = (): boolean => (this.keepsAttempts ||= this.countedAttempt >= this.maxAttempts);
+
   get signal(): AbortSignal {
     this.#controller ??= new AbortController();
-    if (this.#stopReason) this.#controller.abort(this.#stopReason);
+    if (this.stopReason) this.#controller.abort(this.stopReason);
     return this.#controller.signal;
   }
 
   get stopping(): AbortSignal {
     this.#stoppingController ??= new AbortController();
-    if (this.#isWorkerStopping) this.#stoppingController.abort();
+    if (this.isWorkerStopping) this.#stoppingController.abort();
     return this.#stoppingController.signal;
   }
 
@@ -221,56 +202,56 @@ export class RunningJob implements JobContext, Supervisor {
   async #reportProgress(percent: number, message: string): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
-    if (!this.#hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text)));
-    if (this.#stopReason instanceof LeaseLost) this.throwIfStopped();
+    if (!this.hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text)));
+    if (this.stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 
   // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
-  get step(): Job["step"] {
+  get step() {
     return this.#method("step", 2);
   }
 
-  get save(): Job["save"] {
+  get save() {
     return this.#method("save", 2);
   }
 
-  get saved(): Job["saved"] {
+  get saved() {
     return this.#method("saved", 1);
   }
 
-  get sleep(): Job["sleep"] {
+  get sleep() {
     return this.#method("sleep", 2);
   }
 
-  get waitFor(): Job["waitFor"] {
+  get waitFor() {
     return this.#method("waitFor", 2);
   }
 
-  get runAll(): Job["runAll"] {
+  get runAll() {
     return this.#method("runAll", 3);
   }
 
-  get addToBatch(): Job["addToBatch"] {
+  get addToBatch() {
     return this.#method("addToBatch", 1);
   }
 
-  get tryStep(): JobContext["tryStep"] {
+  get tryStep() {
     return this.#method("tryStep", 3);
   }
 
-  get onCancel(): JobContext["onCancel"] {
+  get onCancel() {
     return this.#method("onCancel", 1);
   }
 
-  get waitForFirst(): JobContext["waitForFirst"] {
+  get waitForFirst() {
     return this.#method("waitForFirst", 3);
   }
 
-  get receive(): JobContext["receive"] {
+  get receive() {
     return this.#method("receive", 2);
   }
 
-  get loop(): JobContext["loop"] {
+  get loop() {
     return this.#method("loop", 3);
   }
 
@@ -284,17 +265,17 @@ export class RunningJob implements JobContext, Supervisor {
     return method as JobContext[Name];
   }
 
-  supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown> {
+  /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
+  supervise(producer: Producer, run: () => Promise<unknown>, unwinds: boolean): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const settle = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
       // A hook may call `next()` again.
       if (this.#interruption) return settle(this.#interruption);
-      const unwinding = cleanup.unwinds ? new Unwinding() : undefined;
+      const unwinding = unwinds ? new Unwinding() : undefined;
       const warn = (text: string): void => producer.log("warn", `the handler of job ${this.id} (${this.kind}) ${text}`);
       let isRunning = true;
       let timer: NodeJS.Timeout | undefined;
       const end = (ending: Ending): void => {
-        if (isRunning) this.#warnOfSkippedCleanup(producer, cleanup);
         if (!unwinding || !isRunning) return settle(ending);
         unwinding.begin();
         timer = setTimeout(() => {
@@ -302,7 +283,7 @@ export class RunningJob implements JobContext, Supervisor {
           settle(ending);
         }, UNWIND_MS);
       };
-      [this.#steps, this.unwinding, this.#run] = [undefined, unwinding, { producer, cleanup, end }];
+      [this.#steps, this.unwinding, this.#run] = [undefined, unwinding, { producer, end }];
       const onEnd = (hasReturned: boolean, conclude: () => void): void => {
         isRunning = false;
         clearTimeout(timer);
@@ -315,18 +296,11 @@ export class RunningJob implements JobContext, Supervisor {
         else conclude();
       };
       const onError = (error: unknown): void => {
-        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.#stopReason) warn(`has failed after the end of its run: ${describe(error)}`);
+        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason) warn(`has failed after the end of its run: ${describe(error)}`);
         onEnd(false, () => reject(error));
       };
       run().then((result) => onEnd(true, () => resolve(result)), onError);
     });
-  }
-
-  #warnOfSkippedCleanup(producer: Producer, cleanup: Cleanup): void {
-    if (!cleanup.mayBeSkipped || cleanup.hasWarned) return;
-    cleanup.hasWarned = true;
-    const advice = "pass { unwind: true } to handle(), or { unwind: false } if it holds no lock or connection there";
-    producer.log("warn", `a run of ${this.kind} has ended at a step or wait, which skips the finally blocks around it; ${advice}`);
   }
 
   /** Ends the run with this error, without waiting for the handler. */
@@ -361,7 +335,7 @@ export class RunningJob implements JobContext, Supervisor {
 
   /** Starts the timeout. The time for which the job has waited in this worker does not count. */
   start(): void {
-    this.#hasStarted = true;
+    this.hasStarted = true;
     this.#timeout?.start();
   }
 
@@ -378,19 +352,19 @@ export class RunningJob implements JobContext, Supervisor {
   }
 
   markSettled(): void {
-    this.#hasSettled = !this.#stopReason;
+    this.hasSettled = !this.stopReason;
   }
 
   /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
   markReturned(): void {
     this.#timeout?.cancel();
     if (this.#timeout && this.#timeout.leftMs < 0) this.timeOut();
-    this.#hasReturned = true;
+    this.hasReturned = true;
   }
 
   /** Applies the state of the lease that the server has returned. */
   applyState(state: LeaseState): void {
-    if (this.#hasEnded || this.#hasReturned || this.isSuspended || state === "held") return;
+    if (this.hasEnded || this.hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
     if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
@@ -400,18 +374,18 @@ export class RunningJob implements JobContext, Supervisor {
   }
 
   timeOut(): void {
-    if (this.#hasReturned) return;
+    if (this.hasReturned) return;
     const blockedMs = this.#timeout?.blockedByOthersMs ?? 0;
-    if (!this.#stopReason && blockedMs > EXCUSED_BLOCKING_MS_MAX) {
+    if (!this.stopReason && blockedMs > EXCUSED_BLOCKING_MS_MAX) {
       this.log(`other code has blocked the event loop for ${Math.round(blockedMs)} ms; run handlers that block with the option isolate`, "warn");
     }
     this.abort(new TimedOut(this.#delivery.timeout_ms as number));
   }
 
   abort(reason: Error): void {
-    const isFirst = !this.#stopReason;
-    this.#firstStopReason ??= reason;
-    if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.#stopReason = reason;
+    const isFirst = !this.stopReason;
+    this.firstStopReason ??= reason;
+    if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.stopReason = reason;
     if (this.context && !this.isSuspended && !this.context.wasStopped) {
       this.context.wasStopped = true;
       this.context.subprocesses?.rememberDescendants();
@@ -423,23 +397,23 @@ export class RunningJob implements JobContext, Supervisor {
 
   /** Aborts the signal after a failure, so that the other branches of a `Promise.all` do not run beside the retry. */
   abortLeftovers(): void {
-    if (!this.#stopReason) this.#notify((this.#controller ??= new AbortController()), new Error("the attempt has failed"));
+    if (!this.stopReason) this.#notify((this.#controller ??= new AbortController()), new Error("the attempt has failed"));
   }
 
   /** Tells the handler that the worker is stopping. */
   announceStop(): void {
-    this.#isWorkerStopping = true;
+    this.isWorkerStopping = true;
     this.#notify(this.#stoppingController);
   }
 
   /** Await this before `isCausedByStopping`. The stop and the end of a subprocess may be noticed in either order. */
   async awaitStopSignal(thrown: unknown): Promise<void> {
-    if (!this.#stopReason && this.#isWorkerStopping !== this.#hasSubprocessFailed(thrown)) await sleep(SIGNAL_LAG_MS);
+    if (!this.stopReason && this.isWorkerStopping !== this.#hasSubprocessFailed(thrown)) await sleep(SIGNAL_LAG_MS);
   }
 
   /** Returns whether this is the error of an operation that `stopping` has aborted, or may be that of a subprocess that got the signal. */
   isCausedByStopping(thrown: unknown): boolean {
-    if (!this.#isWorkerStopping) return false;
+    if (!this.isWorkerStopping) return false;
     const signal = this.#stoppingController?.signal;
     if (signal && causesOf(thrown).includes(signal.reason)) return true;
     if (!this.#hasSubprocessFailed(thrown)) return false;
@@ -459,14 +433,14 @@ export class RunningJob implements JobContext, Supervisor {
 
   /** Throws the reason to stop, if there is one, into the handler. */
   throwIfStopped(): void {
-    if (!this.#stopReason) return;
+    if (!this.stopReason) return;
     this.#hasThrownStopReason = true;
-    throw this.#stopReason;
+    throw this.stopReason;
   }
 
   /** Marks the outcome as known. */
   end(): void {
     this.#timeout?.cancel();
-    this.#hasEnded = true;
+    this.hasEnded = true;
   }
 }

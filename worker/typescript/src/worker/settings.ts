@@ -2,10 +2,8 @@
 
 import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
-import { checkKeys, flag, nameList, trimmedName, wholeNumber } from "../check.js";
-import { type Duration, milliseconds } from "../duration.js";
-import { Handler } from "../handler.js";
-import { bytes, type Size } from "../size.js";
+import { Handler } from "../client/handler.js";
+import { bytes, checkKeys, type Duration, flag, milliseconds, nameList, optional, type Size, trimmedName, wholeNumber } from "../common.js";
 
 /** The options of `work`. */
 export interface WorkOptions {
@@ -78,6 +76,13 @@ export interface WorkOptions {
    * its token may read queues, which the role `worker` may not. Defaults to `false`.
    */
   untilEmpty?: boolean | undefined;
+  /**
+   * Loads the development checks, which refuse a step inside a database transaction and a result that is unfinished work. They then
+   * apply to the whole process. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether the program runs with `--watch`.
+   */
+  checks?: boolean | undefined;
+  /** With `false`, the package wraps no function of the runtime in this process. Defaults to `true`. */
+  patches?: boolean | undefined;
 }
 
 export interface Isolation {
@@ -108,8 +113,8 @@ export interface Settings {
 }
 
 const KEYS = [
-  ...["concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stopUnconfirmed", "stuckTimeout"],
-  ...["lease", "isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty"],
+  "concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stopUnconfirmed", "stuckTimeout",
+  "lease", "isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty", "checks", "patches",
 ];
 
 export function checkHandlers(handlers: readonly Handler[]): void {
@@ -156,7 +161,7 @@ function readIsolation(all: readonly Handler[], { isolate, isolateProgram, maxMe
   const given = isolateProgram ?? mainFile();
   if (given === undefined) throw new TypeError("this process has no main file, so isolate needs the option isolateProgram");
   const program = String(given).startsWith("file:") ? fileURLToPath(given) : resolve(trimmedName("isolateProgram", given as string));
-  return { handlers, program, maxMemoryBytes: maxMemory === undefined ? undefined : bytes("maxMemory", maxMemory) };
+  return { handlers, program, maxMemoryBytes: optional(bytes, "maxMemory", maxMemory) };
 }
 
 /** In pm2's cluster mode the main file is a wrapper, which cannot run again in a child process. */

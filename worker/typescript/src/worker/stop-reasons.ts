@@ -1,7 +1,6 @@
 // The reasons with which `job.signal` is aborted. An uncaught error of the handler is its own reason.
 
-import { TimeoutError, WindlassError } from "../errors.js";
-import { Snooze } from "../outcomes.js";
+import { Snooze, TimeoutError, WindlassError } from "../common.js";
 
 export class TimedOut extends TimeoutError {
   readonly timeoutMs: number;

@@ -1,11 +1,11 @@
 // Reports the attempts of one call to OpenTelemetry and Sentry.
 
 import { AsyncResource } from "node:async_hooks";
-import { sleep } from "../duration.js";
-import type { Handler, Source } from "../handler.js";
-import { Snooze } from "../outcomes.js";
-import { capture, inScope } from "../sentry.js";
-import type { Span } from "../spans.js";
+import type { Handler, Source } from "../client/handler.js";
+import type { Producer } from "../client/producer.js";
+import { Snooze, within } from "../common.js";
+import { capture, inScope } from "../telemetry/sentry.js";
+import type { Span } from "../telemetry/spans.js";
 import type { Outcome } from "./attempt.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, LeaseLost } from "./stop-reasons.js";
@@ -14,7 +14,7 @@ import { Cancelled, LeaseLost } from "./stop-reasons.js";
 const FLUSH_MS_MAX = 1_000;
 
 export class Telemetry {
-  readonly #source: Source;
+  readonly #producer: Producer;
   readonly #isMany: boolean;
   /** The jobs whose outcome has not been recorded, with their spans. */
   readonly #open: Map<RunningJob, Span | undefined>;
@@ -25,29 +25,29 @@ export class Telemetry {
 
   /** Returns undefined if the application uses neither. `startedAt` is for a call that is already over. */
   static of(handler: Handler, jobs: RunningJob[], startedAt?: Date): Telemetry | undefined {
-    const { spans, producer } = handler.source;
-    return spans || producer.options.sentry ? new Telemetry(handler, jobs, startedAt) : undefined;
+    const { spans, options } = handler.source.producer;
+    return spans || options.sentry ? new Telemetry(handler, jobs, startedAt) : undefined;
   }
 
-  private constructor({ source, many }: Handler, jobs: RunningJob[], startedAt: Date | undefined) {
-    this.#source = source;
+  private constructor({ source: { producer }, many }: Handler, jobs: RunningJob[], startedAt: Date | undefined) {
+    this.#producer = producer;
     this.#isMany = many !== undefined;
-    this.#open = new Map(jobs.map((job) => [job, source.spans?.process(job, startedAt)]));
+    this.#open = new Map(jobs.map((job) => [job, producer.spans?.process(job, startedAt)]));
     for (const job of jobs) job.telemetry = this;
-    const { sentry } = source.producer.options;
+    const { sentry } = producer.options;
     if (sentry) this.#inScope = inScope(sentry, jobs[0], () => AsyncResource.bind((run: () => void) => run()));
   }
 
   /** Runs the handler of these jobs in the scope and the span of the call. */
   inside(jobs: RunningJob[], run: () => unknown): unknown {
-    const { spans } = this.#source;
+    const { spans } = this.#producer;
     if (spans && this.#isMany) this.#batch = spans.batch(jobs[0], jobs.map((job) => this.#open.get(job) as Span));
     return this.#within(this.#batch ?? this.#open.get(jobs[0]), run);
   }
 
   #within(span: Span | undefined, run: () => unknown): unknown {
     let returned: unknown;
-    this.#inScope(() => (returned = span ? this.#source.spans?.inside(span, run) : run()));
+    this.#inScope(() => (returned = span ? this.#producer.spans?.inside(span, run) : run()));
     return returned;
   }
 
@@ -55,8 +55,8 @@ export class Telemetry {
   end(job: RunningJob, outcome: Outcome): void {
     const span = this.#open.get(job);
     if (!this.#open.delete(job)) return;
-    const { spans, producer } = this.#source;
-    const { sentry } = producer.options;
+    const { spans } = this.#producer;
+    const { sentry } = this.#producer.options;
     const failure = outcome.ok || outcome.error instanceof Snooze ? undefined : outcome;
     const isJobsOwn = !(job.firstStopReason instanceof Cancelled || job.firstStopReason instanceof LeaseLost);
     try {
@@ -72,9 +72,7 @@ export class Telemetry {
 }
 
 /** Sends what is buffered, because the process may be killed next. */
-export async function flushTelemetry({ spans, producer }: Source): Promise<void> {
-  const done = new AbortController();
-  const flushes = [async () => producer.options.sentry?.flush(FLUSH_MS_MAX), async () => spans?.flush()];
-  await Promise.race([Promise.allSettled(flushes.map((flush) => flush())), sleep(FLUSH_MS_MAX, done.signal)]);
-  done.abort();
+export async function flushTelemetry({ producer }: Source): Promise<void> {
+  const flushes = [async () => producer.options.sentry?.flush(FLUSH_MS_MAX), async () => producer.spans?.flush()];
+  await within(Promise.allSettled(flushes.map((flush) => flush())), FLUSH_MS_MAX);
 }

@@ -1,6 +1,7 @@
 // Orders the start of one handler after the report of the one before, without a whole turn of the event loop for each.
 
 import { setImmediate } from "node:timers";
+import { IS_BUN } from "../common.js";
 
 const waiting: (() => void)[] = [];
 
@@ -15,7 +16,7 @@ function laterCallback(): Promise<void> {
 
 /** Resolves once the runtime has reported the pending unhandled rejections. Bun does so only after all callbacks of a turn. */
 export function rejectionsReported(): Promise<void> {
-  return "bun" in process.versions ? new Promise((resolve) => setImmediate(resolve)) : laterCallback();
+  return IS_BUN ? new Promise((resolve) => setImmediate(resolve)) : laterCallback();
 }
 
 /** Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may block. */

@@ -3,57 +3,31 @@
 // A permanent listener for either event would also keep the process alive after errors that belong to no job. This file
 // therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
 
-import { callerFinders } from "../caller.js";
-import { isError } from "../errors.js";
-import { RunEnded } from "../outcomes.js";
-import { type CallContext, currentCall, socketBorrowers } from "./call-context.js";
+import { executionAsyncResource } from "node:async_hooks";
+import { IS_BUN, isError, type Log, RunEnded, sharedValue } from "../common.js";
+import { traceMicrotasks } from "../patches/microtasks.js";
+import { callerFinders } from "../transport.js";
+import { currentCall, runningCalls } from "./call-context.js";
 import { describe } from "./describe.js";
-import { mayServeAnotherCall, watchSockets } from "./shared-sockets.js";
-
-/** In Bun, an unhandled rejection never reaches the monitor. */
-const IS_BUN = "bun" in process.versions;
 
 /** The listeners for rejections of all copies of this file. A bundler or a hot reload can load it more than once. */
-const ownListeners = ((globalThis as Record<symbol, unknown>)[Symbol.for("windlass-queue.rejections")] ??= new WeakSet()) as WeakSet<object>;
+const ownListeners = sharedValue("rejections", new WeakSet());
 ownListeners.add(onRejection);
 
 let watchers = 0;
 let isJobProcess = false;
 let hasLostOutput = false;
-let hasWrappedMicrotasks = false;
-/** Node has left the context of a microtask by the time that it reports its error. */
-let failedMicrotask: { thrown: unknown; call: CallContext } | undefined;
 
 export function isWatchingUncaught(): boolean {
   return watchers > 0;
 }
 
 /** Starts to watch, and returns the function that ends it. `isAlone` means that the process runs one call at a time. */
-export function watchUncaught({ isAlone = false } = {}): () => void {
+export function watchUncaught(log: Log, { isAlone = false } = {}): () => void {
   isJobProcess = isAlone;
-  watchSockets();
-  wrapMicrotasks();
+  traceMicrotasks(log);
   if (++watchers === 1) setListeners("on");
   return () => void (--watchers === 0 && setListeners("off"));
-}
-
-/** The wrapper stays, because another library may wrap it in turn. It changes nothing outside a handler. */
-function wrapMicrotasks(): void {
-  if (hasWrappedMicrotasks) return;
-  hasWrappedMicrotasks = true;
-  const original = queueMicrotask;
-  globalThis.queueMicrotask = (callback) => {
-    const call = currentCall.getStore();
-    if (!call || typeof callback !== "function") return original(callback);
-    original(() => {
-      try {
-        callback();
-      } catch (thrown) {
-        failedMicrotask = { thrown, call };
-        throw thrown;
-      }
-    });
-  };
 }
 
 function setListeners(method: "on" | "off"): void {
@@ -89,6 +63,7 @@ function onListenerChange(event: string, listener: unknown): void {
 
 /** Rejections do not reach the monitor while the application listens for them, so this file listens for just as long. */
 function followApplication(): void {
+  // In Bun they never reach it.
   const isNeeded = watchers > 0 && (IS_BUN || isApplicationListening());
   // Each change calls this function in the other copies, so a needless one would start an endless exchange.
   if (isNeeded === process.listeners("unhandledRejection").includes(onRejection)) return;
@@ -102,15 +77,14 @@ function isApplicationListening(): boolean {
 
 /** Returns false if no handler has caused the error. */
 function blame(thrown: unknown, isRejection: boolean): boolean {
-  const call = failedMicrotask && failedMicrotask.thrown === thrown ? failedMicrotask.call : currentCall.getStore();
-  failedMicrotask = undefined;
+  const call = currentCall.getStore();
   if (isRejection && thrown instanceof RunEnded) return true;
   if (!call) return false;
   const { log } = call.producer;
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";
   let culprits = call.activeJobs;
-  if (!isRejection && mayServeAnotherCall(call, thrown)) {
-    const suspects = [...new Set([call, ...socketBorrowers])].flatMap(({ activeJobs }) => activeJobs);
+  if (!isRejection && !call.isLatest && isSharedCallback()) {
+    const suspects = [...runningCalls].flatMap(({ activeJobs }) => activeJobs);
     if (!isJobProcess) {
       const problem = `a connection or timer that several jobs may use has had ${what}, whose job is unknown unless you set the option isolate`;
       log("error", `${problem}: ${describe(thrown)}`);
@@ -125,4 +99,13 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
     job.abort(isError(thrown) ? thrown : new Error(describe(thrown)));
   }
   return true;
+}
+
+/** The callbacks of a connection or interval run in the context of the call that has started it, whichever call they serve. */
+function isSharedCallback(): boolean {
+  // Bun does not reveal the resource. A job process is meant to keep only the connections of earlier calls.
+  if (IS_BUN) return isJobProcess;
+  const resource = executionAsyncResource();
+  // Node has no public property that tells an interval from a timer.
+  return ["TCP", "TLSWrap"].includes(resource.constructor?.name) || !!Reflect.get(resource, "_repeat");
 }

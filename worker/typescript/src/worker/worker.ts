@@ -2,28 +2,24 @@
 
 import { hostname } from "node:os";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import type { Backend } from "../backend.js";
-import { isTransient } from "../connection.js";
-import type { Declaration } from "../declarations.js";
-import { sleep } from "../duration.js";
-import { hasCode, messageOf, StoreFull } from "../errors.js";
-import { type Handler, type ManyLimits, runsAlone } from "../handler.js";
-import { parseResponse } from "../json.js";
-import type { Log } from "../log.js";
-import { Snooze } from "../outcomes.js";
-import type { Windlass } from "../windlass.js";
+import type { Backend } from "../client/backend.js";
+import { type Handler, type ManyLimits, runsAlone } from "../client/handler.js";
+import type { Windlass } from "../client/windlass.js";
+import { hasCode, type Log, messageOf, parseResponse, sleep, Snooze, warningsOnce, within } from "../common.js";
+import { StoredSettings } from "../declarations/stored-settings.js";
+import { patches } from "../patches/install.js";
+import { classify, isForeign, isTransient, retry } from "../transport.js";
 import { stopMeasuringBlocking } from "./blocking.js";
 import { currentCall } from "./call-context.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Network } from "./network.js";
-import { addSharedListener } from "./process-events.js";
+import { addSharedListener } from "./process/process-events.js";
+import { watchSubprocesses } from "./process/subprocesses.js";
 import type { Delivery } from "./protocol.js";
 import { Router } from "./router.js";
 import type { RunningJob } from "./running-job.js";
 import type { Settings } from "./settings.js";
 import { Slots } from "./slots.js";
-import { StoredSettings } from "./stored-settings.js";
-import { watchSubprocesses } from "./subprocesses.js";
 import { runOneByOne } from "./turns.js";
 import { isWatchingUncaught, watchUncaught } from "./uncaught.js";
 
@@ -35,6 +31,8 @@ const FETCH_WAIT_MS = 1_000;
 const EMPTY_WAIT_MS = 100;
 /** Gathering for a handler of many jobs ends once the responses have this many characters. */
 const GATHERED_LENGTH_MAX = 16 * 1024 * 1024;
+/** How long after `maxWait` it still takes a backlog. The network thread releases jobs that wait much longer. */
+const BACKLOG_MS_MAX = 2_000;
 /** How long handlers may clean up after the stop timeout has aborted their signals. */
 const CLEAN_UP_MS = 2_000;
 /** How long a worker still waits for its reports after the stop timeout. */
@@ -126,6 +124,7 @@ export class Worker {
     const { stopTimeoutMs } = this.#settings;
     if (!this.#isStopping && this.#dispatcher?.size > 0) {
       this.#log("info", `stopping; ${this.#dispatcher.size} running jobs have ${stopTimeoutMs === Infinity ? "unlimited time" : `${stopTimeoutMs} ms`} to finish`);
+      if (!this.#failure) this.#network.call("announceStop").catch(() => {});
     }
     this.#dispatcher?.announceStop();
     this.#stopping.abort();
@@ -159,7 +158,7 @@ export class Worker {
     }
     for (const warning of this.#router.overlaps()) this.#log("warn", warning);
     // A namespace that is away must not keep the worker from serving the others.
-    const declared = members.map((member, index) => this.#declare(member, index === 0).catch((error) => this.#fail(error)));
+    const declared = members.map((member, index) => this.#declare(member, index));
     await Promise.race(declared);
     if (this.#failure) throw this.#failure;
     if (this.#isStopping) return;
@@ -172,15 +171,15 @@ export class Worker {
       this.#overdue.abort();
     };
     const onDeleted = (namespace: number): void => {
-      if (!this.#restoring.has(namespace)) this.#restoring.set(namespace, this.#declareAgain(members[namespace], namespace));
+      if (!this.#restoring.has(namespace)) this.#restoring.set(namespace, this.#declare(members[namespace], namespace, true).then(() => void this.#restoring.delete(namespace)));
     };
     const { handleSignals, stopTimeoutMs, releaseOnStop, stopUnconfirmed } = this.#settings;
     this.#network = new Network(
-      { endpoints, stopTimeoutMs: handleSignals ? stopTimeoutMs : undefined, releaseOnStop, stopUnconfirmed },
+      { endpoints, stopTimeoutMs: handleSignals && patches.areAllowed ? stopTimeoutMs : undefined, releaseOnStop, stopUnconfirmed },
       { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onDeleted, onOverdue, onCrash },
     );
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
-    const stopWatching = watchUncaught();
+    const stopWatching = watchUncaught(this.#log);
     const stopWatchingSubprocesses = watchSubprocesses(this.#dispatcher);
     const stopWatchingExit = addSharedListener("exit", (status: number) => this.#onExit(status));
     try {
@@ -214,74 +213,43 @@ export class Worker {
     return { lane, namespace, request, hasBacklog: true, emptyAt: -1 };
   }
 
-  /** Stores the declarations in one namespace. Those for which it has no room follow in the background, because room may come only from running jobs. */
-  async #declare(backend: Backend, isFirst: boolean): Promise<void> {
-    const warnings = new Set<string>();
-    const warnOnce = (message: string): void => {
-      if (!warnings.has(message)) this.#log("warn", message);
-      warnings.add(message);
+  /**
+   * Stores the declarations in one namespace, and waits for the server if necessary. Those for which it has no room follow in the
+   * background, because room may come only from running jobs. With `wasDeleted`, it also waits until the namespace exists again.
+   */
+  #declare(backend: Backend, namespace: number, wasDeleted = false): Promise<void> {
+    const { signal } = this.#stopping;
+    const warn = warningsOnce(this.#log);
+    const when = (error: unknown): boolean => {
+      const isAway = isTransient(error) || (this.#hasBeenServed && isForeign(error)) || (wasDeleted && hasCode(error, "unknown_namespace"));
+      if (isAway) warn(`${messageOf(error)}; retrying`, "retrying");
+      return isAway;
     };
-    const { declarations } = this.#windlass;
-    let refused = await this.#store(backend, declarations.list(isFirst), warnOnce);
-    const retry = async (): Promise<void> => {
-      while (refused.size > 0 && !this.#isStopping) {
-        await sleep(DECLARE_AGAIN_MS, this.#stopping.signal);
-        // The application may have deleted a schedule meanwhile.
-        refused = await this.#store(backend, declarations.list(isFirst).filter(({ name }) => refused.has(name)), warnOnce);
-      }
-    };
-    // `#declareAgain` stores everything if the namespace returns.
-    retry().catch((error) => hasCode(error, "unknown_namespace") || this.#fail(error));
-  }
-
-  /** Waits until a deleted namespace exists again, and stores the declarations as at the start. */
-  async #declareAgain(backend: Backend, namespace: number): Promise<void> {
-    for (let isFirstTry = true; !this.#isStopping; isFirstTry = false) {
-      try {
-        await this.#declare(backend, namespace === 0);
-        break;
-      } catch (error) {
-        if (!hasCode(error, "unknown_namespace")) this.#fail(error);
-        else if (isFirstTry) this.#log("warn", `${messageOf(error)}; retrying`);
-        await sleep(FETCH_WAIT_MS, this.#stopping.signal);
-      }
-    }
-    this.#restoring.delete(namespace);
-  }
-
-  /** Stores declarations, and waits for the server if necessary. Returns the names of those for which it has no room. */
-  async #store(backend: Backend, declarations: Declaration[], warn: (message: string) => void): Promise<Set<string>> {
-    const stored = new StoredSettings(backend, warn);
-    const denied: string[] = [];
-    const refused = new Set<string>();
-    let isWaiting = false;
-    for (const declaration of declarations) {
-      while (!this.#isStopping) {
+    const store = async (only?: string[]): Promise<void> => {
+      const stored = new StoredSettings(this.#windlass, backend, warn);
+      const denied: string[] = [];
+      const refused: string[] = [];
+      for (const declaration of this.#windlass.declarations.list(namespace === 0)) {
+        const { name } = declaration;
+        if (signal.aborted || only?.includes(name) === false) continue;
+        const onRefusal = (error: unknown): void => {
+          if (hasCode(error, "denied")) denied.push(name);
+          else if (classify(error).retry === "after_room") refused.push(name);
+          else throw error;
+        };
         try {
-          const safe = await stored.safePartOf(declaration);
-          if (safe) await this.#windlass.store(safe, backend, { failsIfFull: true });
+          await retry(() => stored.storeSafely(declaration).catch(onRefusal), { when, signal });
           this.#hasBeenServed = true;
-          break;
         } catch (error) {
-          if (hasCode(error, "denied")) {
-            denied.push(declaration.name);
-            break;
-          }
-          if (error instanceof StoreFull && !error.isOutage) {
-            warn(`the server has no room for ${declaration.name}; the worker takes jobs, and stores it when there is room`);
-            refused.add(declaration.name);
-            this.#hasBeenServed = true;
-            break;
-          }
-          if (!isTransient(error) && !(this.#hasBeenServed && hasCode(error, "http"))) throw error;
-          if (!isWaiting) this.#log("warn", `${messageOf(error)}; retrying`);
-          isWaiting = true;
-          await sleep(FETCH_WAIT_MS, this.#stopping.signal);
+          // If the namespace was deleted meanwhile, its return stores all declarations.
+          return signal.aborted || (only && hasCode(error, "unknown_namespace")) ? undefined : this.#fail(error);
         }
       }
-    }
-    if (denied.length > 0) warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
-    return refused;
+      if (denied.length > 0) warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
+      for (const name of refused) warn(`the server has no room for ${name}; the worker takes jobs, and stores it when there is room`);
+      if (refused.length > 0) void sleep(DECLARE_AGAIN_MS, signal).then(() => store(refused));
+    };
+    return store();
   }
 
   /** Fetches only for free slots, so that a worker with slow jobs holds no jobs that other workers could run. */
@@ -321,7 +289,7 @@ export class Worker {
   /** A fetch also returns nothing while a rate limit holds ready jobs back. */
   async #stopUnlessRateLimited(): Promise<void> {
     const { activity } = this.#dispatcher;
-    // A test server's clock does not move rate limits, so its tests would have to wait in real time.
+    // On a test server, the test itself advances the clock of rate limits.
     if (this.#settings.settle || this.#unlimitedAt === activity) return this.stop();
     const backlog = await this.#network.call("backlog", this.#settings.fetch.queues);
     if (backlog === "none" && this.#seemsEmpty) return this.stop();
@@ -366,14 +334,14 @@ export class Worker {
       if (performance.now() >= latest) break;
       const waitMs = Math.min(Math.max(0, Math.ceil(Math.min(deadline, latest) - performance.now())), FETCH_WAIT_MS);
       const more = await this.#fetch(feed, maxJobs - jobs.length, waitMs);
-      if (!more?.jobs.length && performance.now() >= deadline) break;
       jobs.push(...(more?.jobs ?? []));
       length += more?.length ?? 0;
+      if (performance.now() >= deadline + (more?.jobs.length ? BACKLOG_MS_MAX : 0)) break;
     }
     return jobs;
   }
 
-  /** Starts the jobs, and frees the reserved slots. In the variables of the fetching loop, they would stay in memory after their end. */
+  /** Starts the jobs, and frees the reserved slots. This is a separate method so that the fetching loop keeps no ended job in memory. */
   async #startFetched(feed: Feed, fetched: Fetched, reserved: number): Promise<void> {
     const { lane } = feed;
     const jobs = lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
@@ -439,13 +407,4 @@ export class Worker {
 function exitReason(status: number): string {
   const subject = currentCall.getStore()?.subject;
   return `its process exited with status ${status}${subject ? ` in ${subject}` : ""}; the option isolate gives each job its own process`;
-}
-
-/** Waits for a promise, but no longer than `ms` or until `signal` is aborted. */
-async function within(promise: Promise<unknown>, ms: number, signal?: AbortSignal): Promise<void> {
-  // The timer must be cleared afterwards, because it would keep the process alive.
-  const done = new AbortController();
-  if (signal?.aborted) done.abort();
-  signal?.addEventListener("abort", () => done.abort());
-  await Promise.race([promise, sleep(ms, done.signal)]).finally(() => done.abort());
 }

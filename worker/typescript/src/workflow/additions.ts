@@ -1,10 +1,9 @@
 // Adds any number of jobs to a batch, in requests that can be repeated.
 
-import { hasCode, isTooLarge } from "../errors.js";
-import { derivedId } from "../ids.js";
-import { type Draft, draftOf, type JobRequest } from "../job-type.js";
-import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, checkPayload, type Producer } from "../producer.js";
-import { lacksRoute } from "../versions.js";
+import { checkPayload, type Draft, draftOf, type JobRequest } from "../client/draft.js";
+import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, type Producer } from "../client/producer.js";
+import { derivedId, hasCode } from "../common.js";
+import { isTooLarge, lacksRoute } from "../transport.js";
 import type { Addition, NodeJob, WorkflowBackend } from "./backend.js";
 import { canonicalJson } from "./canonical-json.js";
 
@@ -103,7 +102,7 @@ async function wasAddedWithOldKey(to: Destination, jobs: NodeJob[], { key, oldKe
     return true;
   } catch (error) {
     if (lacksRoute(error)) to.isOldServer = true;
-    else if (!hasCode(error, "conflict") && !hasCode(error, "queue_full")) throw error;
+    else if (!hasCode(error, "conflict", "queue_full")) throw error;
     return false;
   }
 }

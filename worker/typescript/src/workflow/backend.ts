@@ -1,22 +1,13 @@
 // The requests about workflows. The fake of `windlass-queue/testing` also implements them.
 
-import type { Request } from "../connection.js";
-import { withMember, withPayload } from "../json.js";
-import { segment } from "../names.js";
-import type { Pool } from "../pool.js";
-import type { OutgoingJob } from "../producer.js";
-import { explainOldServer } from "../versions.js";
+import type { EncodedJob } from "../client/backend.js";
+import { withMember, withPayload } from "../common.js";
+import { type Pool, type Request, segment } from "../transport.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
 
 /** A job of a workflow that has passed the hook `beforeEnqueue`. The server gives it an id. */
-export interface NodeJob {
-  /** The kind and the options, as keys of the HTTP API. */
-  fields: Record<string, unknown>;
-  /** The payload as JSON. */
-  payload: string;
-  outgoing: OutgoingJob;
-}
+export type NodeJob = Omit<EncodedJob, "id">;
 
 type Fields = Omit<NodeJob, "outgoing">;
 
@@ -78,23 +69,7 @@ export interface WorkflowJson {
 }
 
 /** A workflow is given by its name or id, and a node by its name or number. */
-export interface WorkflowBackend {
-  start(spec: WorkflowSpec): Promise<{ id: string; duplicate: boolean }>;
-  get(workflow: string): Promise<WorkflowJson>;
-  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
-  wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson>;
-  cancel(workflow: string): Promise<void>;
-  terminate(workflow: string): Promise<void>;
-  delete(workflow: string): Promise<void>;
-  signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }>;
-  /** Returns the number of retried jobs. */
-  retry(workflow: string): Promise<number>;
-  /** Returns the one result of a job, or those of a batch. Throws `conflict` for a batch that keeps none. */
-  results(workflow: string, node: string): Promise<unknown[]>;
-  /** Atomically adds the jobs that the batch does not have yet. */
-  add(workflow: string, node: string, jobs: NodeJob[], addition: Addition): Promise<void>;
-  close(workflow: string, node: string): Promise<void>;
-}
+export type WorkflowBackend = Pick<ServerWorkflows, keyof ServerWorkflows>;
 
 /** Sends a request, repeats it after transient errors, and decodes the response. */
 export type Call = <Response>(request: Request) => Promise<Response>;
@@ -136,13 +111,14 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
-    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest), expects: "id" });
+    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest), expects: "id", mayRace: true, reportsDuplicate: true, feature: rest.parent ? undefined : "a deadline or onFailure()" });
   }
 
   get(workflow: string): Promise<WorkflowJson> {
     return this.#call({ method: "GET", path: pathOf(workflow), expects: "state" });
   }
 
+  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson> {
     return this.#wait((ms) => ({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${ms}`, expects: "state" }), waitMs, signal);
   }
@@ -152,29 +128,32 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   async terminate(workflow: string): Promise<void> {
-    await this.#call({ method: "POST", path: `${pathOf(workflow)}/terminate`, expects: "state" }).catch(explainOldServer("terminate()"));
+    await this.#call({ method: "POST", path: `${pathOf(workflow)}/terminate`, expects: "state", feature: "terminate()" });
   }
 
   async delete(workflow: string): Promise<void> {
-    await this.#call({ method: "DELETE", path: pathOf(workflow), expects: "count", isOnceOnly: true }).catch(explainOldServer("delete()"));
+    await this.#call({ method: "DELETE", path: pathOf(workflow), expects: "count", isOnceOnly: true, feature: "delete()" });
   }
 
   signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
     return this.#call({ method: "POST", path: `${pathOf(workflow, node)}/signals/${segment(name)}`, body: json, expects: "duplicate" });
   }
 
+  /** Returns the number of retried jobs. */
   async retry(workflow: string): Promise<number> {
     return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, expects: "count", isOnceOnly: true })).count;
   }
 
+  /** Returns the one result of a job, or those of a batch. Throws `conflict` for a batch that keeps none. */
   results(workflow: string, node: string): Promise<unknown[]> {
     return allPages(this.#call, `${pathOf(workflow, node)}/results`, "results");
   }
 
+  /** Atomically adds the jobs that the batch does not have yet. */
   async add(workflow: string, node: string, jobs: NodeJob[], { key, offset }: Addition): Promise<void> {
     const body = `[${jobs.map(({ fields, payload }) => withPayload(fields, payload)).join(",")}]`;
     const [method, end] = offset === undefined ? ["POST", ""] : ["PUT", `/${offset}`];
-    await this.#call({ method, path: `${pathOf(workflow, node)}/jobs${end}`, body, idempotencyKey: key, expects: "total" });
+    await this.#call({ method, path: `${pathOf(workflow, node)}/jobs${end}`, body, idempotencyKey: key, expects: "total", mayRace: true });
   }
 
   async close(workflow: string, node: string): Promise<void> {

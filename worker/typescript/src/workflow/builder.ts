@@ -1,16 +1,11 @@
 // Builds a workflow in memory, and starts it with one request.
 
-import { brand } from "../brand.js";
-import { checkKeys, flag, noOptions, text } from "../check.js";
-import { type Duration, milliseconds } from "../duration.js";
-import { type Draft, draftOf, type JobRequest, JobType } from "../job-type.js";
-import { boundedDuration, nodeName, workflowName } from "../limits.js";
-import { encodeOptions, JOB_KEYS, type JobOptions } from "../options.js";
-import { checkNodeOptions, checkPayload, type Producer } from "../producer.js";
-import { markedBy, unmarked } from "../pruning.js";
-import { SchemaError } from "../schema.js";
-import { UNSENT } from "../unfinished.js";
-import { explainOldServer } from "../versions.js";
+import { checkPayload, type Draft, draftOf, type JobRequest, UNSENT } from "../client/draft.js";
+import { JobType } from "../client/job-type.js";
+import { JOB_KEYS, type JobOptions } from "../client/options.js";
+import { checkNodeOptions, type Producer } from "../client/producer.js";
+import { boundedDuration, brand, checkKeys, type Duration, flag, milliseconds, nodeName, optional, SchemaError, tagOf, text, withoutOptions, workflowName } from "../common.js";
+import { markedBy } from "../declarations/pruning.js";
 import { type Edge, encodeWorkflow, type NodeSpec, type WorkflowSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
 import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode, type WorkflowFailure } from "./nodes.js";
@@ -113,7 +108,7 @@ export class Workflow<Final = unknown> {
     this.name = name === undefined ? crypto.randomUUID() : workflowName(name);
     this.#hasRandomName = name === undefined;
     this.#producer = producer;
-    this.#retentionMs = options.retention === undefined ? undefined : milliseconds("retention", options.retention);
+    this.#retentionMs = optional(milliseconds, "retention", options.retention);
     this.#deadlineMs = options.deadline === undefined ? undefined : boundedDuration("deadline", options.deadline, 1);
   }
 
@@ -134,7 +129,7 @@ export class Workflow<Final = unknown> {
     checkKeys("add()", options, NODE_KEYS);
     const { name, ...own } = options;
     if (payload instanceof Dependency) return this.#addJob(draftOf(type.job(null, own)), name, false, [edgeTo(this, payload)]);
-    const fields = Object.prototype.toString.call(payload) === "[object Object]" ? Object.entries(payload as object) : [];
+    const fields = tagOf(payload) === "Object" ? Object.entries(payload as object) : [];
     const edges = fields.flatMap(([field, value]) => (value instanceof Dependency ? [edgeTo(this, value, field)] : []));
     const known = edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
     return this.#addJob(draftOf(type.job(known, own)), name, true, edges);
@@ -210,7 +205,7 @@ export class Workflow<Final = unknown> {
   batch(name: string, options: { results?: unknown } = {}): BatchNode {
     checkKeys("batch()", options, ["results"]);
     const { results = false } = options;
-    const kept = results instanceof JobType ? results.type : flag("results", results as boolean) ? {} : undefined;
+    const kept = results instanceof JobType ? results.source : flag("results", results as boolean) ? {} : undefined;
     return this.#insert(new BatchNode(this, nodeName(text("the name of a batch", name)), kept));
   }
 
@@ -219,15 +214,14 @@ export class Workflow<Final = unknown> {
    * started, and the handle has `duplicate`. It throws the errors of {@link JobType.enqueue}. It has no option `tx`; in a
    * transaction, enqueue a job that starts the workflow.
    */
-  start(): Promise<WorkflowHandle<Final>>;
-  async start(extra?: unknown): Promise<WorkflowHandle<Final>> {
-    noOptions("start()", extra);
+  @withoutOptions(0)
+  async start(): Promise<WorkflowHandle<Final>> {
     const { drafts } = this;
     const isFirstStart = ++this.#starts === 1;
     await this.checkPayloads();
-    const backend = this.#producer.backendOfWorkflow(this.name);
+    const backend = this.#producer.backends.memberForWorkflow(this.name);
     const { id, duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
-      backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }).catch(explainOldServer("a deadline or onFailure()")),
+      backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }),
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
     return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final, id);
@@ -246,9 +240,9 @@ export class Workflow<Final = unknown> {
   /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */
   encodeForSchedule(isDeclared: boolean): string {
     if (!this.#hasRandomName) throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
-    const jobs = this.#jobNodes().map(({ draft: { kind, options, json } }) => {
-      checkNodeOptions(kind, options);
-      return { fields: { kind, ...encodeOptions(isDeclared ? markedBy(this.#producer.name, options) : unmarked(options)) }, payload: json };
+    const jobs = this.drafts.map((draft) => {
+      checkNodeOptions(draft.kind, draft.options);
+      return { fields: draft.fieldsWith(markedBy(isDeclared ? this.#producer.name : undefined, draft.options)), payload: draft.json };
     });
     this.#isScheduled = true;
     return encodeWorkflow(this.#specs(jobs), this.#settings());

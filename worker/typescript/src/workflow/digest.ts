@@ -3,8 +3,8 @@
 // A digest is `name:value` pairs, joined by commas. The server compares two digests in the same way as `digestsAgree`.
 
 import { createHash, type Hash } from "node:crypto";
-import type { Draft } from "../job-type.js";
-import { parseValue } from "../json.js";
+import type { Draft } from "../client/draft.js";
+import { parseValue } from "../common.js";
 
 /** With the pairs for the number and the kinds, a digest then stays within the server's 1,024 bytes. */
 const PATHS_MAX = 62;

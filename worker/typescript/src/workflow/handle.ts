@@ -1,19 +1,13 @@
 // The handle of a started workflow.
 
-import type { Backend } from "../backend.js";
-import { checkKeys, noOptions, text, trimmedName } from "../check.js";
-import { isTransient, pauseMs } from "../connection.js";
-import { milliseconds, sleep } from "../duration.js";
-import { hasCode, messageOf, TimeoutError, WindlassError, WorkflowFailed } from "../errors.js";
-import type { ResultOptions } from "../handle.js";
-import { received } from "../json.js";
-import { stepName, stepValue } from "../limits.js";
-import type { Producer } from "../producer.js";
-import { validate } from "../schema.js";
-import { lacksRoute, tooOld } from "../versions.js";
+import type { Backend } from "../client/backend.js";
+import { awaitEnd, type ResultOptions } from "../client/handle.js";
+import type { Producer } from "../client/producer.js";
+import { checkKeys, hasCode, received, stepName, stepValue, text, trimmedName, validate, WindlassError, withoutOptions, WorkflowFailed } from "../common.js";
+import { lacksRoute, tooOld } from "../transport.js";
 import { addAll, type JobSource, keysByContent } from "./additions.js";
 import type { NodeJson, WorkflowJson } from "./backend.js";
-import { type BatchCounts, BatchNode, JobNode, WorkflowNode } from "./nodes.js";
+import { type BatchCounts, BatchNode, Dependency, JobNode, WorkflowNode } from "./nodes.js";
 
 /**
  * The state of a workflow. It is `running` while one of its nodes runs. A `dead` workflow has a dead node and no running one, and
@@ -82,7 +76,7 @@ export class WorkflowHandle<Final = unknown> {
   /** Without a node, it returns the result of the last job of {@link Windlass.chain}. For any other workflow it throws a `TypeError`. */
   result(options?: ResultOptions): Promise<Final>;
   async result(first?: WorkflowNode | string | ResultOptions, second?: ResultOptions): Promise<unknown> {
-    const hasNode = typeof first === "string" || Object.prototype.toString.call(first) === "[object WorkflowNode]";
+    const hasNode = typeof first === "string" || first instanceof Dependency;
     const [given, options = {}] = hasNode ? [first as WorkflowNode | string, second] : [this.#final, first as ResultOptions | undefined];
     if (!hasNode && second !== undefined) throw new TypeError("result() takes a node or its name, and then the options");
     if (given === undefined) throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
@@ -112,9 +106,8 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /** Returns the current state. Throws an error with the code `not_found` if the server does not know the workflow. */
-  status(): Promise<WorkflowStatus>;
-  async status(extra?: unknown): Promise<WorkflowStatus> {
-    noOptions("status()", extra);
+  @withoutOptions(0)
+  async status(): Promise<WorkflowStatus> {
     return statusOf(await this.#backend.workflows.get(this.#address));
   }
 
@@ -122,16 +115,14 @@ export class WorkflowHandle<Final = unknown> {
    * Cancels the workflow, which cannot be undone. It needs an operator's token, and throws an error with the code `conflict` if
    * the workflow has succeeded.
    */
-  cancel(): Promise<void>;
-  async cancel(extra?: unknown): Promise<void> {
-    noOptions("cancel()", extra);
+  @withoutOptions(0)
+  async cancel(): Promise<void> {
     return this.#backend.workflows.cancel(this.#address);
   }
 
   /** Like `cancel`, but neither the node of `onFailure` nor any function of `onCancel` runs. */
-  terminate(): Promise<void>;
-  async terminate(extra?: unknown): Promise<void> {
-    noOptions("terminate()", extra);
+  @withoutOptions(0)
+  async terminate(): Promise<void> {
     return this.#backend.workflows.terminate(this.#address);
   }
 
@@ -139,9 +130,8 @@ export class WorkflowHandle<Final = unknown> {
    * Deletes a workflow that has succeeded or was cancelled, so that its name is free. In any other state the error has the code
    * `conflict`. It needs an operator's token. After {@link Unreachable}, the workflow may or may not have been deleted.
    */
-  delete(): Promise<void>;
-  async delete(extra?: unknown): Promise<void> {
-    noOptions("delete()", extra);
+  @withoutOptions(0)
+  async delete(): Promise<void> {
     return this.#backend.workflows.delete(this.#address);
   }
 
@@ -149,16 +139,14 @@ export class WorkflowHandle<Final = unknown> {
    * Retries the dead jobs, and returns their number. The nodes that wait for them then go on. It needs an operator's token. After
    * {@link Unreachable}, the retry may or may not have taken effect.
    */
-  retry(): Promise<number>;
-  async retry(extra?: unknown): Promise<number> {
-    noOptions("retry()", extra);
+  @withoutOptions(0)
+  async retry(): Promise<number> {
     return this.#backend.workflows.retry(this.#address);
   }
 
   /** Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code `conflict` if the job cannot run. */
-  signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }>;
-  async signal(node: JobNode | string, name: string, value?: unknown, extra?: unknown): Promise<{ duplicate: boolean }> {
-    noOptions("signal()", extra);
+  @withoutOptions(3)
+  async signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }> {
     const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
     return this.#backend.workflows.signal(this.#address, own, name, json).catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
   }
@@ -170,9 +158,8 @@ export class WorkflowHandle<Final = unknown> {
    * adds only those that are missing. Jobs are compared by queue, group, kind and payload, a whole request at a time. The order
    * of a payload's keys does not matter. If the list has changed, some jobs may be added twice, but none is left out.
    */
-  fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number>;
-  async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, extra?: unknown): Promise<number> {
-    noOptions("fill()", extra);
+  @withoutOptions(2)
+  async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number> {
     const count = await this.#add(batch, jobs, "fill");
     await this.close(batch);
     return count;
@@ -188,9 +175,8 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /** Closes a batch, so that it ends when its jobs have ended. Closing it again has no effect. */
-  close(batch: BatchNode | string): Promise<void>;
-  async close(batch: BatchNode | string, extra?: unknown): Promise<void> {
-    noOptions("close()", extra);
+  @withoutOptions(1)
+  async close(batch: BatchNode | string): Promise<void> {
     await this.#backend.workflows.close(this.#address, this.#nameOf(batch));
   }
 
@@ -218,23 +204,8 @@ export class WorkflowHandle<Final = unknown> {
     return node;
   }
 
-  async #stopped(method: string, options: ResultOptions): Promise<WorkflowJson> {
-    checkKeys(method, options, ["timeout", "signal"]);
-    const { timeout, signal } = options;
-    const timeoutMs = timeout === undefined ? Infinity : milliseconds("timeout", timeout);
-    const deadline = performance.now() + timeoutMs;
-    const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
-    for (let failures = 1; ; failures++) {
-      try {
-        return await this.#backend.workflows.wait(this.#address, leftMs(), signal);
-      } catch (error) {
-        signal?.throwIfAborted();
-        if (hasCode(error, "timeout")) failures = 0;
-        else if (!isTransient(error)) throw error;
-        if (leftMs() === 0) throw new TimeoutError(`the workflow ${this.name} has not stopped after ${timeoutMs} ms: ${messageOf(error)}`);
-        await sleep(Math.min(pauseMs(failures), leftMs()), signal);
-      }
-    }
+  #stopped(method: string, options: ResultOptions): Promise<WorkflowJson> {
+    return awaitEnd(method, options, (ms) => this.#backend.workflows.wait(this.#address, ms, options.signal), `the workflow ${this.name} has not stopped`);
   }
 }
 

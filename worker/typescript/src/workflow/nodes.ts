@@ -1,8 +1,7 @@
 // The nodes of a workflow that is being built, and the types that connect their results with payloads.
 
-import { brand } from "../brand.js";
-import type { Draft } from "../job-type.js";
-import { UNSENT } from "../unfinished.js";
+import { type Draft, UNSENT } from "../client/draft.js";
+import { brand } from "../common.js";
 import type { Edge } from "./backend.js";
 import type { Workflow } from "./builder.js";
 

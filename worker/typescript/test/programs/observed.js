@@ -15,7 +15,7 @@ const usesSentry = process.argv[3] === "sentry";
 if (usesSentry) {
   const transport = () => ({
     async send([, items]) {
-      for (const [{ type }, event] of items) if (type === "event") say({ fingerprint: event.fingerprint, job: event.contexts.job?.id, user: event.user?.id, kind: event.tags?.["windlass.kind"], error: event.exception.values.at(-1).value });
+      for (const [{ type }, event] of items) if (type === "event") say({ handled: event.exception.values.at(-1).mechanism.handled || undefined, fingerprint: event.fingerprint, job: event.contexts.job?.id, user: event.user?.id, kind: event.tags?.["windlass.kind"], error: event.exception.values.at(-1).value });
       return {};
     },
     flush: async () => true,

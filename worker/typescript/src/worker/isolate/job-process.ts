@@ -1,15 +1,15 @@
 // The worker's end of a process that runs one call of a handler at a time.
 
 import { type ChildProcess, fork } from "node:child_process";
-import { Countdown } from "../../countdown.js";
-import type { Handler } from "../../handler.js";
-import { guard } from "../exit-guard.js";
-import { isAlive, kill, killTrees, type ProcessInfo, sessionOf } from "../process-tree.js";
+import type { Handler } from "../../client/handler.js";
+import { Countdown } from "../../common.js";
+import { guard } from "../process/exit-guard.js";
+import { isAlive, kill, killTrees, type ProcessInfo, sessionOf } from "../process/process-tree.js";
 import { type Report, STOP_SIGNALS } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
+import { type Assignment, ASSIGNMENT_VARIABLE, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */

@@ -1,7 +1,8 @@
 // Starts job processes on demand, and keeps the idle ones for later jobs. The worker's slots limit their number.
 
-import { Countdown } from "../../countdown.js";
-import type { Log } from "../../log.js";
+import { realpathSync, statSync } from "node:fs";
+import { Countdown, type Log } from "../../common.js";
+import { orElse } from "../process/process-tree.js";
 import type { Isolation } from "../settings.js";
 import { JobProcess } from "./job-process.js";
 import { type Assignment, type JobCall, keyOf } from "./protocol.js";
@@ -20,11 +21,13 @@ export class Pool {
   readonly #assignment: Assignment;
   readonly #call: JobCall;
   readonly #log: Log;
+  #checkedAt = Date.now();
   readonly #all = new Set<JobProcess>();
   readonly #idle = new Set<JobProcess>();
 
   constructor({ program, handlers, maxMemoryBytes }: Isolation, releaseOnStop: boolean, call: JobCall, log: Log) {
-    this.#program = program;
+    // A deployment may move a link such as `current`, and later processes must still run this release.
+    this.#program = orElse(() => realpathSync(program), program);
     this.#assignment = { workerPid: process.pid, handlers: [...handlers].map(keyOf), maxMemoryBytes, releaseOnStop };
     this.#call = call;
     this.#log = log;
@@ -36,6 +39,9 @@ export class Pool {
       this.#idle.delete(idle);
       if (idle.isAlive) return idle;
     }
+    const changedAt = orElse(() => statSync(this.#program).ctimeMs, 0);
+    if (changedAt > this.#checkedAt) this.#log("warn", `${this.#program} has changed, and new isolated jobs run the new code; restart the worker`);
+    this.#checkedAt = Date.now();
     const started = new JobProcess(this.#program, this.#assignment, this.#call);
     this.#all.add(started);
     void started.ended.then(() => this.#all.delete(started));

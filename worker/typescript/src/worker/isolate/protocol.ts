@@ -1,7 +1,7 @@
 // The messages between a worker and the processes that run its isolated jobs.
 
-import type { Handler } from "../../handler.js";
-import type { ProcessInfo } from "../process-tree.js";
+import type { Handler } from "../../client/handler.js";
+import type { ProcessInfo } from "../process/process-tree.js";
 import type { Calls, Delivery, Report } from "../protocol.js";
 import type { Reply } from "../replies.js";
 

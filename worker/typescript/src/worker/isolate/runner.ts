@@ -3,12 +3,12 @@
 import type { ChildProcess } from "node:child_process";
 import { subscribe } from "node:diagnostics_channel";
 import { writeSync } from "node:fs";
-import { sleep } from "../../duration.js";
-import type { Handler } from "../../handler.js";
+import type { Handler } from "../../client/handler.js";
+import { IS_BUN, type Log, never, sleep } from "../../common.js";
 import { attempt } from "../attempt.js";
 import { describe } from "../describe.js";
-import { countIfFailed } from "../group-signals.js";
-import { descendantsOf, infoOf, leadsGroup } from "../process-tree.js";
+import { countIfFailed } from "../process/group-signals.js";
+import { descendantsOf, infoOf, leadsGroup } from "../process/process-tree.js";
 import { type Delivery, type Report, STOP_SIGNALS } from "../protocol.js";
 import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
@@ -16,13 +16,12 @@ import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, isUncaught, Suspended } from "../stop-reasons.js";
 import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
-import { ASSIGNMENT_VARIABLE, type Assignment, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type StopCause, type ToProcess } from "./protocol.js";
+import { type Assignment, ASSIGNMENT_VARIABLE, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type StopCause, type ToProcess } from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
 /** A process is replaced if its jobs have left more than this share of the memory limit in it. */
 const LEFT_MEMORY_SHARE_MAX = 0.1;
 const LEFTOVERS_CHECK_MS = 20;
-const IS_BUN = "bun" in process.versions;
 
 let ownAssignment: Assignment | undefined;
 let isServing = false;
@@ -41,9 +40,9 @@ export function serveWorker(assignment: Assignment, handlers: readonly Handler[]
   const byKey = new Map(handlers.map((handler) => [keyOf(handler), handler]));
   if (!isServing && assignment.handlers.every((key) => byKey.has(key))) {
     isServing = true;
-    void new Runner(assignment, byKey).listen();
+    void new Runner(assignment, byKey).listen(handlers[0].source.producer.log);
   }
-  return new Promise(() => {});
+  return never();
 }
 
 /** A failure means that the worker has ended, and the watchdog then ends this process. */
@@ -56,7 +55,7 @@ class Runner {
   readonly #link: JobLink = {
     ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
     onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
-    // The signal may end a shell, after which nothing leads to its commands.
+    // The signal may end a shell, whose commands can then no longer be found.
     beforeStop: () => send({ type: "subprocesses", found: descendantsOf([process.pid]) }),
   };
   /** The memory that earlier jobs have left. The watchdog does not count it against the running one. */
@@ -69,9 +68,9 @@ class Runner {
     this.#handlers = handlers;
   }
 
-  async listen(): Promise<void> {
+  async listen(log: Log): Promise<void> {
     const isWatched = startWatchdog(this.#assignment, this.#leftBytes);
-    watchUncaught({ isAlone: true });
+    watchUncaught(log, { isAlone: true });
     subscribe("child_process", (message) => {
       const { process: child } = message as { process: ChildProcess };
       countIfFailed(child);
@@ -89,7 +88,7 @@ class Runner {
       else if (message.type === "stopping") announceStop();
       else this.#jobs.filter(({ lease }) => lease === message.lease).forEach((job) => stop(job, message.cause));
     });
-    // The watchdog's own memory is not left by a job.
+    // Measure after the watchdog has started, so that its memory is not counted as a leak of the first job.
     await isWatched;
     // The program's shutdown is meant for the worker. Here it would exit or close connections during a job.
     for (const signal of STOP_SIGNALS) for (const listener of process.listeners(signal)) if (listener !== announceStop) process.off(signal, listener);

@@ -1,18 +1,14 @@
 // Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own batch.
 
 import { createHash } from "node:crypto";
-import { checkKeys, flag } from "../../check.js";
-import { hasCode, WindlassError } from "../../errors.js";
-import { type Draft, draftOf, type JobRequest } from "../../job-type.js";
-import { byteLength } from "../../json.js";
-import { STEP_NAME_BYTES_MAX, stepName } from "../../limits.js";
-import { shellWord } from "../../outcomes.js";
-import { validate } from "../../schema.js";
-import { lacksKey, refusesLongDigest } from "../../versions.js";
+import { type Draft, draftOf, type JobRequest } from "../../client/draft.js";
+import { byteLength, checkKeys, flag, hasCode, shellWord, STEP_NAME_BYTES_MAX, stepName, validate, WindlassError } from "../../common.js";
+import { lacksKey } from "../../transport.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
 import type { Parent } from "../../workflow/backend.js";
 import { digestOf, digestsAgree } from "../../workflow/digest.js";
-import type { Operation, StepRun } from "./run.js";
+import type { Operation } from "./place.js";
+import type { StepRun } from "./run.js";
 import { outcomeOf } from "./waits.js";
 
 const NODE = "jobs";
@@ -82,15 +78,13 @@ function waitNameOf(name: string, { turn }: Operation): string {
 async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[], results: boolean): Promise<void> {
   for (const draft of drafts) await checkedJob(draft);
   const nodes = [{ name: NODE, batch: { results } }];
-  let isOldServer = false;
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
     if (hasCode(error, "conflict")) throw new OtherChildren(error.message, { cause: error });
-    isOldServer = lacksKey(error);
-    if (!isOldServer && !refusesLongDigest(error)) throw error;
+    if (!lacksKey(error)) throw error;
     return backend.start({ parent: { ...parent, digest: undefined }, nodes });
   });
   try {
-    await addAll({ producer, backend, workflow: id, node: NODE, isOldServer }, drafts, keysByPosition(), draftOf);
+    await addAll({ producer, backend, workflow: id, node: NODE }, drafts, keysByPosition(), draftOf);
     await backend.close(id, NODE);
   } catch (error) {
     // The batch has ended or was cancelled, and the signal says which.

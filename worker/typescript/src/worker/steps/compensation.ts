@@ -1,9 +1,9 @@
 // Asks the server to wake the job after a cancellation, and runs the compensation when it has.
 
-import { hasCode } from "../../errors.js";
-import { errorIn } from "../../outcomes.js";
-import { lacksRoute, tooOld } from "../../versions.js";
-import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+import { errorIn, hasCode } from "../../common.js";
+import { lacksRoute, tooOld } from "../../transport.js";
+import type { Operation } from "./place.js";
+import { RUN_HAS_ENDED, type StepRun } from "./run.js";
 
 export function onCancel(run: StepRun, undo: () => unknown): Promise<void> {
   return run.begin("onCancel", undefined, async (operation) => {

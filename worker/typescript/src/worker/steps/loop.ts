@@ -1,10 +1,10 @@
 // Runs a loop that saves its state after each turn, and deletes the turn's steps and waits in the same commit.
 
-import { stringifyExactly, withMember } from "../../json.js";
-import { errorIn } from "../../outcomes.js";
-import { watchStep } from "../transactions.js";
+import { errorIn, quote, stringifyExactly, withMember } from "../../common.js";
+import { checks } from "../../development.js";
 import { isPosition, type SeriesPosition, Turn } from "./names.js";
-import type { Operation, StepRun } from "./run.js";
+import type { Operation } from "./place.js";
+import type { StepRun } from "./run.js";
 import { encode, savedStep, store } from "./saving.js";
 
 /** The value of the loop's step, in the format of all Windlass libraries. Here `state` is still JSON. */
@@ -40,14 +40,14 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
   const record = await savedStep(run, name, operation.turn);
   run.checkMayWork(operation);
   const turn = new Turn(operation, name, before.turn, record?.at);
-  const checkTransactions = watchStep(run, operation, turn);
+  const checkTransactions = checks?.watchStep(run, operation, turn);
   const given = run.decode(name, before.state);
   let next: unknown;
   run.openTurns.add(turn);
   try {
     next = await run.within(operation, { turn }, async () => work(given));
     if (errorIn(next)) throw errorIn(next);
-    checkTransactions();
+    checkTransactions?.();
   } catch (error) {
     // The handler may catch the error, and the enclosing turn must then delete these names.
     for (const table of ["steps", "waits"] as const) for (const used of turn.used[table]) run.checked(() => turn.outer?.add(table, used));
@@ -61,7 +61,7 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
   if (run.job.canNoticeStop) run.job.throwIfStopped();
   const done = next === undefined || next === null;
   if (!done && turn.keptSignal !== undefined) {
-    const cause = `every turn of ${operation.label} would get the signal ${JSON.stringify(turn.keptSignal)} again, because a wait outside of the turn has that name`;
+    const cause = `every turn of ${operation.label} would get the signal ${quote(turn.keptSignal)} again, because a wait outside of the turn has that name`;
     run.refuse(`${cause}; use a series with send() and receive(), or another name for the signal`);
   }
   // The last turn may have changed its state in place.
@@ -78,7 +78,7 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
 function decodeProgress(run: StepRun, name: string, json: string): Progress {
   const { turn, state, done, series = {} } = Object(run.decode(name, json));
   if (!Number.isInteger(turn) || state === undefined || typeof done !== "boolean" || Object(series) !== series || !Object.values(series).every(isPosition)) {
-    run.refuse(`the step ${JSON.stringify(name)} was not saved by loop(); give the loop another name`);
+    run.refuse(`the step ${quote(name)} was not saved by loop(); give the loop another name`);
   }
   return { turn, state: stringifyExactly(state), done, series };
 }

@@ -1,6 +1,6 @@
 // Records which names a run has used, and which of them belong to a turn of a loop.
 
-import { stepName } from "../../limits.js";
+import { quote, stepName } from "../../common.js";
 import type { Keys } from "../../workflow/additions.js";
 import type { Operation } from "./place.js";
 import type { Known, Table } from "./values.js";
@@ -26,7 +26,7 @@ export class Turn {
   hasEnded = false;
   readonly #beganAt: number;
 
-  /** `beganAt` is the time of the loop's record. One that this run has saved has none, and is newer than all loaded entries. */
+  /** `beganAt` is when the loop's record was saved. It is absent if this run has saved it, after all loaded entries. */
   constructor(loop: Operation, name: string, number: number, beganAt = Infinity) {
     this.loop = loop;
     this.outer = loop.turn;
@@ -43,7 +43,7 @@ export class Turn {
   add(table: Table, name: string): void {
     this.used[table].add(name);
     if (this.used.steps.size + this.used.waits.size <= TURN_NAMES_MAX) return;
-    throw new TypeError(`${JSON.stringify(name)} exceeds the limit of ${TURN_NAMES_MAX} steps, waits and signals in one turn of a loop; do less in each turn`);
+    throw new TypeError(`${quote(name)} exceeds the limit of ${TURN_NAMES_MAX} steps, waits and signals in one turn of a loop; do less in each turn`);
   }
 }
 
@@ -65,7 +65,7 @@ export class Names {
   claim(table: Table, name: string, method: string, turn: Turn | undefined, isDuringLoop: boolean): void {
     const earlier = this.#methods[table].get(stepName(name));
     if (earlier !== undefined && !(earlier === "save" && method === "save")) {
-      throw new TypeError(`the name ${JSON.stringify(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`);
+      throw new TypeError(`the name ${quote(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`);
     }
     this.#methods[table].set(name, method);
     if (method !== "save") turn?.add(table, name);

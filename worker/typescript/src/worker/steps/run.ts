@@ -1,43 +1,35 @@
 // Coordinates the steps and waits of one run of a handler, and detects their misuse.
 
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
-import { hasCode, messageOf } from "../../errors.js";
-import { parseValue } from "../../json.js";
-import { Dead } from "../../outcomes.js";
-import type { Producer } from "../../producer.js";
+import type { Producer } from "../../client/producer.js";
+import { Dead, deadlineIn, hasCode, messageOf, never, parseValue, quote, within } from "../../common.js";
+import { checks } from "../../development.js";
 import type { Keys } from "../../workflow/additions.js";
 import { currentCall, subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
-import { ON_CANCEL_HEADER, type StepBackend } from "../step-backend.js";
 import { LeaseLost } from "../stop-reasons.js";
-import { mayBeInTransaction } from "../transactions.js";
-import { never } from "../unwinding.js";
-import { watch } from "../watched-promise.js";
 import { BIND_ADVICE, Names, type Turn } from "./names.js";
 import { currentPlace, isWithin, type Operation, type Place } from "./place.js";
+import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
 import { UnreadSignals } from "./stored-series.js";
 import { StepValues, type Table } from "./values.js";
-
-export type { Operation };
+import { watch } from "./watched-promise.js";
 
 /** Unwinds an operation after the run has ended. The handler never sees it. */
 export const RUN_HAS_ENDED = Symbol("the run has ended");
 /** Unwinds work that must not begin because the worker is stopping. The handler never sees it. */
 const WORKER_IS_STOPPING = Symbol("the worker is stopping");
 
-/** These methods are also unfinished while they have no work in `#running`. */
+/** A call of these methods can be unfinished without having an entry in `#running`. */
 const LONG_METHODS = ["tryStep", "loop", "onCancel"];
 /** These methods do the same inside and outside of a turn. */
 const TURNLESS_METHODS = ["save", "saved"];
 
 /** How long one run holds back `StepFailed` for other steps. One of them may wait for that error. */
 const SIBLINGS_WAIT_MS = 60_000;
-/** How long a handler must have called nothing before a wait that was set aside suspends the job. */
+/** A wait beside a failed step suspends the job only after the handler has been idle for this time. */
 const QUIET_MS = 2_000;
 const POLL_MS = 10;
-
-/** The kinds and topics for which `warnOnce` has logged a warning. */
-const warned = new WeakMap<Producer, Set<string>>();
 
 export class StepRun {
   readonly job: RunningJob;
@@ -69,7 +61,7 @@ export class StepRun {
   readonly #pending = new Map<Operation, Promise<unknown>>();
   /** The work that a wait and the end of the run must wait for. The promises never reject. */
   readonly #running = new Map<Operation, Promise<unknown>>();
-  /** While there is one, no step starts: a wait may turn out to lack its `await`, or may suspend the job. */
+  /** No step starts while this set has a promise, because a wait may still suspend the job or prove to lack its `await`. */
   readonly #gates = new Set<Promise<unknown>>();
   /** The wait that the handler has called. */
   #wait: Operation | undefined;
@@ -155,7 +147,7 @@ export class StepRun {
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
     this.job.throwIfStopped();
     // A step inside another one is part of work that has already begun.
-    if (this.job.shouldBeReleased && !operation.inside) {
+    if (this.job.isWorkerStopping && !operation.inside) {
       this.#isReleasing = true;
       throw WORKER_IS_STOPPING;
     }
@@ -208,18 +200,15 @@ export class StepRun {
       while (this.#hasEarlierBackoff(operation) && !this.#isOver(operation)) await sleep(POLL_MS);
     } while (earlier().length > 0);
     this.checkMayWait(operation);
-    if (mayBeInTransaction(this.job.context)) this.warn(`${operation.label} seems to be inside a database transaction, which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
+    checks?.warnIfInTransaction(this, operation, `which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
     return this.withGateClosed(this.track(operation, send()));
   }
 
   /** Waits while steps run, for at most this time, and returns the rest of it. Returns undefined if they have outlasted it. */
   async restAfterSteps(timeMs: number): Promise<number | undefined> {
     if (this.#running.size === 0) return timeMs;
-    const deadline = performance.now() + timeMs;
-    let timer: NodeJS.Timeout | undefined;
-    const isOver = await Promise.race([this.#runningEnded(), new Promise((resolve) => (timer = setTimeout(resolve, timeMs, true)))]);
-    clearTimeout(timer);
-    return isOver ? undefined : Math.max(Math.ceil(deadline - performance.now()), 0);
+    const leftMs = deadlineIn(timeMs);
+    return (await within(this.#runningEnded(), timeMs)) ? leftMs() : undefined;
   }
 
   /** Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo. */
@@ -309,9 +298,7 @@ export class StepRun {
 
   /** Logs one warning for each topic and kind. */
   warnOnce(topic: string, message: string): void {
-    const [key, keys] = [`${topic}:${this.job.kind}`, warned.get(this.producer) ?? new Set<string>()];
-    if (!keys.has(key)) this.warn(message);
-    warned.set(this.producer, keys.add(key));
+    this.producer.warnOnce(`${subjectOf([this.job])}: ${message}`, `${topic}:${this.job.kind}`);
   }
 
   /** Returns the value of `check`, or refuses with its error. */
@@ -338,7 +325,7 @@ export class StepRun {
   #warnOfUndo(): void {
     const [failed] = this.failedSteps;
     if (failed === undefined || !this.#stepAfterError) return;
-    const cause = `${this.#stepAfterError.label} has run after an error of step(${JSON.stringify(failed)}), and a retry runs the failed step again`;
+    const cause = `${this.#stepAfterError.label} has run after an error of step(${quote(failed)}), and a retry runs the failed step again`;
     this.warnOnce("undo", `${cause}; use tryStep(), which saves the error`);
   }
 
@@ -354,7 +341,7 @@ export class StepRun {
     } while (performance.now() < this.#settledAt + QUIET_MS || this.#wait);
   }
 
-  /** A step that is interrupted would be repeated after the repair. One with an abandoned step inside may never end. */
+  /** Lets the running steps finish, so that a retry does not repeat them. It skips those that contain an abandoned step, which may never end. */
   async #endAfterSteps(misuse: Dead): Promise<void> {
     const deadline = performance.now() + SIBLINGS_WAIT_MS;
     while ([...this.#running.keys()].some(({ wasAbandoned }) => !wasAbandoned) && performance.now() < deadline) await sleep(POLL_MS);

@@ -1,15 +1,13 @@
 // Runs steps, and saves and reads their values.
 
-import { hasCode } from "../../errors.js";
-import { byteLength } from "../../json.js";
-import { stepName, stepValue } from "../../limits.js";
-import { unfinishedIn } from "../../unfinished.js";
-import { lacksKey, tooOld } from "../../versions.js";
-import type { Forget } from "../step-backend.js";
-import { mayBeInTransaction, watchStep } from "../transactions.js";
+import { byteLength, hasCode, quote, stepName, stepValue } from "../../common.js";
+import { checks } from "../../development.js";
+import { lacksKey, tooOld } from "../../transport.js";
 import { failureIn } from "./failure.js";
 import type { Turn } from "./names.js";
-import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+import type { Operation } from "./place.js";
+import { RUN_HAS_ENDED, type StepRun } from "./run.js";
+import type { Forget } from "./step-backend.js";
 import type { Known } from "./values.js";
 
 export function step(run: StepRun, name: string, work: () => unknown): Promise<unknown> {
@@ -34,7 +32,7 @@ export function save(run: StepRun, name: string, value: unknown): Promise<void> 
   return run.begin("save", name, async (operation) => {
     run.claim(operation, "steps", name);
     const json = encode(run, name, value);
-    if (mayBeInTransaction(run.job.context)) run.warn(`${operation.label} seems to be inside a database transaction, whose rollback would not undo it; save after the commit`);
+    checks?.warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
     await run.exclusiveOfWaits(operation, async () => {
       await savedJson(run, name);
       await store(run, operation, name, json);
@@ -85,7 +83,7 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
   run.checked(() => run.values.checkRoom("steps", name, ""));
   run.checkMayWork(operation);
   let [value, json]: [unknown, string | undefined] = [undefined, undefined];
-  const checkTransactions = watchStep(run, operation);
+  const checkTransactions = checks?.watchStep(run, operation);
   try {
     // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
     value = await run.within(operation, { inside: operation }, async () => work());
@@ -95,7 +93,7 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
     json = onError(error);
   }
   if (operation.wasAbandoned) throw RUN_HAS_ENDED;
-  if (json === undefined) checkTransactions();
+  if (json === undefined) checkTransactions?.();
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
   json ??= encode(run, name, value);
@@ -106,7 +104,7 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
 }
 
 export function encode(run: StepRun, name: string, value: unknown): string {
-  const unfinished = unfinishedIn(`${name}: value`, value);
+  const unfinished = checks?.unfinishedIn(`${name}: value`, value);
   if (unfinished) run.refuse(unfinished.message);
   const json = run.checked(() => stepValue(name, value, run.producer.options));
   return failureIn(json) ? run.refuse(`${name}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`) : json;
@@ -118,18 +116,23 @@ export async function store(run: StepRun, operation: Operation, name: string, js
   const steps = obsolete?.steps.filter((step) => run.values.hasStep(step)) ?? [];
   // The server counts a save with `forget` as progress, so a turn of a loop also sends empty lists.
   const forget = obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0) ? { steps, waits: obsolete.waits } : undefined;
+  const isProgress = forget || !run.values.hasStep(name);
+  // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
+  if (isProgress && !run.job.keepsAttempts) run.job.hasAdvanced = true;
+  // Only these values are never replaced or deleted later in the run.
+  const mayRace = operation.method === "step" && !operation.turn;
   try {
-    if ((await run.backend.save(name, json, forget)).cancelled) run.yieldToCancellation();
+    if ((await run.backend.save(name, json, { forget, keepsAttempts: run.job.keepsAttempts, mayRace })).cancelled) run.yieldToCancellation();
   } catch (error) {
     if (forget && lacksKey(error)) {
       // Outside of loops no name is used again, so an old server may keep them all.
       return operation.method === "loop" ? run.refuse(tooOld(operation.label)) : store(run, operation, name, json);
     }
     // Each further attempt would repeat the step, and be refused again.
-    if (!hasCode(error, "http") && !hasCode(error, "too_large")) throw error;
-    run.refuse(`${JSON.stringify(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
+    if (!hasCode(error, "http", "too_large")) throw error;
+    run.refuse(`${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
   }
-  if (forget || !run.values.hasStep(name)) [run.job.hasAdvanced, run.job.hasEnqueued] = [true, false];
+  if (isProgress) run.job.hasEnqueued = false;
   if (forget) run.values.forget(forget);
   run.values.set(name, "saved", json);
 }

@@ -1,14 +1,15 @@
 // Finds the place at which `receive` goes on in a series.
 
 import { isPosition, later, type SeriesPosition } from "./names.js";
-import type { Operation, StepRun } from "./run.js";
+import type { Operation } from "./place.js";
+import type { StepRun } from "./run.js";
 import { savedJson, store } from "./saving.js";
 import { storedPositions } from "./stored-series.js";
 
 /** The step in which a compensation saves how far each series had come when the job was cancelled. */
 const SERIES_STEP = "windlass:series";
 
-/** A compensation does not replay the earlier calls of `receive`. It saves their end, because its own calls move that. */
+/** A compensation does not replay the earlier calls of `receive`. It saves the position after them, because its own calls change the stored waits. */
 export async function positionInCompensation(run: StepRun, operation: Operation, series: string): Promise<SeriesPosition> {
   const json = await run.exclusiveOfWaits(operation, async () => {
     const saved = await savedJson(run, SERIES_STEP);

@@ -1,12 +1,8 @@
 // Runs a step that has its own retries, and whose last error is saved and replayed.
 
-import { inspect } from "node:util";
-import { checkKeys, wholeNumber } from "../../check.js";
-import { hasCode, isError } from "../../errors.js";
-import { boundedDuration, DELAY_MS_MAX } from "../../limits.js";
-import { Dead, Retry, Snooze, StepFailed } from "../../outcomes.js";
-import type { TryStepOptions } from "../../steps.js";
-import { describe } from "../describe.js";
+import type { TryStepOptions } from "../../client/steps.js";
+import { boundedDuration, checkKeys, Dead, DELAY_MS_MAX, hasCode, Retry, Snooze, StepFailed, wholeNumber } from "../../common.js";
+import { describe, summarise } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
 import { EndedByStop } from "../stop-reasons.js";
 import { encodeFailure, failureIn } from "./failure.js";
@@ -17,8 +13,6 @@ import { outcomeOf } from "./waits.js";
 const ATTEMPTS_MAX = 1_000_000;
 /** Doubling stops here. A longer delay that the handler has asked for is kept. */
 const BACKOFF_MS_MAX = 3_600_000;
-/** The number of characters of an error that are saved. */
-const ERROR_LENGTH_MAX = 2_000;
 
 export function tryStep(run: StepRun, name: string, work: () => unknown, options: TryStepOptions = {}): Promise<unknown> {
   return run.begin("tryStep", name, async (operation) => {
@@ -47,7 +41,7 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       delayMs = Math.min((error instanceof Retry ? error.afterMs : undefined) ?? backoffAfter(failures), DELAY_MS_MAX);
       const isLast = failures >= attempts || error instanceof Dead;
       const next = isLast ? { wait: null } : { wait: `retry-${crypto.randomUUID().slice(0, 8)}`, due: Date.now() + delayMs };
-      return encodeFailure({ failures, error: textOf(error), ...next });
+      return encodeFailure({ failures, error: summarise(error), ...next });
     };
     for (let json = checkedNotLoop(run, operation, await run.exclusiveOfWaits(operation, () => savedJson(run, name, operation.turn))); ; ) {
       const failure = failureIn(json);
@@ -70,9 +64,4 @@ export function tryStep(run: StepRun, name: string, work: () => unknown, options
       json = await run.exclusiveOfWaits(operation, () => runStep(run, operation, name, work, (error) => record((failure?.failures ?? 0) + 1, error)));
     }
   });
-}
-
-function textOf(error: unknown): string {
-  const text = isError(error) ? `${error.name}: ${error.message}` : typeof error === "string" ? error : inspect(error);
-  return text.slice(0, ERROR_LENGTH_MAX).toWellFormed();
 }

@@ -1,7 +1,7 @@
 // The steps, waits and signals of one job, as far as its current run knows them.
 
-import { byteLength, stringifyExactly } from "../../json.js";
-import type { Forget, StepBackend, StepJson } from "../step-backend.js";
+import { byteLength, quote, stringifyExactly } from "../../common.js";
+import type { Forget, StepBackend, StepJson } from "./step-backend.js";
 
 // Every run loads all steps. These limits are those of `core/src/limits.rs`.
 const STEPS_MAX = 10_000;
@@ -75,10 +75,10 @@ export class StepValues {
   /** Throws a `TypeError` if the job has no room for this value. */
   checkRoom(table: Table, name: string, json: string): void {
     if (this.#isNew(table, name) && this.#count >= STEPS_MAX) {
-      throw new TypeError(`${JSON.stringify(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`);
+      throw new TypeError(`${quote(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`);
     }
     if (this.#bytes + this.#growth(table, name, json) > STEPS_BYTES_MAX) {
-      throw new TypeError(`${JSON.stringify(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
+      throw new TypeError(`${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
     }
   }
 

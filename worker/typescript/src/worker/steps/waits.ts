@@ -1,15 +1,10 @@
 // Suspends the job until a time or a signal comes.
 
-import { checkKeys, texts } from "../../check.js";
-import type { Duration } from "../../duration.js";
-import { hasCode } from "../../errors.js";
-import { stringifyExactly } from "../../json.js";
-import { boundedDuration, seriesName, stepName } from "../../limits.js";
-import { shellWord } from "../../outcomes.js";
-import { checkSchema, SchemaError, validate } from "../../schema.js";
-import type { WaitOptions } from "../../steps.js";
-import { lacksKey, tooOld } from "../../versions.js";
-import { type Operation, RUN_HAS_ENDED, type StepRun } from "./run.js";
+import type { WaitOptions } from "../../client/steps.js";
+import { boundedDuration, checkKeys, checkSchema, type Duration, hasCode, optional, quote, SchemaError, seriesName, shellWord, stepName, stringifyExactly, texts, validate } from "../../common.js";
+import { lacksKey, tooOld } from "../../transport.js";
+import type { Operation } from "./place.js";
+import { RUN_HAS_ENDED, type StepRun } from "./run.js";
 import { store } from "./saving.js";
 import { nextCall, positionInCompensation } from "./series.js";
 import { numberIn } from "./stored-series.js";
@@ -52,7 +47,7 @@ export function waitForFirst(run: StepRun, name: string, given: readonly string[
     const first = await firstOf(run, operation, name, signals, timeoutOf(run, operation, options));
     if (first) run.names.markIfKept(first.signal, operation.turn);
     if (first && !run.names.take(first.signal)) {
-      run.warnOnce("shared signal", `the signal ${JSON.stringify(first.signal)} has ended an earlier wait and now also ends ${operation.label}; give each wait signals of its own`);
+      run.warnOnce("shared signal", `the signal ${quote(first.signal)} has ended an earlier wait and now also ends ${operation.label}; give each wait signals of its own`);
     }
     return first && { name: first.signal, value: await checkedValue(run, first.signal, first.value, options) };
   });
@@ -107,7 +102,7 @@ async function firstOf(run: StepRun, operation: Operation, name: string, signals
   const { signal, value } = Object(outcome);
   if (typeof signal !== "string" || value === undefined) {
     const advice = `delete it with \`windlass job reset ${run.job.id} --wait\` and that name, and retry the job`;
-    run.refuse(`${operation.label} waits for ${signals.join(" or ")}, but a signal was sent to the wait's own name ${JSON.stringify(name)}; ${advice}`);
+    run.refuse(`${operation.label} waits for ${signals.join(" or ")}, but a signal was sent to the wait's own name ${quote(name)}; ${advice}`);
   }
   run.checked(() => run.names.consume(signal, operation.turn));
   return { signal, value };
@@ -136,14 +131,14 @@ async function send(run: StepRun, { label }: Operation, name: string, { timeoutM
 function warnOfCaughtError(run: StepRun): void {
   const [name] = run.failedSteps;
   if (name === undefined) return;
-  run.warnOnce("caught error", `the handler has caught an error of step(${JSON.stringify(name)}), so that step runs again after the wait; use tryStep(), which saves the error`);
+  run.warnOnce("caught error", `the handler has caught an error of step(${quote(name)}), so that step runs again after the wait; use tryStep(), which saves the error`);
 }
 
 function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): number | undefined {
   return run.checked(() => {
     checkKeys(`${method}()`, options, ["timeout", "schema"]);
     checkSchema("schema", options.schema);
-    return options.timeout === undefined ? undefined : timeLeft("timeout", options.timeout);
+    return optional(timeLeft, "timeout", options.timeout);
   });
 }
 

@@ -1,10 +1,10 @@
 // Enforces the stop timeout while a handler blocks the main thread, which then cannot even receive the signal.
 
 import { writeSync } from "node:fs";
-import { constants } from "node:os";
-import { sleep } from "../../duration.js";
-import { descendantsOf, kill } from "../process-tree.js";
-import { type FromThread, SIGNAL_REPEAT_MS, STOP_SIGNALS } from "../protocol.js";
+import { IS_BUN, sleep } from "../../common.js";
+import { listenInThread } from "../../patches/thread-signals.js";
+import { descendantsOf, kill } from "../process/process-tree.js";
+import { type FromThread, SIGNAL_REPEAT_MS } from "../protocol.js";
 import type { Session } from "./session.js";
 
 /** The main thread counts as blocked if it leaves this many checks in a row unanswered. */
@@ -23,11 +23,13 @@ export class BlockedStop {
   constructor(sessions: Session[], post: (message: FromThread) => void, stopTimeoutMs: number) {
     this.#sessions = sessions;
     this.#post = post;
-    listenInThread(() => {
+    const onSignal = (): void => {
       if (this.#firstSignalAt === undefined) void sleep(stopTimeoutMs).then(() => this.#check());
       else if (performance.now() - this.#firstSignalAt >= SIGNAL_REPEAT_MS) void this.#check();
+      for (const session of sessions) void session.announceStop();
       this.#firstSignalAt ??= performance.now();
-    });
+    };
+    if (!listenInThread(onSignal) && !IS_BUN) post({ type: "log", level: "warn", message: "cannot receive signals while the event loop is blocked" });
   }
 
   /** Whether a signal has arrived, and neither the stop timeout nor a second signal has followed. */
@@ -54,20 +56,5 @@ export class BlockedStop {
       for (const { pid } of descendantsOf([process.pid])) kill(pid);
       kill(process.pid);
     }
-  }
-}
-
-/**
- * Node's public API delivers signals only to the main thread, so this uses the binding behind it. In a runtime without
- * that binding, a blocked worker stops only when its event loop runs again.
- */
-function listenInThread(listener: () => void): void {
-  try {
-    // Loading the module prints a warning that the application could do nothing about.
-    process.emitWarning = () => {};
-    const { Signal } = process.getBuiltinModule("node:module").createRequire(process.execPath)("internal/test/binding").internalBinding("signal_wrap");
-    for (const name of STOP_SIGNALS) Object.assign(new Signal(), { onsignal: listener }).start(constants.signals[name]);
-  } catch {
-    // See above.
   }
 }

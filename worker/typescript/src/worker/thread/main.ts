@@ -1,10 +1,9 @@
 // The entry of the network thread. `build.js` bundles it into a string.
 
+import tls from "node:tls";
 import { parentPort, workerData } from "node:worker_threads";
-import { Connection } from "../../connection.js";
-import type { Endpoint } from "../../endpoint.js";
-import { WindlassError } from "../../errors.js";
-import { httpTransport } from "../../http-transport.js";
+import { WindlassError } from "../../common.js";
+import { Connection, type Endpoint } from "../../transport.js";
 import type { Calls, FromThread, ThreadSettings, ToThread } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import { BlockedStop } from "./blocked-stop.js";
@@ -12,12 +11,15 @@ import { largestBacklog, Session } from "./session.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
 // With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
-const connect = (endpoint: Endpoint): Connection => new Connection({ ...endpoint, headers: { ...endpoint.headers, "windlass-timeouts": "worker" } }, httpTransport);
+const connect = (endpoint: Endpoint): Connection => new Connection({ ...endpoint, headers: { ...endpoint.headers, "windlass-timeouts": "worker" } });
 const settings = workerData as ThreadSettings;
+if (settings.certificates) Object(tls).setDefaultCACertificates?.(settings.certificates);
 const sessions = settings.endpoints.map((endpoint, namespace) => new Session(connect(endpoint), namespace, post, settings));
 const blockedStop = settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
+
+const inAll = async (run: (session: Session) => Promise<void>): Promise<void> => void (await Promise.all(sessions.map(run)));
 
 const calls: Calls = {
   fetch: (request, options, namespace) => sessions[namespace].fetch(request, options),
@@ -25,15 +27,16 @@ const calls: Calls = {
   request: (lease, request) => sessionOf(lease).request(lease, request),
   backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
-  flush: async () => void (await Promise.all(sessions.map((session) => session.flush()))),
-  leave: async () => void (await Promise.all(sessions.map((session) => session.leave(() => blockedStop?.hasTimeLeft ?? false)))),
+  flush: () => inAll((session) => session.flush()),
+  announceStop: () => inAll((session) => session.announceStop()),
+  leave: () => inAll((session) => session.leave(() => blockedStop?.hasTimeLeft ?? false)),
 };
 
 parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
-    await Promise.all(sessions.map((session) => (message.isInterruption ? session.interruptAll(message.reason) : session.reportExit(message.reason))));
+    await inAll((session) => (message.isInterruption ? session.interruptAll(message.reason) : session.reportExit(message.reason)));
     Atomics.store(message.done, 0, 1);
     return void Atomics.notify(message.done, 0);
   }

@@ -1,11 +1,8 @@
 // Sends the outcomes of jobs, many in one request, and retries until the server has responded to each.
 
-import { type Connection, isTransient, pauseMs } from "../../connection.js";
-import { sleep } from "../../duration.js";
-import { hasCode, messageOf, WindlassError } from "../../errors.js";
-import type { Log } from "../../log.js";
+import { chunksOf, hasCode, type Log, messageOf, sleep, WindlassError } from "../../common.js";
+import { type Connection, isTransient, pauseMs } from "../../transport.js";
 import { RELEASE, type Report, RESULT_NOT_KEPT } from "../protocol.js";
-import { ask, isRefusedForGood } from "./proxy.js";
 
 /** The limits of one request, and of the unsent reports at which fetching pauses. A character has at most 3 bytes. */
 const REPORTS_MAX = 1_000;
@@ -13,7 +10,8 @@ const LENGTH_MAX = 4 * 1024 * 1024;
 /** The number of concurrent requests when each report needs its own. */
 const SINGLE_REQUESTS_MAX = 32;
 const REPORT_TIMEOUT_MS = 10_000;
-const RETRIED_CODES = ["busy", "unavailable", "store_full", "store_failed", "internal"];
+/** A proxy that passes this many heartbeats of a job, but not another request of it, refuses that request's content. */
+export const RENEWALS_MAX = 15;
 
 interface Entry extends Report {
   id: string;
@@ -38,7 +36,7 @@ interface Receipt {
 
 /** Returns whether a worker sends a request again. Unlike a client, it also waits for the end of a server's failure. */
 export function shouldRetry(error: unknown): boolean {
-  return isTransient(error) || (error instanceof WindlassError && error.status >= 500);
+  return isTransient(error) || (error instanceof WindlassError && (error.status >= 500 || error.code === "internal"));
 }
 
 export class Reporter {
@@ -127,29 +125,30 @@ export class Reporter {
       }
     }
     const receipts: Receipt[] = [];
-    for (let at = 0; at < entries.length; at += SINGLE_REQUESTS_MAX) {
-      receipts.push(...(await Promise.all(entries.slice(at, at + SINGLE_REQUESTS_MAX).map((entry) => this.#sendAlone(entry)))));
+    for (const chunk of chunksOf(entries, SINGLE_REQUESTS_MAX)) {
+      receipts.push(...(await Promise.all(chunk.map((entry) => this.#sendAlone(entry)))));
     }
     return receipts;
   }
 
   #sendAlone({ id, lease, action, body }: Entry): Promise<Receipt> {
     const withLease = `{"lease":${JSON.stringify(lease)}${body === "{}" ? "" : ","}${body.slice(1)}`;
-    return this.#post(`/jobs/${id}/${action}`, withLease, "count").then(() => ({ code: "recorded" }), receiptOf);
+    const olderBody = action === "snooze" ? JSON.stringify({ ...JSON.parse(withLease), reason: undefined }) : undefined;
+    return this.#post(`/jobs/${id}/${action}`, withLease, "count", olderBody).then(() => ({ code: "recorded" }), receiptOf);
   }
 
-  async #post<Body>(path: string, body: string, expects: string): Promise<Body> {
-    return (await ask<Body>(this.#connection, { method: "POST", path, body, expects }, REPORT_TIMEOUT_MS)).body;
+  async #post<Body>(path: string, body: string, expects: string, olderBody?: string): Promise<Body> {
+    return (await this.#connection.send<Body>({ method: "POST", path, body, olderBody, expects, mayRace: true }, REPORT_TIMEOUT_MS)).body;
   }
 
   /** Applies the response to a report. Returns false if the same report must be sent again. */
   #settle(entry: Entry, { code, detail = code, status = 0 }: Receipt): boolean {
-    if (RETRIED_CODES.includes(code)) return false;
+    if (code !== "recorded" && shouldRetry(new WindlassError(code, detail, { status }))) return false;
     if (code === "http") {
       const renewals = this.#leases.renewalsOf(entry.lease);
       entry.renewalsAtRefusal ??= renewals;
-      // Only the content of a report is ever given up because of a proxy. The outcome is kept while the lease lasts.
-      const isGivenUp = renewals === Infinity || (isRefusedForGood(status, renewals - entry.renewalsAtRefusal) && simplify(entry, detail));
+      // If a proxy keeps refusing a report, drop its result or error text. The outcome is retried while the lease lasts.
+      const isGivenUp = renewals === Infinity || ((status === 413 || renewals - entry.renewalsAtRefusal >= RENEWALS_MAX) && simplify(entry, detail));
       if (!isGivenUp) return false;
     }
     this.#entries.delete(entry);
@@ -171,13 +170,14 @@ export class Reporter {
 
 function receiptOf(error: unknown): Receipt {
   const { code, status } = error as WindlassError;
-  return { code: shouldRetry(error) ? "unavailable" : code, detail: messageOf(error), status };
+  return { code, detail: messageOf(error), status };
 }
 
 /** Returns a report with less content, so that a refusal does not make finished work run again. */
 function simplify({ action, body }: Report, refusal: string): Report | undefined {
-  const { result, error, outcome, retry_in_ms, delay_ms, throttle } = JSON.parse(body);
+  const { result, error, outcome, retry_in_ms, delay_ms, throttle, reason } = JSON.parse(body);
   const report = (fields: object): Report => ({ action, body: JSON.stringify(fields) });
+  if (reason !== undefined) return report({ delay_ms, throttle });
   if (action === "snooze") return throttle ? report({ delay_ms }) : RELEASE;
   if (result !== undefined) return report({ note: `${RESULT_NOT_KEPT}: ${refusal}` });
   if (action === "fail") return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });

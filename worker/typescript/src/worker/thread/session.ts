@@ -1,14 +1,11 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { type Connection, hadNoEffect, isTransient, pauseMs, type Request, segment } from "../../connection.js";
-import { sleep } from "../../duration.js";
-import { hasCode, messageOf, WindlassError } from "../../errors.js";
-import type { Log } from "../../log.js";
+import { chunksOf, hasCode, type Log, messageOf, sleep, Unreachable, WindlassError } from "../../common.js";
+import { classify, type Connection, isForeign, isTransient, pauseMs, type Request, retry, segment } from "../../transport.js";
 import { type Claim, createCells, take } from "../claim.js";
-import { type Backlog, type Calls, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, type ThreadSettings } from "../protocol.js";
-import { ask, isFromProxy, isRefusedForGood } from "./proxy.js";
+import { type Backlog, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, startsOnlyOnce, type ThreadSettings } from "../protocol.js";
 import { ProgressRequests } from "./progress.js";
-import { Reporter, shouldRetry } from "./reporter.js";
+import { RENEWALS_MAX, Reporter, shouldRetry } from "./reporter.js";
 
 /** Set by `build.js`. */
 declare const PACKAGE_VERSION: string;
@@ -39,7 +36,7 @@ interface Held {
   startBy: number;
   /** The value of `performance.now()` at which the last request that has renewed the lease was sent. */
   confirmedAt: number;
-  hasOneAttempt: boolean;
+  isOnceOnly: boolean;
   isReported: boolean;
 }
 
@@ -47,7 +44,7 @@ export function largestBacklog(all: Backlog[]): Backlog {
   return (["rate_limited", "ready"] as const).find((backlog) => all.includes(backlog)) ?? "none";
 }
 
-export class Session implements Calls {
+export class Session {
   readonly #connection: Connection;
   /** The index of the namespace. */
   readonly #namespace: number;
@@ -81,6 +78,7 @@ export class Session implements Calls {
     void this.#sendHeartbeats();
   }
 
+  /** Returns undefined after a transient error and a pause. */
   async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
     await this.#reporter.room();
     const { id: worker, token } = this.#identities.get(request.worker) ?? { id: request.worker, token: this.#token };
@@ -89,11 +87,13 @@ export class Session implements Calls {
     const body = JSON.stringify({ ...request, worker, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
     if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number") this.#leaseMs = request.lease_ms;
+    // The worker has no slots for the jobs of a second response.
+    const onSurplus = ({ jobs }: typeof response.body): void => jobs.forEach(({ id, lease }) => this.#reporter.add(id, lease, RELEASE));
     this.#pendingFetches++;
     try {
-      response = await ask<typeof response.body>(this.#connection, { method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms" }, FETCH_TIMEOUT_MS).finally(() => this.#pendingFetches--);
+      response = await this.#connection.send<typeof response.body>({ method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms", mayRace: true, onSurplus }, FETCH_TIMEOUT_MS).finally(() => this.#pendingFetches--);
     } catch (error) {
-      if (isFromProxy(error) || (error instanceof WindlassError && !error.status && !hadNoEffect(error))) this.#lostFetchAt = performance.now();
+      if (isForeign(error) || (error instanceof Unreachable && classify(error).effect === "unknown")) this.#lostFetchAt = performance.now();
       // An id belongs to the old token until the server has removed that token's workers.
       if (hasCode(error, "denied") && token !== this.#token) {
         this.#identities.set(request.worker, { id: crypto.randomUUID(), token: this.#token });
@@ -101,7 +101,7 @@ export class Session implements Calls {
       }
       // Before the first fetch, the cause is more likely a wrong URL.
       const isDeleted = this.#workers.size > 0 && this.#noteIfDeleted(error);
-      if (!isDeleted && !shouldRetry(error) && !(hasBeenServed && isFromProxy(error))) throw error;
+      if (!isDeleted && !shouldRetry(error) && !(hasBeenServed && isForeign(error))) throw error;
       await this.#pauseAfter(messageOf(error));
       return undefined;
     }
@@ -113,9 +113,10 @@ export class Session implements Calls {
     this.#workers.add(worker);
     const cells = createCells(fetched.jobs.length);
     const now = performance.now();
-    for (const [index, { id, lease, timeout_ms, max_attempts }] of fetched.jobs.entries()) {
+    for (const [index, job] of fetched.jobs.entries()) {
+      const { id, lease, timeout_ms } = job;
       const startBy = now + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
-      this.#leases.set(lease, { id, lease, worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, hasOneAttempt: max_attempts === 1, isReported: false });
+      this.#leases.set(lease, { id, lease, worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, isOnceOnly: startsOnlyOnce(job, this.#settings.releaseOnStop), isReported: false });
     }
     return { text, cells };
   }
@@ -127,10 +128,10 @@ export class Session implements Calls {
   async #confirmArrivals(worker: string): Promise<boolean> {
     const limit = performance.now() - Math.min(this.#leaseMs * UNLISTED_PART_MAX, UNLISTED_MS_MAX);
     const unlisted = [...this.#leases.values()].filter((held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit);
-    for (let at = 0; at < unlisted.length; at += HEARTBEAT_LEASES_MAX) {
-      const error = await this.#renew(unlisted.slice(at, at + HEARTBEAT_LEASES_MAX));
+    for (const leases of chunksOf(unlisted, HEARTBEAT_LEASES_MAX)) {
+      const error = await this.#renew(leases);
       // The fetch reports a refused token or a deleted namespace.
-      if (!error || ["unauthenticated", "denied", "unknown_namespace"].some((code) => hasCode(error, code))) continue;
+      if (!error || hasCode(error, "unauthenticated", "denied", "unknown_namespace")) continue;
       await this.#pauseAfter(`a heartbeat has failed: ${messageOf(error)}`);
       return false;
     }
@@ -185,8 +186,8 @@ export class Session implements Calls {
   /** Ends the jobs as a stopping worker does, in place of a main thread that is blocked. */
   async interruptAll(cause: string): Promise<void> {
     const dead: Report = { action: "fail", body: JSON.stringify({ error: `the worker stopped before the job finished, and the job has only one attempt; ${cause}`, outcome: "dead" }) };
-    for (const { lease, claim, hasOneAttempt } of this.#open) {
-      this.report(lease, !take(claim, "network") && hasOneAttempt && !this.#settings.releaseOnStop ? dead : RELEASE);
+    for (const { lease, claim, isOnceOnly } of this.#open) {
+      this.report(lease, !take(claim, "network") && isOnceOnly ? dead : RELEASE);
       // The first process of a container cannot kill itself, so its handlers may continue.
       this.#post({ type: "lease", lease, state: "lost" });
     }
@@ -199,8 +200,17 @@ export class Session implements Calls {
     for (const { lease, claim } of this.#open) if (take(claim, "network")) this.report(lease, RELEASE);
     await this.flush();
     if (!this.hasOpenJobs) return this.leave();
-    const request = (id: string): Request => ({ method: "POST", path: `/workers/${id}/lost`, body: JSON.stringify({ reason }) });
-    await Promise.allSettled([...this.#workers].map((id) => this.#connection.send(request(id), LEAVE_TIMEOUT_MS)));
+    await this.#notify("lost", JSON.stringify({ reason }));
+  }
+
+  /** After this, the server does not count the loss of the worker as a crash of its jobs. */
+  async announceStop(): Promise<void> {
+    if (this.hasOpenJobs) await this.#notify("stopping");
+  }
+
+  /** Errors are ignored, because the server ends the leases in any case. */
+  #notify(event: string, body?: string): Promise<unknown> {
+    return Promise.allSettled([...this.#workers].map((id) => this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS)));
   }
 
   progress(lease: string, percent: number, message: string): Promise<LeaseState> {
@@ -210,36 +220,31 @@ export class Session implements Calls {
 
   async #sendProgress(request: Request): Promise<LeaseState> {
     try {
-      return (await ask<{ state: LeaseState }>(this.#connection, { ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)).body.state;
+      return (await this.#connection.send<{ state: LeaseState }>({ ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)).body.state;
     } catch (error) {
       // Progress is only information, so other errors must not fail the attempt.
       return hasCode(error, "stale_lease") ? "lost" : "held";
     }
   }
 
+  /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
   async request(lease: string, request: Request): Promise<string> {
     let renewalsAtRefusal: number | undefined;
-    for (let failures = 1; (this.#leases.get(lease)?.state ?? "lost") !== "lost"; failures++) {
-      try {
-        return (await ask(this.#connection, request, REQUEST_TIMEOUT_MS)).text;
-      } catch (error) {
-        // Giving up would run a finished step again, although the lease may outlast the outage.
-        if (!isTransient(error) && !hasCode(error, "store_failed")) {
-          if (!isFromProxy(error)) throw error;
-          renewalsAtRefusal ??= this.#renewalsOf(lease);
-          if (isRefusedForGood(error.status, this.#renewalsOf(lease) - renewalsAtRefusal)) throw error;
-        }
-        await sleep(pauseMs(failures));
-      }
-    }
-    throw new WindlassError("stale_lease", "the worker has lost the job's lease");
+    const send = async (): Promise<string> => {
+      if (this.#renewalsOf(lease) === Infinity) throw new WindlassError("stale_lease", "the worker has lost the job's lease");
+      return (await this.#connection.send(request, REQUEST_TIMEOUT_MS)).text;
+    };
+    const isProxyBlocking = (): boolean => this.#renewalsOf(lease) - (renewalsAtRefusal ??= this.#renewalsOf(lease)) >= RENEWALS_MAX;
+    // Giving up would run a finished step again, although the lease may outlast the outage.
+    return retry(send, { when: (error) => isTransient(error) || (isForeign(error) && !isProxyBlocking()) });
   }
 
+  /** Returns whether these queues have ready jobs. A token that may not see this gets `none`. */
   async backlog(queues: string[]): Promise<Backlog> {
     const backlogOf = async (queue: string): Promise<Backlog> => {
       try {
         const request = { method: "GET", path: `/queues/${segment(queue)}`, expects: "queue" };
-        const { body } = await ask<{ queue: { counts: { ready: number } }; waits_because?: string | null }>(this.#connection, request, FETCH_TIMEOUT_MS);
+        const { body } = await this.#connection.send<{ queue: { counts: { ready: number } }; waits_because?: string | null }>(request, FETCH_TIMEOUT_MS);
         return body.queue.counts.ready === 0 ? "none" : body.waits_because?.includes(" is rate limited ") ? "rate_limited" : "ready";
       } catch {
         // The queue does not exist, or the token may not read it.
@@ -249,35 +254,32 @@ export class Session implements Calls {
     return largestBacklog(await Promise.all(queues.map(backlogOf)));
   }
 
+  /** Stops renewing a lease that the server has ended. */
   async forget(lease: string): Promise<void> {
     this.#leases.delete(lease);
   }
 
+  /** Resolves when no report is waiting to be sent. */
   flush(): Promise<void> {
     return this.#reporter.flush();
   }
 
-  /** Retries while the server may hold a job that never arrived, which would otherwise lose an attempt. */
+  /** Unregisters, which releases the remaining leases. Retries while the server may hold a job that never arrived, which would otherwise lose an attempt. */
   async leave(mayRetry = () => false): Promise<void> {
     const { unsent } = this.#reporter;
     if (unsent > 0) this.#log("warn", `the outcomes of ${unsent} jobs could not be reported; they run again, or are dead if that was their last attempt`);
     const doubtEndsAt = (this.#pendingFetches > 0 ? performance.now() : this.#lostFetchAt) + this.#leaseMs;
     const isInDoubt = (): boolean => performance.now() < doubtEndsAt;
-    const remove = async (id: string): Promise<void> => {
-      for (let failures = 1; ; failures++) {
-        try {
-          return void (await this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS));
-        } catch (error) {
-          // The server also removes the worker when its requests stop.
-          if (!(isTransient(error) || isFromProxy(error)) || !isInDoubt() || !mayRetry()) return;
-          if (failures === 1) this.#log("warn", "cannot sign off, and the response to a fetch may have been lost; retrying");
-          await sleep(pauseMs(failures));
-        }
-      }
+    const when = (error: unknown, failures: number): boolean => {
+      if (!(isTransient(error) || isForeign(error)) || !isInDoubt() || !mayRetry()) return false;
+      if (failures === 1) this.#log("warn", "cannot sign off, and the response to a fetch may have been lost; retrying");
+      return true;
     };
+    const remove = (id: string): Promise<unknown> => retry(() => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS), { when });
     // The lost fetch may have been the first of its id.
     const unconfirmed = isInDoubt() ? [...this.#identities.values()].map(({ id }) => id) : [];
-    await Promise.all([...new Set([...this.#workers, ...unconfirmed])].map(remove));
+    // After a failure, the server removes the worker when its requests stop.
+    await Promise.allSettled([...new Set([...this.#workers, ...unconfirmed])].map(remove));
   }
 
   async #sendHeartbeats(): Promise<never> {
@@ -288,7 +290,7 @@ export class Session implements Calls {
       for (const worker of this.#workers) {
         const own = [...this.#leases.values()].filter((held) => held.worker === worker && held.state !== "lost");
         // A heartbeat that gets no response must not delay the next one.
-        for (let at = 0; at < own.length; at += HEARTBEAT_LEASES_MAX) void this.#renew(own.slice(at, at + HEARTBEAT_LEASES_MAX));
+        for (const leases of chunksOf(own, HEARTBEAT_LEASES_MAX)) void this.#renew(leases);
       }
     }
   }
@@ -324,7 +326,7 @@ export class Session implements Calls {
     const sentAt = performance.now();
     try {
       const request = { method: "POST", path: "/heartbeat", body, expects: "leases" };
-      const response = await ask<{ leases: { state: LeaseState }[] }>(this.#connection, request, HEARTBEAT_TIMEOUT_MS);
+      const response = await this.#connection.send<{ leases: { state: LeaseState }[] }>(request, HEARTBEAT_TIMEOUT_MS);
       for (const held of leases) {
         held.renewals++;
         held.confirmedAt = Math.max(held.confirmedAt, sentAt);

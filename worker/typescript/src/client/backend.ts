@@ -1,0 +1,312 @@
+// The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
+
+import { canShareRequests, hasCode, ifCode, sharedValue, sum, withPayload } from "../common.js";
+import type { ScheduleJson } from "../declarations/pruning.js";
+import { Connection, type Endpoint, fetchTransport, foreignResponse, lacksRoute, outlastOutage, Pool, type Request, segment, type Transport, waitsThroughProxy } from "../transport.js";
+import { ServerWorkflows, type WorkflowBackend } from "../workflow/backend.js";
+import type { JobState } from "./handle.js";
+import { MergedEnqueues } from "./merged-enqueues.js";
+import { MergedWaits } from "./merged-waits.js";
+import { insertRows, type Query } from "./outbox.js";
+import type { OutgoingJob } from "./producer.js";
+import { filterOf, type ListedJson, type Search } from "./search.js";
+import type { WindlassOptions } from "./windlass.js";
+
+/** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
+const SLOW_REQUEST_MS_MAX = 300_000;
+
+/** The number of jobs in one page of a list. Each may have a payload of 4 MiB. */
+const PAGE_JOBS = 50;
+/** How long one request waits for the server to count jobs. */
+const COUNT_WAIT_MS = 2_000;
+/** A process that has only written to the outbox stays alive for at most this long to ask about it. */
+const OUTBOX_QUESTION_MS = 2_000;
+/** The number of backends that are kept for further clients with the same settings. */
+const SHARED_BACKENDS_MAX = 256;
+
+/** A job or message that has passed validation and the hook `beforeEnqueue`. */
+export interface EncodedJob {
+  id: string;
+  /** The kind and the options, as keys of the HTTP API. */
+  fields: Record<string, unknown>;
+  /** The payload as JSON. */
+  payload: string;
+  outgoing: OutgoingJob;
+  /** The options of the client. */
+  rules?: WindlassOptions | undefined;
+}
+
+/** The body of `POST /jobs/find`, or the changes to a job. */
+export interface Fields {
+  /** The keys of the HTTP API, except the payload. */
+  fields: Record<string, unknown>;
+  /** The payload as JSON. */
+  payload: string | undefined;
+}
+
+/** The keys of a job in the HTTP API that this package reads. */
+export interface JobJson {
+  kind: string;
+  state: JobState;
+  attempt: number;
+  reason: string;
+  result: unknown;
+  progress: [number, string] | null;
+}
+
+/** The server's entry for a job that was enqueued. */
+export interface StoredJob {
+  id: string;
+  /** Present if a job already existed. */
+  duplicate_of?: string;
+  /** The kind of the existing job, if it has the same idempotency key and another kind. */
+  other_kind?: string;
+}
+
+interface JobPage {
+  jobs: ListedJson[];
+  next: string | null;
+}
+
+interface Summary {
+  counts: Record<string, number>;
+  scan: { complete: boolean };
+}
+
+/** The operations of one namespace. */
+export type Backend = Omit<ServerBackend, "call">;
+
+/** The backends that test helpers have installed. The last one replaces the server of every `Windlass`, in any copy of this package. */
+export const redirects = sharedValue<Backend[]>("redirects", []);
+
+/** Redirects every `Windlass` of the process to `backend`, and returns a function that undoes this. */
+export function redirect(backend: Backend): () => void {
+  redirects.push(backend);
+  return () => void (redirects.includes(backend) && redirects.splice(redirects.indexOf(backend), 1));
+}
+
+export interface JobBody extends Pick<EncodedJob, "id" | "outgoing"> {
+  body: string;
+}
+
+/** The id makes a late copy of a request harmless, unless the job changes the holder of its unique key instead. */
+function mayRace({ outgoing: { unique } }: Pick<EncodedJob, "outgoing">): boolean {
+  return typeof unique !== "object" || ["skip", "refuse"].includes(unique.onConflict ?? "skip");
+}
+
+const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
+
+/** Encodes a message of `POST /publish`. */
+export const messageBodyOf = ({ id, fields, payload, outgoing }: EncodedJob): string => withPayload({ topic: outgoing.kind, id, ...fields }, payload);
+
+function routingQuery({ exchange, mustRoute }: OutgoingJob): URLSearchParams {
+  return new URLSearchParams({ ...(exchange !== undefined && { exchange }), ...(mustRoute && { must_route: "true" }) });
+}
+
+const encode = ({ fields, payload }: Fields): string => (payload === undefined ? JSON.stringify(fields) : withPayload(fields, payload));
+
+function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
+  return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
+}
+
+/** Returns a handler of errors that gives `value` if the server has no such queue or schedule. */
+function ifMissing<Value>(value: Value): (error: unknown) => Value {
+  return (error) => {
+    if (hasCode(error, "not_found") && !lacksRoute(error)) return value;
+    throw error;
+  };
+}
+
+const sharedBackends = new Map<string, ServerBackend>();
+
+/** Clients with the same settings get the same backend, so that a client for each web request still needs few connections. */
+export function serverBackend(endpoint: Endpoint, giveUpMs: number, { fetch, failIfFull }: WindlassOptions): ServerBackend {
+  if (fetch) return new ServerBackend(endpoint, giveUpMs, failIfFull, fetchTransport(fetch));
+  const key = JSON.stringify([endpoint, giveUpMs, failIfFull]);
+  const backend = sharedBackends.get(key) ?? new ServerBackend(endpoint, giveUpMs, failIfFull);
+  const [oldest] = sharedBackends.set(key, backend).keys();
+  if (sharedBackends.size > SHARED_BACKENDS_MAX) sharedBackends.delete(oldest);
+  return backend;
+}
+
+export class ServerBackend implements Backend {
+  readonly endpoint: Endpoint;
+  readonly workflows: WorkflowBackend;
+  readonly #connection: Connection;
+  readonly #giveUpMs: number;
+  readonly #failsIfFull: boolean;
+  readonly #pool: Pool;
+  readonly #enqueues: MergedEnqueues;
+  readonly #waits: MergedWaits;
+  readonly #throughProxy: ReturnType<typeof waitsThroughProxy>;
+
+  constructor(endpoint: Endpoint, giveUpMs: number, failsIfFull = false, transport?: Transport) {
+    this.#failsIfFull = failsIfFull;
+    this.endpoint = endpoint;
+    this.#connection = new Connection(endpoint, transport);
+    this.#throughProxy = waitsThroughProxy(this.#connection);
+    this.#giveUpMs = giveUpMs;
+    const pool = (this.#pool = new Pool(this.#connection, giveUpMs));
+    this.#enqueues = new MergedEnqueues((jobs, leftMs) => this.#postJobs(jobs, leftMs), giveUpMs);
+    this.#waits = new MergedWaits(pool, (id, queue, waitMs, signal) =>
+      pool.wait((ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }), waitMs, signal),
+    );
+    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)));
+  }
+
+  call<Response>(method: string, path: string, expects?: string, more?: Partial<Request>): Promise<Response> {
+    return this.#call({ method, path, expects, ...more });
+  }
+
+  #call<Response>(request: Request): Promise<Response> {
+    request.failsIfFull ??= this.#failsIfFull;
+    // The reader of a stream decides for itself how long it tries.
+    if (!request.isOnceOnly && (request.waitMs || request.signal)) return this.#pool.call(request);
+    return outlastOutage(this.endpoint.urls, () => this.#pool.call(request), request.isOnceOnly);
+  }
+
+  /** Enqueues jobs of one queue atomically. */
+  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
+    const encoded = jobs.map((job) => ({ id: job.id, outgoing: job.outgoing, body: bodyOf(job) }));
+    if (jobs.length > 1 || !canShareRequests) return outlastOutage(this.endpoint.urls, () => this.#postJobs(encoded, this.#giveUpMs));
+    return [await outlastOutage(this.endpoint.urls, () => this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0]))];
+  }
+
+  async #postJobs(jobs: JobBody[], giveUpMs: number): Promise<StoredJob[]> {
+    const [path, body] = jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
+    const reportsDuplicate = jobs.some(({ outgoing }) => outgoing.idempotencyKey);
+    const request = { method: "POST", path, body, failsIfFull: this.#failsIfFull, mayRace: jobs.every(mayRace), reportsDuplicate };
+    const response = await this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, giveUpMs);
+    const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
+    // Taking just any JSON for a confirmation would lose the jobs.
+    if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined)) throw foreignResponse(request);
+    return stored;
+  }
+
+  /** Publishes a message, and returns the number of queues that received it. */
+  async publish(message: EncodedJob): Promise<number> {
+    const path = `/messages/${segment(message.outgoing.kind)}?${routingQuery(message.outgoing)}`;
+    return (await this.call<{ queues: number }>("POST", path, "queues", { body: bodyOf(message), mayRace: mayRace(message) })).queues;
+  }
+
+  /** Publishes messages of one exchange, all or none. Returns how many reached a queue or stream. */
+  async publishMany(messages: EncodedJob[]): Promise<number> {
+    const body = `{"messages":[${messages.map(messageBodyOf).join(",")}]}`;
+    return (await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, "routed", { body, mayRace: messages.every(mayRace) })).routed;
+  }
+
+  /** Sends a request about streams, which only a real server has. */
+  callStreams<Response>(request: Request): Promise<Response> {
+    return this.#call(request);
+  }
+
+  /** Inserts jobs or messages into the outbox. */
+  insert(jobs: EncodedJob[], query: Query): Promise<void> {
+    return insertRows(jobs, query);
+  }
+
+  /** Without a queue, the methods from here to `reset` search all queues. */
+  get(id: string, queue: string | undefined): Promise<JobJson> {
+    return this.call("GET", jobPath(id, "", queue), "state");
+  }
+
+  /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
+  wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
+    return this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal));
+  }
+
+  async cancel(id: string, queue: string | undefined): Promise<void> {
+    await this.call("POST", jobPath(id, "/cancel", queue), "state", { mayRace: true });
+  }
+
+  async update(id: string, queue: string | undefined, changes: Fields): Promise<void> {
+    await this.call("POST", jobPath(id, "/update", queue), "state", { body: encode(changes), isOnceOnly: true });
+  }
+
+  async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
+    await this.call("POST", jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}), "state", { isOnceOnly: true });
+  }
+
+  signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
+    return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), "duplicate", { body: json });
+  }
+
+  /** Appends a signal to a series, unless the job knows `key`. */
+  send(id: string, queue: string | undefined, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
+    return this.call("POST", jobPath(id, `/series/${segment(series)}`, queue), "duplicate", { body: json, idempotencyKey: key, feature: "send()", mayRace: true, reportsDuplicate: true });
+  }
+
+  async terminate(id: string, queue: string | undefined): Promise<void> {
+    await this.call("POST", jobPath(id, "/terminate", queue), "state", { feature: "terminate()" });
+  }
+
+  /** Deletes a step, or a wait with its signal. */
+  async reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void> {
+    await this.call("DELETE", jobPath(id, `/${table}/${segment(name)}`, queue), "count", { isOnceOnly: true, feature: "resetting a step or wait" });
+  }
+
+  /** Returns the id of the job that holds a unique key. */
+  find(job: Fields): Promise<string | undefined> {
+    return this.call<StoredJob>("POST", "/jobs/find", "id", { body: encode(job), mayRace: true }).then(({ id }) => id, ifCode("not_found"));
+  }
+
+  /** Returns the number of deleted jobs. */
+  async purge(queue: string, all: boolean): Promise<number> {
+    return (await this.call<{ count: number }>("POST", `/queues/${segment(queue)}/purge`, "count", { body: JSON.stringify({ all }), waitMs: SLOW_REQUEST_MS_MAX, isOnceOnly: true })).count;
+  }
+
+  /** For this and the next method, a queue that does not exist is empty. */
+  list(search: Search, cursor: string | null): Promise<JobPage> {
+    const query = new URLSearchParams({ filter: filterOf(search), limit: String(PAGE_JOBS), ...(cursor !== null && { cursor }) });
+    return this.call<JobPage>("GET", `/jobs?${query}`, "jobs").catch(ifMissing({ jobs: [], next: null }));
+  }
+
+  count(search: Search): Promise<number> {
+    return this.#scan(search).catch(ifMissing(0));
+  }
+
+  async #scan(search: Search): Promise<number> {
+    const path = `/jobs/summary?${new URLSearchParams({ filter: filterOf(search), within_ms: String(COUNT_WAIT_MS) })}`;
+    const send = (): Promise<Summary> => this.#pool.call({ method: "GET", path, expects: "scan", mayRace: false }, this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length);
+    for (;;) {
+      // Each request continues the scan of the one before.
+      const { counts, scan } = await outlastOutage(this.endpoint.urls, send);
+      if (scan.complete) return sum(Object.values(counts));
+    }
+  }
+
+  async setPaused(queue: string, isPaused: boolean): Promise<void> {
+    await this.call("POST", `/queues/${segment(queue)}/${isPaused ? "pause" : "resume"}`, "count");
+  }
+
+  schedules(): Promise<ScheduleJson[]> {
+    return this.#call({ method: "GET", path: "/schedules", isList: true });
+  }
+
+  /** Returns whether the schedule existed. */
+  deleteSchedule(name: string): Promise<boolean> {
+    return this.call("DELETE", `/schedules/${segment(name)}`, "count").then(() => true, ifMissing(false));
+  }
+
+  /** Returns whether the server reads any outbox. It asks only once, and briefly. */
+  async hasOutbox(): Promise<boolean> {
+    const list = (path: string) => this.#connection.send<unknown[]>({ method: "GET", path, isList: true }, OUTBOX_QUESTION_MS);
+    // Older servers have only the second route, which producers may not use.
+    return (await list("/outboxes/databases").catch(() => list("/outboxes"))).body.length > 0;
+  }
+
+  backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {
+    return this.#connection.call({ method: "GET", isDownload: true, mayRace: false, path: "/backup", waitMs: SLOW_REQUEST_MS_MAX, signal }, this.#giveUpMs);
+  }
+
+  /** Reads or stores a setting. The fake has none, and returns undefined. */
+  setting<Response>(method: string, path: string, more?: Partial<Request>): Promise<Response | undefined> {
+    return this.call(method, path, memberOfSetting(path), more);
+  }
+}
+
+/** Returns a member of the server's response about a setting, so that the JSON page of a proxy is not taken for it. */
+function memberOfSetting(path: string): string | undefined {
+  const [, collection, , route = collection] = path.split("/");
+  return { schedules: "name", subscriptions: "count", queues: "queue", limits: "at_once", groups: "limits", kinds: "kinds", length: "max_length", retention: "dead_ms" }[route];
+}

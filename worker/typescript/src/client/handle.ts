@@ -1,0 +1,293 @@
+// The handle of an enqueued job.
+
+import { checkKeys, deadlineIn, derivedId, type Duration, flag, hasCode, ifCode, JobFailed, type JsonOptions, messageOf, milliseconds, optional, optionsLast, received, ResultGone, type Schema, seriesName, stepName, stepValue, TimeoutError, toJson, trimmedName, Unreachable, validate, WindlassError, withoutOptions } from "../common.js";
+import { classify, noteResultWait, retry } from "../transport.js";
+import type { Backend, JobJson } from "./backend.js";
+import { checkPayload } from "./draft.js";
+import { encodeOptions } from "./options.js";
+import type { Namespaces } from "./spread.js";
+
+/** How long the methods other than `result()` wait for a job to arrive from the outbox. */
+export const ARRIVAL_MS_MAX = 3_000;
+const NOT_ARRIVED =
+  "it has not arrived from the outbox; was the transaction committed? `windlass outbox list` shows waiting and refused rows";
+
+/**
+ * The state of a job. A `scheduled` job waits for its start time, is snoozed or is suspended. A `ready` job waits for a worker,
+ * and a `retrying` one for its next attempt. A `dead` job has no attempts left or has failed permanently. `held` is reserved, and
+ * no job has it.
+ */
+export type JobState = "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
+
+/** The state of a job at one moment, as {@link JobHandle.status} returns it. */
+export interface JobStatus {
+  /** Whether the job waits, runs or has ended. */
+  state: JobState;
+  /** The number of attempts used, including a running one. */
+  attempt: number;
+  /** Why the job is in its state, for example its last error. */
+  reason: string;
+  /** The last `percent` (0 to 100) and `message` that the running attempt has reported, or undefined. */
+  progress: { percent: number; message: string } | undefined;
+}
+
+/** The options of a wait for a job or a workflow. */
+export interface ResultOptions {
+  /**
+   * The time after which the wait throws {@link TimeoutError}. By default there is no limit, and the wait also outlasts an outage
+   * of the server.
+   */
+  timeout?: Duration | undefined;
+  /** Ends the wait, which then throws the signal's reason. The job continues. */
+  signal?: AbortSignal | undefined;
+}
+
+/** The changes to a waiting or dead job. An absent or undefined one stays as it is. */
+export interface JobChanges<Payload = unknown> {
+  /** Replaces the whole payload. It is checked as in `enqueue`, and must give the same unique key. */
+  payload?: Payload | undefined;
+  /** From -128 to 127; higher runs first. */
+  priority?: number | undefined;
+  /** The time from now until the job is due. */
+  delay?: Duration | undefined;
+  /** The time at which the job is due. It excludes `delay`. */
+  runAt?: Date | undefined;
+  /** The new number of attempts, which must exceed the attempts used. */
+  maxAttempts?: number | undefined;
+}
+
+type JobCall<Response> = (backend: Backend, queue: string | undefined) => Promise<Response>;
+
+const CHANGE_KEYS = ["payload", "priority", "delay", "runAt", "maxAttempts"];
+
+/** The properties of a job type that its handles need. */
+export interface HandleType {
+  /** The kind and its aliases. */
+  kinds: readonly string[];
+  payloadSchema?: Schema | undefined;
+  resultSchema?: Schema | undefined;
+}
+
+/** @internal */
+export interface HandleSource {
+  backends: Namespaces;
+  type: HandleType;
+  /** The client's options for values. */
+  rules?: JsonOptions;
+  /** How long `result()` waits for the job to arrive from the outbox. It is 0 if the job is not a row. */
+  arrivalMs: number;
+  /** Set for a row with an idempotency key, whose id may belong to a job of another kind. The server then refuses the row. */
+  otherKindError?: ((kind: string) => Error) | undefined;
+  /** Whether the queue of the handle is only the most likely one. */
+  searchesAllQueues?: boolean;
+}
+
+/** @internal */
+export function statusOf({ state, attempt, reason, progress }: JobJson): JobStatus {
+  return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
+}
+
+/**
+ * Refers to an enqueued job. {@link JobType.enqueue} returns it. To keep it, store its `id` and call {@link JobType.byId} later.
+ *
+ * A job that was enqueued with `tx` reaches the server only after the commit. `result()` waits until it arrives. The other
+ * methods wait about 3 s for it, and then throw an error with the code `not_found`; the job may still arrive later.
+ */
+export class JobHandle<Result = unknown, Payload = unknown> {
+  /** The job's id, a UUID. */
+  readonly id: string;
+  /** The job's queue. In a handle from `byId`, this is the queue that is searched first. */
+  readonly queue: string;
+  /** Whether a job with the same idempotency key or unique key already existed. Always false with `tx`. */
+  readonly duplicate: boolean;
+  readonly #source: HandleSource;
+
+  /** @internal */
+  constructor(source: HandleSource, id: string, queue: string, duplicate = false) {
+    this.id = id;
+    this.queue = queue;
+    this.duplicate = duplicate;
+    this.#source = source;
+  }
+
+  /**
+   * Waits until the job has ended and returns its result. By default it waits without a limit, and through outages of the server.
+   * After `tx`, give it a `timeout` if the transaction may roll back or a unique key may skip the job.
+   *
+   * @throws {@link JobFailed} if the job is dead, cancelled or expired.
+   * @throws {@link TimeoutError} if the job has not ended in time. The job continues.
+   * @throws {@link ResultGone} if the server does not have the result.
+   * @throws {@link SchemaError} if the result does not fit its schema.
+   * @throws `RangeError` if the result has an integer that a `number` would round.
+   */
+  async result(options: ResultOptions = {}): Promise<Result> {
+    const { state, kind, reason, result } = await noteResultWait(this.queue, this.#ended(options));
+    this.#checkKind(kind);
+    if (state !== "succeeded") throw new JobFailed(this.id, state, reason);
+    // A job has no kind once the server keeps only its final state.
+    if (kind === "") throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
+    // A job that has succeeded has a reason only if its result could not be stored.
+    if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
+    const schema = this.#source.type.resultSchema;
+    const value = received(`${kind}: result`, result, this.#source.rules);
+    return (schema ? await validate(schema, value, kind, "result") : value) as Result;
+  }
+
+  /** Returns the job's current state. Throws an error with the code `not_found` if the server does not know the job. */
+  @withoutOptions(0)
+  async status(): Promise<JobStatus> {
+    return statusOf(await this.#onceArrived((backend, queue) => backend.get(this.id, queue)));
+  }
+
+  /**
+   * Cancels a waiting job, or aborts `job.signal` of a running one. A job that has called `onCancel` is woken instead.
+   * A producer's token may cancel only jobs that never ran.
+   */
+  @withoutOptions(0)
+  async cancel(): Promise<void> {
+    return this.#onceArrived((backend, queue) => backend.cancel(this.id, queue));
+  }
+
+  /** Like {@link cancel}, but the function of `onCancel` does not run, or is stopped. It needs an operator's token. */
+  @withoutOptions(0)
+  async terminate(): Promise<void> {
+    return this.#onceArrived((backend, queue) => backend.terminate(this.id, queue));
+  }
+
+  /**
+   * Changes a waiting or dead job, which keeps its steps and its other options. A producer's token may change only jobs that
+   * never ran.
+   *
+   * The error has the code `conflict` if the job is in another state or if the change is not allowed, such as a payload with
+   * another unique key. It is `other_kind` if you give a payload to a job of another kind. After {@link Unreachable}, the change
+   * may or may not have taken effect.
+   */
+  @withoutOptions(1)
+  async update(changes: JobChanges<Payload>): Promise<void> {
+    checkKeys("update()", changes, CHANGE_KEYS);
+    if (Object.values(changes).every((value) => value === undefined)) throw new TypeError(`update() needs one of ${CHANGE_KEYS.join(", ")}`);
+    const fields = encodeOptions(changes);
+    const payload = changes.payload === undefined ? undefined : await this.#checkedPayload(changes.payload);
+    await this.#onceArrived((backend, queue) => backend.update(this.id, queue, { fields, payload }));
+  }
+
+  /**
+   * Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of its
+   * attempts; by default a job without attempts left gets one more. It needs an operator's token. After {@link Unreachable}, the
+   * retry may or may not have taken effect.
+   */
+  async retry(options: { resetAttempts?: boolean | undefined } = {}): Promise<void> {
+    checkKeys("retry()", options, ["resetAttempts"]);
+    const resetAttempts = flag("resetAttempts", options.resetAttempts ?? false);
+    await this.#onceArrived((backend, queue) => backend.retry(this.id, queue, resetAttempts));
+  }
+
+  /**
+   * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further one
+   * is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A signal
+   * that is late for `waitForFirst` is kept for a later wait.
+   */
+  @withoutOptions(2)
+  async signal(name: string, value?: unknown): Promise<{ duplicate: boolean }> {
+    const json = stepValue(stepName(name), value, this.#source.rules);
+    return this.#onceArrived((backend, queue) => backend.signal(this.id, queue, name, json));
+  }
+
+  /**
+   * Appends a value to a series, which the handler reads with `receive(series)`. A second call with the same
+   * `idempotencyKey` is a `duplicate`. Throws an error with the code `conflict` if the job cannot run again.
+   */
+  @optionsLast(3)
+  async send(series: string, value?: unknown, options: { idempotencyKey?: string | undefined } = {}): Promise<{ duplicate: boolean }> {
+    checkKeys("send()", options, ["idempotencyKey"]);
+    const json = stepValue(seriesName(series), value, this.#source.rules);
+    // A header cannot carry every text.
+    const key = options.idempotencyKey === undefined ? crypto.randomUUID() : await derivedId(trimmedName("idempotencyKey", options.idempotencyKey));
+    return this.#onceArrived((backend, queue) => backend.send(this.id, queue, series, json, key));
+  }
+
+  /**
+   * Deletes a step of a dead or waiting job, so that it runs again. It needs an operator's token, and throws an error with the
+   * code `conflict` in any other state. After {@link Unreachable}, the step may or may not have been deleted.
+   */
+  @withoutOptions(1)
+  async resetStep(name: string): Promise<void> {
+    return this.#onceArrived((backend, queue) => backend.reset(this.id, queue, "steps", stepName(name)));
+  }
+
+  /**
+   * Like {@link resetStep}, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal it also
+   * deletes the `waitForFirst` that has taken it. A signal of a series is refused with the code `conflict`.
+   */
+  @withoutOptions(1)
+  async resetWait(name: string): Promise<void> {
+    return this.#onceArrived((backend, queue) => backend.reset(this.id, queue, "signals", stepName(name)));
+  }
+
+  async #checkedPayload(payload: Payload): Promise<string> {
+    const { kinds } = this.#source.type;
+    const { rules, type } = this.#source;
+    const json = toJson(`${kinds[0]}: payload`, payload, rules);
+    await checkPayload({ kind: kinds[0], type, json, rules });
+    // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
+    const { kind } = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
+    if (kind !== "" && !kinds.includes(kind)) throw new WindlassError("other_kind", `job ${this.id} has the kind ${kind}, not ${kinds[0]}`);
+    return json;
+  }
+
+  #checkKind(kind: string): void {
+    const { otherKindError, type } = this.#source;
+    if (otherKindError && kind !== "" && !type.kinds.includes(kind)) throw otherKindError(kind);
+  }
+
+  /** Sends a request about the job to its queue, and then to all queues if it may be in another. */
+  async #find<Response>(request: JobCall<Response>): Promise<Response> {
+    const search = (queue?: string): Promise<Response> => this.#source.backends.searchById(this.id, (backend) => request(backend, queue));
+    try {
+      return await search(this.queue);
+    } catch (error) {
+      if (!hasCode(error, "not_found") || !this.#source.searchesAllQueues) throw error;
+      return search().catch((second) => Promise.reject(hasCode(second, "denied") ? error : second));
+    }
+  }
+
+  #onceArrived<Response>(request: JobCall<Response>): Promise<Response> {
+    const send: JobCall<Response> = async (backend, queue) => {
+      if (this.#source.otherKindError) this.#checkKind((await backend.get(this.id, queue)).kind);
+      return request(backend, queue);
+    };
+    return retry(() => this.#find(send), {
+      leftMs: deadlineIn(ARRIVAL_MS_MAX),
+      when: (error) => hasCode(error, "not_found") && this.#source.arrivalMs > 0,
+      giveUp: () => new WindlassError("not_found", `cannot find job ${this.id}: ${NOT_ARRIVED}`, { status: 404 }),
+    });
+  }
+
+  async #ended(options: ResultOptions): Promise<JobJson> {
+    const arrivalLeftMs = deadlineIn(this.#source.arrivalMs);
+    const wait = async (ms: number): Promise<JobJson> => {
+      const job = await this.#find((backend, queue) => backend.wait(this.id, queue, ms, options.signal)).catch(ifCode("not_found"));
+      if (job) return job;
+      if (arrivalLeftMs() > 0) throw new Unreachable(NOT_ARRIVED);
+      throw new ResultGone(
+        `cannot find job ${this.id} of the queue ${this.queue}: it has not arrived from the outbox, is in another queue, ` +
+          "or ended too long ago (the option retention keeps ended jobs longer)",
+      );
+    };
+    return awaitEnd("result()", options, wait, `job ${this.id} has no result`);
+  }
+}
+
+/** Repeats a long poll until the timeout of `options`. `problem` begins the message of the `TimeoutError`. */
+export function awaitEnd<Value>(method: string, options: ResultOptions, wait: (ms: number) => Promise<Value>, problem: string): Promise<Value> {
+  checkKeys(method, options, ["timeout", "signal"]);
+  const timeoutMs = optional(milliseconds, "timeout", options.timeout) ?? Infinity;
+  const leftMs = deadlineIn(timeoutMs);
+  return retry(() => wait(leftMs()), {
+    leftMs,
+    signal: options.signal,
+    when: (error) => classify(error).retry !== "never",
+    // The server's message begins with the id and the time of its own wait.
+    giveUp: (error) => new TimeoutError(`${problem} after ${timeoutMs} ms: ${messageOf(error).replace(/^job \S+ has not ended within \d+ ms; /, "")}`),
+  });
+}

@@ -1,0 +1,228 @@
+// Defines handlers, and the running job that they receive.
+
+import { brand, checkKeys, type Duration, errorIn, flag, type Logger, milliseconds, optional, type Schema, wholeNumber } from "../common.js";
+import { checks } from "../development.js";
+import type { RunningJob } from "../worker/running-job.js";
+import type { Producer } from "./producer.js";
+import type { FlowMethods, StepMethods } from "./steps.js";
+
+/**
+ * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the {@link FlowMethods}.
+ * This interface gains no new members, so that mocks of it keep compiling.
+ */
+export interface Job extends StepMethods {
+  /** The job's id, which is the same in every attempt. */
+  readonly id: string;
+  /** The queue from which the job was fetched. */
+  readonly queue: string;
+  /** The job's kind, or the routing key of a message. */
+  readonly kind: string;
+  /** The number of this attempt, beginning with 1. */
+  readonly attempt: number;
+  /** The number of attempts that the job may use, including the first. */
+  readonly maxAttempts: number;
+  /** When the job was enqueued, by the server's clock. */
+  readonly enqueuedAt: Date;
+  /** The job's group, or undefined if it has none. */
+  readonly group: string | undefined;
+  /** The tags with which the job was enqueued. */
+  readonly tags: readonly string[];
+  /** The job's headers, including those of Windlass, whose names begin with `windlass-`. */
+  readonly headers: Readonly<Record<string, string>>;
+  /**
+   * The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. Compare `epoch`
+   * first, and then `delivery`.
+   */
+  readonly token: { readonly epoch: number; readonly delivery: number };
+  /**
+   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is released or
+   * interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded. It is also aborted
+   * after the handler has failed, so that the other branches of a `Promise.all` do not run beside the retry.
+   */
+  readonly signal: AbortSignal;
+  /**
+   * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`. Rejects only if
+   * the worker has lost the job's lease. You need not await it: while one value is being sent, only the latest further one is kept.
+   */
+  progress(percent: number, message?: string): Promise<void>;
+  /**
+   * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt fails,
+   * the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
+   */
+  log(message: string, level?: keyof Logger): void;
+}
+
+/** A running job, as handlers and hooks get it. {@link StepMethods} has the rules that apply to all its steps and waits. */
+export interface JobContext extends Job, FlowMethods {
+  /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
+  readonly stopping: AbortSignal;
+  /** How often the job has ended a run with {@link Throttle}. It stays 0 with a server before 0.1.3. */
+  readonly throttles: number;
+  /**
+   * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change during a
+   * run. Once it has been true, it stays true: later steps of the run, such as a refund, no longer restore the attempts. That needs
+   * a server of version 0.1.3 or later.
+   */
+  isLastAttempt(): boolean;
+}
+
+/** The options that {@link JobType.handle} and {@link JobType.handleMany} share. */
+export interface HandlerOptions {
+  /** Runs each call in a process that runs nothing else meanwhile. Defaults to the option `isolate` of `work`. */
+  isolate?: boolean | undefined;
+}
+
+/** The options of {@link JobType.handle}. */
+export interface SingleOptions extends HandlerOptions {
+  /**
+   * Makes steps and waits reject with {@link RunEnded} when the run ends before the handler, as at a suspension. `finally` blocks
+   * and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run too.
+   *
+   * Otherwise those promises never settle. Defaults to `false`, and with `defaults: 2027` to `true`.
+   */
+  unwind?: boolean | undefined;
+}
+
+/** The options of {@link JobType.handleMany}. */
+export interface ManyOptions extends HandlerOptions {
+  /** The maximum number of jobs in one call, up to 1,000. Defaults to 100. */
+  maxJobs?: number | undefined;
+  /** How long the worker waits for more jobs, counted from the first. Defaults to 100 ms. */
+  maxWait?: Duration | undefined;
+  /** The number of calls that may run at once, up to 1,000. They do not count towards the worker's `concurrency`. Defaults to 1. */
+  concurrency?: number | undefined;
+}
+
+/** @internal The jobs that a handler runs. */
+export interface Source {
+  /** The kind and its aliases, or the topics of a subscription. */
+  kinds: string[];
+  queue: string;
+  isSubscription: boolean;
+  payloadSchema: Schema | undefined;
+  resultSchema?: Schema | undefined;
+  /** The client on which the jobs were defined. */
+  producer: Producer;
+}
+
+/** @internal */
+export interface ManyLimits {
+  maxJobs: number;
+  maxWaitMs: number;
+  concurrency: number;
+}
+
+/** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
+export class Handler {
+  static { brand(this, "Handler"); }
+  /** @internal */
+  readonly source: Source;
+  /** @internal Undefined for a handler of single jobs. */
+  readonly many: ManyLimits | undefined;
+  /** @internal */
+  readonly isolate: boolean | undefined;
+  readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
+  readonly #hasDefaultPayload: boolean;
+  readonly #unwinds: boolean;
+
+  /** @internal */
+  constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions & SingleOptions) {
+    if (typeof run !== "function") throw new TypeError(`the handler of ${source.kinds[0]} must be a function`);
+    this.source = source;
+    checkKeys(`${method}()`, options, method === "handle" ? ["isolate", "unwind"] : ["maxJobs", "maxWait", "concurrency", "isolate"]);
+    this.many = method === "handle" ? undefined : manyLimits(options);
+    this.isolate = optional(flag, "isolate", options.isolate);
+    this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
+    const text = Function.prototype.toString.call(run);
+    this.#unwinds = flag("unwind", options.unwind ?? !!source.producer.options.defaults);
+    // A length of 0 means a default value, unless the function has no parameters or passes them on with `...`.
+    this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(text);
+  }
+
+  /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
+  call(payloads: unknown[], jobs: RunningJob[]): unknown {
+    const { around, aroundMany } = this.source.producer.options;
+    const own = this.#run;
+    // A returned error is thrown here, so that the hook sees it as an error too.
+    const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
+      const returned = await own(payload, job);
+      const error = errorIn(returned) ?? (this.many ? undefined : checks?.unfinishedIn("result", returned));
+      if (error) throw error;
+      return returned;
+    };
+    const runMany = async (): Promise<unknown> => {
+      const [ownPayloads, ownJobs] = [[...payloads], [...jobs]];
+      let returned = await run(ownPayloads, ownJobs);
+      if (Array.isArray(returned) && returned.some(isThenable)) returned = await settleEach(returned, jobs);
+      // The order does not matter if all jobs have the same outcome.
+      if (Array.isArray(returned) && returned.some((entry) => entry !== returned[0]) && (isReordered(ownPayloads, payloads) || isReordered(ownJobs, jobs))) {
+        throw new TypeError("the handler has reordered its payloads or jobs, so its outcomes could reach the wrong jobs; sort a copy, and return the outcomes in the original order");
+      }
+      return returned;
+    };
+    if (this.many) return wrap(aroundMany, [...jobs], runMany);
+    // An absent payload arrives as null, to which a default value would not apply.
+    const payload = payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
+    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#unwinds));
+  }
+}
+
+/**
+ * @internal Returns whether a job of `handleMany` gets a call of its own. The jobs of a failed call are retried at the same time,
+ * so one bad job would otherwise make all of them dead.
+ */
+export function runsAlone({ attempt, maxAttempts }: { attempt: number; maxAttempts: number }): boolean {
+  return attempt > 1 && attempt >= maxAttempts;
+}
+
+function isThenable(value: unknown): boolean {
+  return typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === "function";
+}
+
+/** Awaits the promise of each job. The outcomes are reported together, because the hook `aroundMany` may still replace them. */
+function settleEach(entries: unknown[], jobs: RunningJob[]): Promise<unknown[]> {
+  const settle = async (entry: unknown, index: number): Promise<unknown> => {
+    try {
+      return await entry;
+    } catch (reason) {
+      return { status: "rejected", reason };
+    } finally {
+      jobs[index]?.markSettled();
+    }
+  };
+  return Promise.all(Array.from(entries, settle));
+}
+
+/** A handler may also take elements out of its array or replace them, which changes no order. */
+function isReordered(changed: unknown[], original: unknown[]): boolean {
+  if (changed.length !== original.length || changed.every((element, index) => element === original[index])) return false;
+  const surplus = new Map<unknown, number>();
+  for (const element of changed) surplus.set(element, (surplus.get(element) ?? 0) + 1);
+  for (const element of original) surplus.set(element, (surplus.get(element) ?? 0) - 1);
+  return [...surplus.values()].every((count) => count === 0);
+}
+
+/** The handler's outcome counts even if the hook does not return it. The hook can replace it only by throwing. */
+function wrap<Jobs>(hook: ((jobs: Jobs, next: () => Promise<unknown>) => unknown) | undefined, jobs: Jobs, run: () => unknown): unknown {
+  if (!hook) return run();
+  let running: Promise<unknown> | undefined;
+  const next = (): Promise<unknown> => {
+    running = (async () => run())();
+    // The hook may not await it, and an unhandled rejection would end the process.
+    running.catch(() => {});
+    return running;
+  };
+  return (async () => {
+    await hook(jobs, next);
+    if (!running) throw new Error("the around hook returned without calling next()");
+    return running;
+  })();
+}
+
+function manyLimits(options: ManyOptions): ManyLimits {
+  return {
+    maxJobs: wholeNumber("maxJobs", options.maxJobs ?? 100, 1, 1_000),
+    maxWaitMs: milliseconds("maxWait", options.maxWait ?? 100),
+    concurrency: wholeNumber("concurrency", options.concurrency ?? 1, 1, 1_000),
+  };
+}

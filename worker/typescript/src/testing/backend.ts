@@ -1,0 +1,232 @@
+// Replaces the server with a list in memory.
+
+import type { Backend, EncodedJob, Fields, JobJson, StoredJob } from "../client/backend.js";
+import type { JobState } from "../client/handle.js";
+import type { Query } from "../client/outbox.js";
+import type { OutgoingJob } from "../client/producer.js";
+import type { ListedJson, Search } from "../client/search.js";
+import { callsOf, type Messages } from "../client/transaction.js";
+import { copyOf, milliseconds } from "../common.js";
+import type { ScheduleJson } from "../declarations/pruning.js";
+import type { StepBackend } from "../worker/steps/step-backend.js";
+import type { Recorded } from "./fake.js";
+import { cancelJob, conflict, decode, MemorySteps, notFound, staleLease } from "./steps.js";
+import { holdsKey } from "./unique.js";
+import { MemoryWorkflows } from "./workflows.js";
+
+const WAITING: JobState[] = ["ready", "scheduled"];
+const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
+
+export interface Entry {
+  recorded: Recorded;
+  job: JobJson;
+  enqueuedAt: number;
+  /** The time on the fake's clock from which the job no longer starts for the first time. */
+  expiry: number;
+  /** A purged job is still recorded, but can no longer be found or run. */
+  isPurged?: boolean;
+  isTerminated?: boolean;
+  steps?: MemorySteps;
+  /** The header `windlass-workflow`. */
+  membership: string | undefined;
+}
+
+export class MemoryBackend implements Backend {
+  readonly entries = new Map<string, Entry>();
+  readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
+  readonly pausedQueues = new Set<string>();
+  /** The time of sleeps and waits, in milliseconds. */
+  now = 0;
+
+  get endpoint(): never {
+    throw new Error("a worker cannot run while fake() is active; call runAll() of the fake instead");
+  }
+
+  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
+    return jobs.map((job) => {
+      const kind = this.entries.get(job.id)?.job.kind;
+      if (kind === undefined) return { id: this.record(job).recorded.id };
+      return { id: job.id, duplicate_of: job.id, ...(kind !== job.outgoing.kind && { other_kind: kind }) };
+    });
+  }
+
+  record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
+    const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
+    const { expiresIn, expiresAt } = outgoing;
+    // A date is fixed, and the fake's clock is ahead of the real one by `now`.
+    const expiry = expiresIn === undefined ? (expiresAt?.getTime() ?? Infinity) - Date.now() : this.now + milliseconds("expiresIn", expiresIn);
+    const entry = { recorded: { ...(copyOf({ ...outgoing, payload: null }) as OutgoingJob), id, payload: decode(payload) }, job, membership, expiry, enqueuedAt: Date.now() };
+    this.entries.set(id, entry);
+    return entry;
+  }
+
+  expireIfDue(entry: Entry): void {
+    if (entry.job.state !== "ready" || entry.expiry > this.now) return;
+    entry.expiry = Infinity;
+    Object.assign(entry.job, { state: entry.membership ? "dead" : "expired", reason: "the job expired before it started" });
+  }
+
+  member(id: string): Entry {
+    return this.entries.get(id) as Entry;
+  }
+
+  stepsOf(entry: Entry): StepBackend {
+    const steps = (entry.steps ??= new MemorySteps(entry.job));
+    return {
+      workflows: this.workflows,
+      load: async () => steps.load(),
+      save: async (name, json, options) => steps.save(name, json, options),
+      wait: async (name, timeoutMs, signals) => steps.wait(name, timeoutMs, signals, this.now),
+      wakeOnCancel: async () => {
+        if ((steps.onCancel ??= "wake") === "wake") return;
+        const signal = this.workflows.awaitEarlierChildren(entry.recorded.id);
+        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended") throw staleLease();
+      },
+    };
+  }
+
+  async signal(id: string, _: unknown, name: string, json: string): Promise<{ duplicate: boolean }> {
+    return this.#stepsIn(id, UNFINISHED).signal(name, json, this.now);
+  }
+
+  async send(id: string, _: unknown, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
+    return this.#stepsIn(id, UNFINISHED).send(series, json, key, this.now);
+  }
+
+  async reset(id: string, _: unknown, table: "steps" | "signals", name: string): Promise<void> {
+    this.#stepsIn(id, ["ready", "scheduled", "dead"]).reset(table, name);
+    if (table === "signals") this.workflows.discardChildren(id, name);
+  }
+
+  #stepsIn(id: string, states: JobState[]): MemorySteps {
+    const entry = this.#entry(id, states);
+    return (entry.steps ??= new MemorySteps(entry.job));
+  }
+
+  async publish(message: EncodedJob): Promise<number> {
+    await this.enqueue([message]);
+    return 0;
+  }
+
+  async publishMany(messages: EncodedJob[]): Promise<number> {
+    return (await this.enqueue(messages)).length;
+  }
+
+  async callStreams(): Promise<never> {
+    throw new Error("streams need a real server, but fake() is active; use startServer()");
+  }
+
+  /** With `defaults`, a rollback on a connection of `pg` removes the jobs. */
+  async insert(jobs: EncodedJob[], { connection }: Query & { connection?: Messages }): Promise<void> {
+    const added = jobs.filter(({ id }) => !this.entries.has(id));
+    await this.enqueue(jobs);
+    if (!connection || !jobs[0].rules?.defaults) return;
+    const call = {
+      onEnd: (isCommitted: boolean): void => {
+        callsOf(connection).delete(call);
+        if (!isCommitted) for (const { id } of added) this.entries.delete(id);
+      },
+    };
+    callsOf(connection).add(call);
+  }
+
+  async get(id: string): Promise<JobJson> {
+    return this.#entry(id).job;
+  }
+
+  /** With `states`, the job must be in one of them. */
+  #entry(id: string, states?: JobState[]): Entry {
+    const entry = this.entries.get(id);
+    if (!entry || entry.isPurged) throw notFound(`there is no job ${id}`);
+    if (states && !states.includes(entry.job.state)) throw conflict(`job ${id} is ${entry.job.state}`);
+    return entry;
+  }
+
+  async wait(id: string): Promise<JobJson> {
+    const job = await this.get(id);
+    if (job.state === "ready" || job.state === "running") throw new Error(`job ${id} has not run; await runAll() of the fake first`);
+    if (job.state === "scheduled") throw new Error(`job ${id} ${job.reason}; send the signal or call advance(), and await runAll() of the fake again`);
+    return job;
+  }
+
+  async cancel(id: string): Promise<void> {
+    const states = { wake: UNFINISHED, woken: UNFINISHED.filter((state) => state !== "dead"), none: WAITING };
+    cancelJob(this.#entry(id, states[this.#entry(id).steps?.onCancel ?? "none"]), true);
+    this.workflows.updateAll();
+  }
+
+  async terminate(id: string): Promise<void> {
+    cancelJob(this.#entry(id, WAITING), false);
+    this.workflows.updateAll();
+  }
+
+  async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
+    const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
+    Object.assign(
+      this.#entry(id, ["ready", "scheduled", "dead"]).recorded,
+      payload !== undefined && { payload: decode(payload) },
+      priority !== undefined && { priority },
+      maxAttempts !== undefined && { maxAttempts },
+      (delay ?? runAt) !== undefined && { delay, runAt: runAt && new Date(runAt as string) },
+    );
+  }
+
+  async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
+    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled", "expired"]);
+    if (job.state === "cancelled" && (steps || membership)) throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
+    Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
+  }
+
+  /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
+  async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
+    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: decode(payload) };
+    return [...this.entries.values()].findLast(({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted))?.recorded.id;
+  }
+
+  async purge(queue: string, all: boolean): Promise<number> {
+    const purged = [...this.entries.values()].filter(
+      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
+    );
+    for (const entry of purged) entry.isPurged = true;
+    return purged.length;
+  }
+
+  async list({ queue, kind, states, filter }: Search): Promise<{ jobs: ListedJson[]; next: null }> {
+    if (filter.trim() !== "") throw new Error("a filter needs a real server, but fake() is active; use startServer()");
+    const jobs = [...this.entries.values()].flatMap(({ recorded, job, isPurged, enqueuedAt }) => {
+      if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
+      if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
+      const { id, payload, tags, priority = 0, maxAttempts = 20, group = null } = recorded;
+      return [{ ...job, id, queue: recorded.queue, payload, tags, priority, max_attempts: maxAttempts, group, enqueued_at: enqueuedAt }];
+    });
+    return { jobs, next: null };
+  }
+
+  async count(search: Search): Promise<number> {
+    return (await this.list(search)).jobs.length;
+  }
+
+  async setPaused(queue: string, isPaused: boolean): Promise<void> {
+    this.pausedQueues[isPaused ? "add" : "delete"](queue);
+  }
+
+  async schedules(): Promise<ScheduleJson[]> {
+    return [];
+  }
+
+  async deleteSchedule(): Promise<boolean> {
+    return false;
+  }
+
+  async hasOutbox(): Promise<boolean> {
+    return true;
+  }
+
+  async backup(): Promise<never> {
+    throw new Error("a backup needs a real server, but fake() is active; use startServer()");
+  }
+
+  async setting(): Promise<undefined> {
+    // The fake has no routing, schedules or limits.
+  }
+}

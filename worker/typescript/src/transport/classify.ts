@@ -1,0 +1,93 @@
+// Decides what the error of a request means. No other file knows the statuses of proxies or the texts of older servers.
+
+import { hasCode, type Meaning, QueueFull, Unreachable, WindlassError } from "../common.js";
+import type { Reply, Request } from "./request.js";
+
+const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+
+/** Servers before 0.1.3 state no reason, so it is read from the code and the message. */
+const REASONS = Object.entries({
+  unknown_route: /^(method_not_allowed|unsupported|not_found .*\/api\/v1\/)/,
+  queue_full: /^busy .* is full$/,
+  token_ended: /^denied .*expired or was revoked/,
+  foreign_worker: /^denied this worker id belongs/,
+});
+
+/**
+ * Returns the meaning that the server has stated, or else derives it. The reason is `foreign` if another program, such
+ * as a proxy, has responded in place of the server.
+ */
+export function classify(error: unknown): Meaning {
+  if (!(error instanceof WindlassError)) return { reason: "internal", effect: "unknown", retry: "never" };
+  if (error.meaning) return error.meaning;
+  const { code, status, message } = error;
+  let reason = REASONS.find(([, pattern]) => pattern.test(`${code} ${message}`))?.[0] ?? code;
+  if (code === "http") reason = status === 413 ? "too_large" : "foreign";
+  if (reason === "queue_full" || reason === "store_full") return { reason, effect: "none", retry: "after_room" };
+
+  const wasRefused = status >= 300 && status < 500 && code !== "stale_lease";
+  const effect = wasRefused || CONNECT_ERRORS.includes(networkError(error.cause).code) ? "none" : "unknown";
+  if ([408, 429].includes(status) || code === "timeout") return { reason, effect, retry: "soon" };
+  const isOutage = [502, 503, 504].includes(status) || ["unreachable", "store_failed", "unavailable"].includes(code);
+  return { reason, effect, retry: isOutage ? "after_outage" : code === "busy" ? "soon" : "never" };
+}
+
+/** Whether a request is retried by default. `timeout` is the regular end of a wait, and a queue may stay full. */
+export function isTransient(error: unknown): boolean {
+  return classify(error).retry !== "never" && !hasCode(error, "timeout", "queue_full");
+}
+
+export const isForeign = (error: unknown): boolean => classify(error).reason === "foreign";
+
+export const isTooLarge = (error: unknown): boolean => classify(error).reason === "too_large";
+
+export const lacksRoute = (error: unknown): boolean => classify(error).reason === "unknown_route";
+
+/** Whether an older server has refused a member of the body that it does not know, or a digest of today's length. */
+export function lacksKey(error: unknown): boolean {
+  return hasCode(error, "invalid") && /there is no key "|unknown field|a digest .*may have/.test(error.message);
+}
+
+export const tooOld = (what: string): string => `${what} needs a Windlass server of version 0.1.2 or later`;
+
+/** Returns the error of the network behind that of a transport. `fetch` wraps it. */
+function networkError(failure: unknown): { code: string; message: string } {
+  return Object((failure as Error | undefined)?.cause ?? failure);
+}
+
+/** Converts the failure of a transport to its error. */
+export function unreachable(url: string, failure: unknown): Unreachable {
+  const { message, code } = networkError(failure);
+  return new Unreachable(`${url}: ${message || code}${portHint(url)}`, failure);
+}
+
+function portHint(url: string): string {
+  return new URL(url).port === "7421" ? "; 7421 is the default native port, but this package needs the HTTP port, by default 7420" : "";
+}
+
+/** Converts a response that is not the expected one to its error. */
+export function responseError(url: string, { status, text }: Reply): WindlassError {
+  try {
+    const { code, detail, reason, effect, retry, outage, ...limit } = JSON.parse(text);
+    if (code === "queue_full") return new QueueFull(detail, limit);
+    // A server without namespaces names the unknown route. That must not be taken for a missing job.
+    if (code === "not_found" && / \/n\/[^/]+\/api\/v1\//.test(detail)) {
+      return new WindlassError("unsupported", `${detail}; the server may be too old for namespaces`, { status });
+    }
+    if (typeof code === "string" && typeof detail === "string") {
+      const error = new WindlassError(code, detail, { status });
+      if (retry) error.meaning = { reason, effect, retry };
+      else if (outage) error.meaning = { reason: "database_unavailable", effect: "none", retry: "after_outage" };
+      return error;
+    }
+  } catch {
+    // The response comes from a proxy or from another program.
+  }
+  const hint = status === 413 ? "; a proxy limits the size of requests, in nginx with client_max_body_size" : portHint(url);
+  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${hint}`, { status });
+}
+
+/** Returns the error for a successful response with the JSON of another program, such as a proxy or a test's stub. */
+export function foreignResponse({ method, path }: Request): WindlassError {
+  return new WindlassError("http", `the response to ${method} ${path} is not that of a Windlass server`, { status: 200 });
+}

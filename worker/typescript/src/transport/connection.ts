@@ -1,0 +1,89 @@
+// Sends requests to the nodes of one namespace.
+
+import { Countdown, hasCode, messageOf, StoreFull, Unreachable, WindlassError } from "../common.js";
+import { classify, isTransient, lacksKey, lacksRoute, tooOld } from "./classify.js";
+import { type Endpoint, reloadToken } from "./endpoint.js";
+import { withoutBase64 } from "./names.js";
+import { Race } from "./race.js";
+import type { Answer, Request, Transport } from "./request.js";
+import { retry, unconfirmed } from "./retry.js";
+import { defaultTransport } from "./socket-transport.js";
+
+/** The last try gets at least this long. Cutting it short would leave its effect in doubt. */
+export const TRY_MS_MIN = 1_000;
+
+export class Connection {
+  readonly endpoint: Endpoint;
+  /** Whether a call has succeeded, which shows that the URL is right. */
+  hasBeenServed = false;
+  readonly transport: Transport;
+  readonly apis: URL[];
+  /** The index of the URL that gets the next request. */
+  node = 0;
+  /** The number of tries that have sent a copy and not ended. */
+  races = 0;
+  /** How late the last response was. A server that is only slow should not get each request several times. */
+  latencyMs = 0;
+
+  constructor(endpoint: Endpoint, transport = defaultTransport()) {
+    this.endpoint = endpoint;
+    this.transport = transport;
+    this.apis = endpoint.urls.map((url) => new URL(`${url}/api/v1`));
+  }
+
+  /** Returns the decoded response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
+  async call<Body>(request: Request, giveUpMs: number): Promise<Body> {
+    const countdown = new Countdown(giveUpMs);
+    // A node that does not respond must leave time for the others.
+    const shareMs = giveUpMs / this.apis.length;
+    let isFull = false;
+    try {
+      const answer = await retry(() => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN))), {
+        isOnceOnly: request.isOnceOnly,
+        signal: request.signal,
+        when(error) {
+          isFull = classify(error).retry === "after_room";
+          return isTransient(error);
+        },
+        leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
+        giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
+      });
+      return answer.body;
+    } finally {
+      countdown.cancel();
+    }
+  }
+
+  /** Makes one try. It sends the request again only in another form: for an older server, or with a rotated token. */
+  send<Body>(request: Request, timeoutMs: number): Promise<Answer<Body>> {
+    const { authorization } = this.endpoint.headers;
+    return new Promise<Answer<Body>>((resolve, reject) => new Race(this, request, timeoutMs, resolve, reject)).catch((error) => {
+      request.signal?.throwIfAborted();
+      const { olderBody, feature } = request;
+      const path = withoutBase64(request.path);
+      if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
+      if (lacksKey(error) && olderBody) return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
+      if (feature && (lacksKey(error) || lacksRoute(error))) throw new WindlassError("unsupported", tooOld(feature), error);
+      if (error.status !== 401 && (request.isOnceOnly || classify(error).reason !== "token_ended")) throw error;
+      try {
+        reloadToken(this.endpoint);
+      } catch (problem) {
+        error.message += `; ${messageOf(problem)}`;
+      }
+      if (this.endpoint.headers.authorization === authorization) throw error;
+      return this.send(request, timeoutMs);
+    });
+  }
+
+}
+
+/** Returns the error with which a call gives up. */
+function finalError(last: unknown, doubt: unknown, giveUpMs: number): unknown {
+  if (hasCode(last, "store_failed")) return last;
+  const isFull = hasCode(last, "store_full");
+  if (isFull && doubt) return unconfirmed(doubt);
+  const { reason, retry } = classify(last);
+  const error = isFull ? new StoreFull(messageOf(last), last, retry === "after_outage") : new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${messageOf(last)})`, last);
+  error.meaning = { reason: isFull ? reason : error.code, retry, effect: doubt ? "unknown" : "none" };
+  return error;
+}

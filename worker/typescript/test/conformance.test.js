@@ -1,0 +1,198 @@
+// Runs the scenarios that all libraries share, with a real worker and with the fake.
+
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { it } from "node:test";
+import { isDeepStrictEqual } from "node:util";
+import { Windlass } from "windlass-queue";
+import { fake } from "windlass-queue/testing";
+import { Program } from "./conformance/handler.js";
+import { parse, SCENARIOS } from "./conformance/scenarios.js";
+import { proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
+
+const UNIT_MS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+
+/** The library has not done what the scenario expects. No other error counts as a known difference. */
+class Mismatch extends Error {
+  constructor(incident, actual) {
+    super(`${JSON.stringify(incident)} got ${JSON.stringify(actual)}`);
+  }
+}
+
+function expect(incident, actual, expected) {
+  if (!isDeepStrictEqual(actual, expected)) throw new Mismatch(incident, actual);
+}
+
+function expectText(incident, text, pattern) {
+  const source = pattern.replace(/[^\w*]/g, "\\$&").replaceAll("*", ".*");
+  if (!new RegExp(source, "s").test(text)) throw new Mismatch(incident, text);
+}
+
+/** Applies the incidents of a scenario. Subclasses run the jobs and move the clock. */
+class Script {
+  queue = randomUUID();
+  warnings = [];
+
+  constructor(defaults, url) {
+    const warn = (line) => this.warnings.push(line);
+    const logger = { info() {}, warn, error: warn };
+    this.jobs = new Windlass({ url, logger, giveUpAfter: TIMEOUT_MS, ...(defaults && { defaults }) });
+    this.program = new Program(this.jobs, this.queue);
+  }
+
+  async verify({ handler, script, job = {}, differsIn }, target) {
+    this.program.load(handler);
+    const { max_attempts: maxAttempts, ...options } = job;
+    this.handle = await this.program.main.enqueue(null, { maxAttempts, ...options });
+    const play = async () => {
+      for (const incident of script) await this.apply(incident);
+    };
+    await (differsIn.includes(target) ? assert.rejects(play, Mismatch) : play());
+  }
+
+  async apply(incident) {
+    const { operation, args, options } = parse(incident);
+    const handle = options.child ? this.program.child.byId(this.program.childId) : this.handle;
+    if (operation === "run") {
+      this.warnings = [];
+      await this.run();
+      return this.check(incident, handle, options, args);
+    }
+    if (operation in this) return this[operation](...args);
+    if (options.key) args.push({ idempotencyKey: options.key });
+    const answer = await handle[operation](...args).then(
+      (sent) => (sent?.duplicate ? "duplicate" : "accepted"),
+      (error) => `${error.code}: ${error.message}`,
+    );
+    expectText(incident, answer, options.answer ?? "accepted");
+  }
+
+  deploy() {
+    this.program.version++;
+  }
+
+  async check(incident, handle, options, [expectedState, ...effects]) {
+    const { state, reason, attempt } = await handle.status();
+    const order = (list) => (options.any_order ? list.toSorted() : list);
+    expect([incident, reason], [state, order(this.program.ledger.splice(0))], [expectedState, order(effects)]);
+    expectText(incident, reason, (options.error_typescript ?? options.error ?? "").replace("{id}", handle.id));
+    expect(incident, attempt, options.attempt ?? attempt);
+    if ("result" in options) expect(incident, await handle.result(), options.result);
+    if ("dead_jobs" in options) {
+      expect(incident, await this.jobs.count({ queue: this.queue, state: "dead" }), options.dead_jobs);
+    }
+    if (options.quiet) expect(incident, this.warnings, []);
+  }
+}
+
+class FakeScript extends Script {
+  fake = fake();
+
+  advance(duration) {
+    return this.fake.advance(duration);
+  }
+
+  run() {
+    // The fake stops at each error of a handler.
+    const { runs, handlers } = this.program;
+    return this.fake.runAll(handlers).catch((error) => (this.program.runs > runs ? this.run() : Promise.reject(error)));
+  }
+
+  check(incident, handle, options, [state, ...effects]) {
+    // The fake has no automatic retries, so each failed attempt leaves the job dead.
+    return super.check(incident, handle, options, [state === "retrying" ? "dead" : state, ...effects]);
+  }
+}
+
+/** The queue is paused between two runs, so that no incident races with the worker. */
+class ServerScript extends Script {
+  constructor(t, site, defaults, front) {
+    super(defaults, (front ?? site).url);
+    Object.assign(this, { t, site, front });
+  }
+
+  static async behindProxy(t, site, defaults) {
+    const refusals = [];
+    const front = await proxy(t, site, ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward());
+    return new ServerScript(t, site, defaults, { ...front, refusals });
+  }
+
+  advance(duration) {
+    return this.site.api("POST", "/test/advance", { ms: parseInt(duration) * UNIT_MS[duration.at(-1)] });
+  }
+
+  async run() {
+    // A worker without a free slot has no fetch in the proxy, which could outlive it and take the job.
+    const options = { concurrency: this.front ? 1 : 4, stopTimeout: 0, lease: "1m" };
+    this.stopWorker ??= startWorker(this.t, this.jobs, this.program.handlers, options);
+    await this.jobs.resume(this.queue);
+    await until(() => this.program.release ?? this.isSettled());
+    await this.jobs.pause(this.queue);
+  }
+
+  async isIdle() {
+    for await (const { state } of this.jobs.list({ queue: this.queue })) {
+      if (state === "ready" || state === "running") return false;
+    }
+    return true;
+  }
+
+  async isSettled() {
+    const { runs } = this.program;
+    if (!(await this.isIdle())) return false;
+    // The response comes when the jobs that have ended have woken their parents or cancelled their children.
+    await this.advance("0s");
+    return (await this.isIdle()) && runs === this.program.runs;
+  }
+
+  async check(incident, handle, options, args) {
+    await super.check(incident, handle, options, args);
+    if (!options.steps) return;
+    const { steps } = await this.site.api("GET", `/jobs/${handle.id}/steps`);
+    expect(incident, steps.map(({ name }) => name).sort(), options.steps);
+  }
+
+  leaseEnded() {
+    return until(async () => (await this.handle.status()).state !== "running");
+  }
+
+  async stop() {
+    await this.stopWorker();
+    this.stopWorker = undefined;
+    await this.leaseEnded();
+  }
+
+  /** Reports a crash as a supervisor does. The server then refuses the reports of the stopping worker. */
+  async kill() {
+    const { worker } = JSON.parse(this.front.requests.findLast(({ path }) => path === "/fetch").body);
+    await this.site.api("POST", `/workers/${worker}/lost`, { reason: "killed" });
+    await this.leaseEnded();
+    await this.stop();
+  }
+
+  async outage() {
+    this.front.refusals.push(...Array(2).fill({ status: 502, body: "Bad Gateway" }));
+    this.program.release();
+    await until(() => this.front.refusals.length === 0);
+  }
+}
+
+it("a worker", async (t) => {
+  const site = await server(t, { args: ["--test"] });
+  // Starting a worker takes longer than most scenarios.
+  const shared = new ServerScript(t, site);
+  for (const scenario of SCENARIOS) {
+    await t.test(scenario.name, async (t) => {
+      const { uses, defaults } = scenario;
+      const script = uses("hold") || defaults ? await ServerScript.behindProxy(t, site, defaults) : shared;
+      await script.verify(scenario, "typescript").finally(() => script.jobs.purge(script.queue, { all: true }));
+    });
+  }
+});
+
+for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold"))) {
+  it(`the fake: ${scenario.name}`, () => {
+    const script = new FakeScript(scenario.defaults);
+    return script.verify(scenario, "typescript fake").finally(script.fake.restore);
+  });
+}

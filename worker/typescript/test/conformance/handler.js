@@ -1,0 +1,120 @@
+// Runs the handler of a scenario.
+
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle } from "windlass-queue";
+import { until } from "../support/server.js";
+import { parse } from "./scenarios.js";
+
+/** The job types of a scenario, and the state that outlasts their runs. */
+export class Program {
+  /** Ends the instruction `hold`. It is undefined unless a handler is there. */
+  release;
+
+  constructor(jobs, queue) {
+    const run = (job, body) => {
+      this.runs++;
+      if (job.kind === "child") this.childId = job.id;
+      return sequence({ program: this, job, turns: [] }, body);
+    };
+    this.main = jobs.define("main", { queue });
+    this.child = jobs.define("child", { queue });
+    this.handlers = [
+      this.main.handle((_, job) => run(job, this.handler)),
+      this.child.handle((code, job) => run(job, [JSON.parse(code)])),
+    ];
+  }
+
+  load(handler) {
+    Object.assign(this, { handler, version: 1, runs: 0, ledger: [], counts: {}, childId: undefined });
+  }
+}
+
+const textOf = (value) => (typeof value === "string" ? value : JSON.stringify(value));
+const orTimeout = (value) => (value === undefined ? "timeout" : value);
+const sequence = async (scope, body) => (await values(scope, body)).at(-1) ?? null;
+const work = (scope, name, body) => () => (body.length > 0 ? sequence(scope, body) : effect(scope, [name]));
+
+async function values(scope, body) {
+  const results = [];
+  for (const instruction of body) results.push(await evaluate(scope, instruction));
+  return results;
+}
+
+function effect({ program, turns }, parts) {
+  program.ledger.push([...parts.map(textOf), ...turns.map((turn) => `@${turn}`)].join(" "));
+  return parts.at(-1);
+}
+
+async function evaluate(scope, instruction) {
+  const { operation, args, options, body } = parse(instruction);
+  const { program, job, turns } = scope;
+  const { version = program.version, turn = turns[0], times = Infinity } = options;
+  if (version !== program.version || turn !== turns[0]) return null;
+  const key = JSON.stringify(instruction);
+  program.counts[key] = (program.counts[key] ?? 0) + 1;
+  if (program.counts[key] > times) return null;
+  return (await INSTRUCTIONS[operation]({ scope, program, job, options, body }, ...args)) ?? null;
+}
+
+const INSTRUCTIONS = {
+  value: (_, value) => value,
+  effect: async ({ scope, body }, ...parts) => effect(scope, [...parts, ...(await values(scope, body))]),
+  do: ({ scope, body }) => sequence(scope, body),
+  list: ({ scope, body }) => values(scope, body),
+  if: async ({ scope, body }) => ((await evaluate(scope, body[0])) ? sequence(scope, body.slice(1)) : null),
+  all: ({ scope, body }) => Promise.all(body.map((branch) => evaluate(scope, branch))),
+  race: ({ scope, body }) => Promise.race(body.map((branch) => evaluate(scope, branch))),
+  catch: ({ scope, body }) =>
+    evaluate(scope, body[0]).catch((caught) => {
+      if (caught instanceof RunEnded) throw caught;
+      const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : null;
+      return sequence({ ...scope, error }, body.slice(1));
+    }),
+  error: ({ scope }) => scope.error,
+
+  throw: (_, text) => Promise.reject(new Error(text)),
+  dead: (_, text) => Promise.reject(new Dead(text)),
+  retryAfter: (_, after) => Promise.reject(new Retry({ after })),
+  snooze: (_, delay) => Promise.reject(new Snooze(delay)),
+  throttle: (_, delay) => Promise.reject(new Throttle(delay)),
+
+  attempt: ({ job }) => job.attempt,
+  throttles: ({ job }) => job.throttles,
+  isLastAttempt: ({ job }) => job.isLastAttempt(),
+  cancel: async ({ program, job }) => void (await program.main.byId(job.id).cancel()),
+  hold: ({ program, job: { signal } }) =>
+    new Promise((resolve, reject) => {
+      program.release = resolve;
+      signal.addEventListener("abort", () => reject(signal.reason));
+    }).finally(() => (program.release = undefined)),
+  async linger({ job }) {
+    for (let number = 0; number < 10; number++) await job.save("progress", number).then(() => nextTurn());
+  },
+  untilSaved: async ({ job }, name) => void (await until(() => job.saved(name))),
+
+  step: ({ scope, job, body }, name) => job.step(name, work(scope, name, body)),
+  tryStep: ({ scope, job, body, options: { attempts, backoff } }, name) =>
+    job.tryStep(name, work(scope, name, body), { attempts, backoff }),
+  onCancel: ({ scope, job, body }) => job.onCancel(() => sequence(scope, body)),
+  loop({ scope, job, body, options }, name) {
+    const turn = async (number) => {
+      const value = await sequence({ ...scope, turns: [...scope.turns, number] }, body);
+      const isLast = "until" in options ? value === options.until : number + 1 >= (options.turns ?? 1);
+      return isLast ? null : number + 1;
+    };
+    return job.loop(name, turn, options.start ?? 0);
+  },
+  save: ({ job }, name, value) => job.save(name, value),
+  saved: ({ job }, name) => job.saved(name),
+  sleep: ({ job }, name, duration) => job.sleep(name, duration),
+  waitFor: ({ job }, name, timeout) => job.waitFor(name, { timeout }).then(orTimeout),
+  receive: ({ job }, name, timeout) => job.receive(name, { timeout }).then(orTimeout),
+  async waitForFirst({ job, options }, name, timeout) {
+    const first = await job.waitForFirst(name, options.of, { timeout });
+    return orTimeout(first && `${first.name}=${textOf(first.value)}`);
+  },
+  runAll({ program, job, body, options: { on } }, name) {
+    const children = body.map((code) => program.child.job(JSON.stringify(code)));
+    return job.runAll(name, children, { on });
+  },
+};

@@ -1,0 +1,98 @@
+// The option `defaults`, and the options that it turns on.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { ResultGone, RunEnded, StoreFull, Windlass } from "windlass-queue";
+import { work } from "windlass-queue/worker";
+import { gate, problem, proxy, server, startWorker } from "./support/server.js";
+
+const defaults = 2027;
+const startOnce = (jobs) => work(jobs, [jobs.define("main").handle(() => {})], { untilEmpty: true, handleSignals: false });
+
+describe("the defaults of 2027", { concurrency: 4 }, () => {
+  it("refuse converted values unless strictJson is off, and are the only version", () => {
+    const send = (options) => new Windlass(options).define("main").job(new Date());
+    assert.throws(() => send({ defaults }), /strictJson/);
+    send({ defaults, strictJson: false });
+    assert.throws(() => send({ defaults: "2027" }), /defaults must be 2027, not "2027"/);
+  });
+
+  it("redeliver jobs with several attempts, whatever header a handler passes on", async (t) => {
+    const site = await server(t);
+    const headers = { "windlass-redeliver": "1" };
+    const cases = [[{ defaults }, {}, true], [{ defaults }, { maxAttempts: 1, headers }, false], [{ defaults }, { redeliver: false }, false], [{}, { headers }, false], [{}, { maxAttempts: 1, redeliver: true }, true]];
+    for (const [client, options, expected] of cases) {
+      const jobs = site.client(client);
+      const request = jobs.define("main", options).job();
+      await jobs.putSchedule("yearly", request, { every: "365d" });
+      const stored = [await site.job((await jobs.enqueueMany([request]))[0]), await jobs.row(request), await site.api("GET", "/schedules")];
+      for (const job of stored) assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected);
+    }
+  });
+
+  it("unwind a suspended handler, and a stop releases a job with redeliver and one attempt", async (t) => {
+    const site = await server(t);
+    const jobs = site.client({ defaults });
+    const [main, started, ended] = [jobs.define("main", { maxAttempts: 1, redeliver: true }), gate(), gate()];
+    const [, hanging] = await jobs.enqueueMany([main.job(true), main.job(false)]);
+    const stop = startWorker(t, jobs, [main.handle((sleeps, job) => (sleeps ? job.sleep("a", "1d").catch(ended.open) : (started.open(), gate())))]);
+    assert.ok((await ended) instanceof RunEnded);
+    await started.then(stop);
+    assert.equal((await site.job(hanging)).state, "ready");
+  });
+
+  it("fail at once at a quota, but retry during an outage of the database", async (t) => {
+    const site = await server(t);
+    const responses = [];
+    const front = await proxy(t, site, (_, forward) => responses.shift() ?? forward());
+    const jobs = site.client({ url: front.url, defaults });
+    const main = jobs.define("main");
+    for (const call of [() => main.enqueue(), () => jobs.publish("news"), () => jobs.chain(main.job()).start()]) {
+      responses.push(problem(503, "store_full"));
+      await assert.rejects(call(), StoreFull);
+      responses.push({ status: 503, body: JSON.stringify({ code: "store_full", detail: "away", outage: true }) });
+      await call();
+    }
+  });
+
+  it("let a group inherit its limits, and without them a lost order is logged", async (t) => {
+    const site = await server(t);
+    const jobs = site.client({ defaults });
+    jobs.limit("a", { group: "gold/x", atOnce: 1 });
+    jobs.limit("a", { group: "gold/*", weight: 3 });
+    jobs.limit("a", { group: "*", inOrder: true, deadBlocks: true, rate: "10/s" });
+    await startOnce(jobs);
+    await site.client({ defaults }).putLimit("a", { group: "acme", rate: "100/s" });
+    await jobs.putLimit("a", { group: "bulk", inOrder: false });
+    await site.client().putLimit("a", { group: 7, weight: 2 });
+    const { limits } = await site.api("GET", "/queues/a/groups");
+    assert.deepEqual(limits.map((it) => [it.groups, it.in_order, it.rate?.starts, it.weight].join()).sort(), ["*,true,10,", "7,false,,2", "acme,true,100,", "bulk,false,10,", "gold/*,true,10,3", "gold/x,true,10,3"]);
+    assert.match(site.logged.join("\n"), /^the limit of the group 7 .* does not inherit inOrder.*$/);
+  });
+
+  it("keep an operator's limit at the start of a worker, until apply()", async (t) => {
+    const site = await server(t);
+    const deploy = async (atOnce, store) => {
+      const jobs = site.client({ defaults });
+      jobs.limit("a", { atOnce });
+      await store(jobs);
+      return (await site.api("GET", "/queues/a/limits")).at_once;
+    };
+    assert.equal(await deploy(5, startOnce), 5);
+    await site.api("PATCH", "/queues/a/settings", { at_once: 1 });
+    assert.deepEqual([await deploy(6, startOnce), await deploy(7, (jobs) => jobs.apply()), await deploy(8, startOnce)], [1, 7, 8]);
+    assert.match(site.logged.join("\n"), /^.* keeps an operator's at_once.*$/);
+  });
+
+  it("let byId wait a limited time for a row of the outbox", async (t) => {
+    const site = await server(t);
+    const missed = gate();
+    const front = await proxy(t, site, ({ path }, forward) => forward().finally(() => path.endsWith("?") && missed.open()));
+    const jobs = site.client({ url: front.url, defaults });
+    const main = jobs.define("main");
+    const { id, job } = await jobs.row(main.job());
+    const [{ state }] = await Promise.all([main.byId(id).status(), missed.then(() => site.api("POST", "/jobs", { id, ...JSON.parse(job) }))]);
+    assert.equal(state, "ready");
+    await assert.rejects(main.byId(crypto.randomUUID()).result(), ResultGone);
+  });
+});
