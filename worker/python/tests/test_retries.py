@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Windlass
+from windlass_queue import StoreFull, Windlass
 from windlass_queue._transport import connection
 from windlass_queue._transport.failures import response_error
 
@@ -56,3 +56,10 @@ def test_request_without_an_id_is_not_copied(proxy, echo):
     proxy.fault = lambda *_: threading.Event().wait(0.6)
     echo.app.server.request("POST", "/jobs", {"kind": "echo"})
     assert len(proxy.requests) == 1
+
+
+def test_refusal_of_every_copy_leaves_no_doubt(proxy, echo, monkeypatch):
+    monkeypatch.setattr("windlass_queue._transport.race.SILENCE", DEADLINE)
+    proxy.fault = lambda *_: until(lambda: len(proxy.requests) > 1) and (503, {"code": "store_full", "detail": ""})
+    with pytest.raises(StoreFull):
+        Windlass(proxy.url, defaults=2027, timeout=DEADLINE).enqueue_many([echo.job("x")])

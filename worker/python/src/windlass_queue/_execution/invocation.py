@@ -140,12 +140,10 @@ class _Call:
         for wrap in self._app.around:
             if isinstance(manager := wrap(), AbstractAsyncContextManager) and self._handler.is_async:
                 await stack.enter_async_context(manager)
-            elif isinstance(manager, AbstractContextManager):
-                stack.enter_context(manager)
+            elif isinstance(manager, AbstractContextManager) or self._handler.is_async:
+                stack.enter_context(manager)  # type: ignore[arg-type]  # It reports any other value.
             else:
-                raise TypeError(
-                    f"`around` must return a context manager, and a plain one if {self._handler.name} is not async"
-                )
+                raise TypeError(f"{self._handler.name} is not async, so `around` must return a plain context manager")
             stack.push(self.keep_error)
 
     def _open_steps(self) -> Steps:

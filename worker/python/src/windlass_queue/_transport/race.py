@@ -30,12 +30,12 @@ class Repeatable(bytes):
 
 def race(first: Exchange, send_copy: Callable[[Exchange], Exchange], silence: float, deadline: float) -> bytes:
     """Returns the body of the response. `send_copy` gets the latest silent exchange. `deadline` is a monotonic time."""
-    waiting, copies, copy_at = [first], 0, 0.0
+    waiting, copy_at, may_have_effect = [first], 0.0, False
     outcome: bytes | WindlassError = connection_error(first.node.url, TimeoutError("timed out"))
     try:
         while waiting and (now := time.monotonic()) < deadline:
-            if now >= copy_at and copies < _COPIES_MAX:
-                copies, copy_at = copies + 1, now + silence
+            if now >= copy_at and len(waiting) <= _COPIES_MAX:
+                copy_at = now + silence
                 with contextlib.suppress(WindlassError):
                     waiting.append(send_copy(waiting[-1]))
             if (exchange := next((it for it in waiting if it.responds_within(_TURN)), None)) is None:
@@ -45,8 +45,9 @@ def race(first: Exchange, send_copy: Callable[[Exchange], Exchange], silence: fl
                 if not _DUPLICATE.search(outcome := exchange.read()):
                     break
             except WindlassError as error:
+                may_have_effect |= error.effect != "none"
                 if not isinstance(outcome, bytes):
-                    outcome = in_doubt(error)
+                    outcome = error
             if isinstance(outcome, bytes) or not is_outage(outcome):
                 # Another copy may have caused the duplicate or the refusal, so its response is awaited briefly.
                 copy_at, deadline = math.inf, min(deadline, now + SILENCE)
@@ -54,5 +55,5 @@ def race(first: Exchange, send_copy: Callable[[Exchange], Exchange], silence: fl
         for exchange in waiting:
             exchange.close()
     if isinstance(outcome, WindlassError):
-        raise outcome
+        raise in_doubt(outcome) if waiting or may_have_effect else outcome
     return outcome
