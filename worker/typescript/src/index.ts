@@ -1,6 +1,6 @@
 /**
- * The client of Windlass. It defines job types, enqueues jobs, and reads their results. It also runs in edge runtimes. To run the
- * jobs, import `windlass-queue/worker`; for tests, import `windlass-queue/testing`.
+ * The client of Windlass. It defines job types, enqueues jobs, and reads their results. It also runs in edge runtimes.
+ * To run the jobs, import `windlass-queue/worker`; for tests, import `windlass-queue/testing`.
  *
  * | to | start at |
  * |---|---|
@@ -14,8 +14,8 @@
  * | declare schedules and limits | {@link Windlass.schedule}, {@link Windlass.limit}, {@link Windlass.apply} |
  * | handle errors | {@link WindlassError}, {@link SchemaError} |
  *
- * Only `Windlass` and the errors are exported as values. The other classes are exported as types, and methods return their
- * instances. Times are a {@link Duration}, and sizes a {@link Size}.
+ * Only `Windlass` and the errors are exported as values. The other classes are exported as types, and methods return
+ * their instances. Times are a {@link Duration}, and sizes a {@link Size}.
  *
  * The examples of this reference import the following file:
  *
@@ -40,7 +40,17 @@
 
 export type { LengthOptions, LimitOptions, RetentionOptions, ScheduleOptions } from "./declarations/declarations.js";
 export type { Duration } from "./common/duration.js";
-export { JobFailed, PartlyEnqueued, QueueFull, ResultGone, StoreFull, TimeoutError, Unreachable, WindlassError, WorkflowFailed } from "./common/errors.js";
+export {
+  JobFailed,
+  PartlyEnqueued,
+  QueueFull,
+  ResultGone,
+  StoreFull,
+  TimeoutError,
+  Unreachable,
+  WindlassError,
+  WorkflowFailed,
+} from "./common/errors.js";
 export type { Fetch } from "./transport/fetch-transport.js";
 export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./client/handle.js";
 export type { Handler, HandlerOptions, Job, JobContext, ManyOptions, SingleOptions } from "./client/handler.js";
@@ -57,11 +67,36 @@ export type { JobQuery, ListedJob } from "./client/search.js";
 export type { Sentry } from "./telemetry/sentry.js";
 export type { Size } from "./common/size.js";
 export type { OpenTelemetry } from "./telemetry/spans.js";
-export type { Delivered, FirstSignal, FlowMethods, StepMethods, Stored, TryStepOptions, WaitOptions } from "./client/steps.js";
+export type {
+  Delivered,
+  FirstSignal,
+  FlowMethods,
+  StepMethods,
+  Stored,
+  TryStepOptions,
+  WaitOptions,
+} from "./client/steps.js";
 export type { StreamMessage } from "./streams/stream-reader.js";
-export type { Stream, StreamConsumer, StreamReadOptions, StreamSettings, StreamStart, StreamStatus, StreamSubscribeOptions } from "./streams/stream.js";
+export type {
+  Stream,
+  StreamConsumer,
+  StreamReadOptions,
+  StreamSettings,
+  StreamStart,
+  StreamStatus,
+  StreamSubscribeOptions,
+} from "./streams/stream.js";
 export { type DefineOptions, type SubscribeOptions, Windlass, type WindlassOptions } from "./client/windlass.js";
 export type { JobSource } from "./workflow/additions.js";
 export type { NodeOptions, Workflow, WorkflowOptions } from "./workflow/builder.js";
 export type { NodeStatus, WorkflowHandle, WorkflowState, WorkflowStatus } from "./workflow/handle.js";
-export type { BatchCounts, BatchNode, DeadJob, Dependency, Inputs, JobNode, WorkflowFailure, WorkflowNode } from "./workflow/nodes.js";
+export type {
+  BatchCounts,
+  BatchNode,
+  DeadJob,
+  Dependency,
+  Inputs,
+  JobNode,
+  WorkflowFailure,
+  WorkflowNode,
+} from "./workflow/nodes.js";

@@ -1,7 +1,7 @@
 /**
  * The worker, which fetches jobs and calls their handlers. It needs Node or Bun. Create the handlers with `handle` or
- * `handleMany` of a job type, and pass them to {@link work}. The manual's page "The TypeScript worker" explains timeouts,
- * uncaught errors, isolated jobs and stopping.
+ * `handleMany` of a job type, and pass them to {@link work}. The manual's page "The TypeScript worker" explains
+ * timeouts, uncaught errors, isolated jobs and stopping.
  *
  * @module windlass-queue/worker
  */
@@ -20,18 +20,20 @@ import { Worker } from "./worker/worker.js";
 export type { WorkOptions };
 
 /**
- * Stores the declarations of `windlass`, then runs jobs until SIGTERM, SIGINT or `options.signal`. Resolves once the running jobs
- * have ended or were released. Waits while the server is unreachable, and rejects if the server refuses the worker, for example
- * because of its token. In a process that a worker has started for isolated jobs, it runs these jobs instead, and never resolves.
+ * Stores the declarations of `windlass`, then runs jobs until SIGTERM, SIGINT or `options.signal`. Resolves once the
+ * running jobs have ended or were released. Waits while the server is unreachable, and rejects if the server refuses
+ * the worker, for example because of its token. In a process that a worker has started for isolated jobs, it runs these
+ * jobs instead, and never resolves.
  *
- * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later. Unlike `apply()`, it
- * removes no topic, lowers no stored retention, and ends no pause of a kind or group, no order of a group, and no drain of a queue.
+ * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later. Unlike
+ * `apply()`, it removes no topic, lowers no stored retention, and ends no pause of a kind or group, no order of a
+ * group, and no drain of a queue.
  *
  * The worker logs its start, each failure with its stack, each timeout, and the loss and return of the server.
  *
- * While the server is unreachable, the worker keeps the outcomes of its jobs and retries. Once it has reached a server, it treats
- * a proxy's own responses, such as 403 or 404, in the same way. If a proxy refuses a report with 413, or for 15 s while it passes
- * heartbeats, the worker sends the outcome without its result or error text.
+ * While the server is unreachable, the worker keeps the outcomes of its jobs and retries. Once it has reached a server,
+ * it treats a proxy's own responses, such as 403 or 404, in the same way. If a proxy refuses a report with 413, or for
+ * 15 s while it passes heartbeats, the worker sends the outcome without its result or error text.
  *
  * @example
  * ```ts
@@ -43,7 +45,12 @@ export type { WorkOptions };
  * ```
  */
 export function work(windlass: Windlass, handlers: readonly Handler[], options?: WorkOptions): Promise<void>;
-export async function work(windlass: Windlass, handlers: readonly Handler[], options: WorkOptions = {}, extra?: unknown): Promise<void> {
+export async function work(
+  windlass: Windlass,
+  handlers: readonly Handler[],
+  options: WorkOptions = {},
+  extra?: unknown,
+): Promise<void> {
   noMoreOptions("work(windlass, handlers, options)", extra);
   if (!windlass?.producer) throw new TypeError("the first argument of work() must be your Windlass");
   checkSentry(windlass.producer.options.sentry);

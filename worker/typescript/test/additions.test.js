@@ -31,9 +31,19 @@ describe("additions", { concurrency: 2 }, () => {
     const limit = {};
     const jobs = await limited(t, await server(t), limit);
     const echo = jobs.define("echo");
-    for (const [first, second] of [[4, 16], [8, 2], [2, 8], [16, 4]]) {
+    for (const [first, second] of [
+      [4, 16],
+      [8, 2],
+      [2, 8],
+      [16, 4],
+    ]) {
       const [run, total] = await startBatch(jobs);
-      const add = () => run.add("all", range(16).map((n) => echo.job(n)), { idempotencyKey: "a" });
+      const add = () =>
+        run.add(
+          "all",
+          range(16).map((n) => echo.job(n)),
+          { idempotencyKey: "a" },
+        );
       Object.assign(limit, { jobs: first, requests: 1 });
       await add().catch((error) => assert.equal(error.code, "denied"));
       assert.equal(await total(), first);
@@ -48,7 +58,15 @@ describe("additions", { concurrency: 2 }, () => {
     const jobs = await limited(t, await server(t), limit);
     const [echo, main] = [jobs.define("echo"), jobs.define("main", { maxAttempts: 1 })];
     const calls = [];
-    startWorker(t, jobs, [echo.handle((n) => (calls.push(n), n)), main.handle((_, job) => job.runAll("all", range(16).map((n) => echo.job(n))))]);
+    startWorker(t, jobs, [
+      echo.handle((n) => (calls.push(n), n)),
+      main.handle((_, job) =>
+        job.runAll(
+          "all",
+          range(16).map((n) => echo.job(n)),
+        ),
+      ),
+    ]);
     const handle = await main.enqueue();
     await assert.rejects(handle.result(WAIT), { reason: /denied/ });
     Object.assign(limit, { jobs: 16, requests: Infinity });
@@ -61,16 +79,26 @@ describe("additions", { concurrency: 2 }, () => {
     const jobs = site.client();
     const echo = jobs.define("echo");
     const [run, total] = await startBatch(jobs);
-    for (const payload of [{ b: 1, a: 2 }, { a: 2, b: 1 }, { b: 1, a: 2 }]) await run.add("all", [echo.job(payload)], { idempotencyKey: "new" });
+    for (const payload of [
+      { b: 1, a: 2 },
+      { a: 2, b: 1 },
+      { b: 1, a: 2 },
+    ])
+      await run.add("all", [echo.job(payload)], { idempotencyKey: "new" });
     assert.equal(await total(), 1);
     const headers = { "idempotency-key": `${await derivedId('"add old"\n["default",null,"echo"]{"b":1,"a":2}')}.1` };
-    await fetch(`${site.url}/api/v1/workflows/${run.name}/nodes/all/jobs`, { method: "POST", headers, body: '[{"kind":"echo","payload":{"b":1,"a":2}}]' });
+    await fetch(`${site.url}/api/v1/workflows/${run.name}/nodes/all/jobs`, {
+      method: "POST",
+      headers,
+      body: '[{"kind":"echo","payload":{"b":1,"a":2}}]',
+    });
     await run.add("all", [echo.job({ b: 1, a: 2 })], { idempotencyKey: "old" });
     assert.equal(await total(), 2);
   });
 
   it("hash a text that keeps the value and ignores the order of keys", () => {
-    const reversed = (_, value) => (Object(value) === value && !Array.isArray(value) ? Object.fromEntries(Object.entries(value).reverse()) : value);
+    const reversed = (_, value) =>
+      Object(value) === value && !Array.isArray(value) ? Object.fromEntries(Object.entries(value).reverse()) : value;
     const property = fc.property(fc.jsonValue(), (value) => {
       const json = JSON.stringify(value);
       assert.equal(canonicalJson(JSON.stringify(value, reversed)), canonicalJson(json));

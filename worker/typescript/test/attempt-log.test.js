@@ -7,7 +7,11 @@ import { server, startWorker, until } from "./support/server.js";
 async function failure(site, handle) {
   const stored = (await site.state(handle, "dead")).attempts[0].error;
   const [error, lines = ""] = stored.split("\n--- log ---\n");
-  return { stored, error, lines: lines.split("\n").map((line) => line.replace(/^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z /, "@")) };
+  return {
+    stored,
+    error,
+    lines: lines.split("\n").map((line) => line.replace(/^\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z /, "@")),
+  };
 }
 
 describe("log lines of an attempt", { concurrency: 4 }, () => {
@@ -25,7 +29,8 @@ describe("log lines of an attempt", { concurrency: 4 }, () => {
     });
     const handles = await jobs.enqueueMany([charge.job(0), charge.job(1)]);
     startWorker(t, jobs, [handler]);
-    for (const [n, handle] of handles.entries()) assert.deepEqual((await failure(site, handle)).lines, [`@INFO before ${n}`, `@WARN after ${n}`]);
+    for (const [n, handle] of handles.entries())
+      assert.deepEqual((await failure(site, handle)).lines, [`@INFO before ${n}`, `@WARN after ${n}`]);
     assert.match(site.logged.join("\n"), /refused/);
     assert.doesNotMatch(site.logged.join("\n"), /--- log ---/);
   });
@@ -44,7 +49,10 @@ describe("log lines of an attempt", { concurrency: 4 }, () => {
     const bytes = Buffer.byteLength(stored);
     assert.ok(bytes > 16_000 && bytes <= 16_384 && bytes - Buffer.byteLength(error) <= 4096 + 13, `${bytes}`);
     assert.match(error, /^first错+\n {2}… \(cut\) …\n {2}错+\n --- log ---\nquoted$/);
-    assert.match(lines.join("\n"), /^(@INFO 第 \d+ 行\n)+@INFO 第 999 行\n@INFO starté+\n.*cut.*\n {2}é+\n {2}--- log ---\n {2}end \ufffd$/);
+    assert.match(
+      lines.join("\n"),
+      /^(@INFO 第 \d+ 行\n)+@INFO 第 999 行\n@INFO starté+\n.*cut.*\n {2}é+\n {2}--- log ---\n {2}end \ufffd$/,
+    );
   });
 
   it("refuse wrong arguments, and add no mark when there are none", async (t) => {

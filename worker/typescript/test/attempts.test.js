@@ -27,12 +27,18 @@ for (const isOlder of [false, true]) {
     const site = await server(t);
     const front = await proxy(t, site, ({ body }, forward) => {
       const key = isOlder && /"(reason|keep_attempts)"/.exec(body)?.[0];
-      return key ? { status: 422, body: JSON.stringify({ code: "invalid", detail: `there is no key ${key}` }) } : forward();
+      return key
+        ? { status: 422, body: JSON.stringify({ code: "invalid", detail: `there is no key ${key}` }) }
+        : forward();
     });
     const jobs = site.client({ url: front.url });
     const main = jobs.define("main", { maxAttempts: 1 });
     const cause = new Error("fetch failed", { cause: new Error("status 429") });
-    startWorker(t, jobs, [main.handle((_, job) => job.step(`last ${job.isLastAttempt()}`, () => {}).then(() => new Throttle("3600", { cause })))]);
+    startWorker(t, jobs, [
+      main.handle((_, job) =>
+        job.step(`last ${job.isLastAttempt()}`, () => {}).then(() => new Throttle("3600", { cause })),
+      ),
+    ]);
     const job = await site.state(await main.enqueue(), "scheduled");
     assert.deepEqual([JSON.stringify(job.attempts).includes("status 429"), site.logged.slice(1)], [!isOlder, []]);
   });
@@ -40,7 +46,10 @@ for (const isOlder of [false, true]) {
 
 it("Throttle takes any value of Retry-After", () => {
   const texts = ["120", "2m", "1.5", null, "", "soon", "-1", new Date(0).toUTCString()];
-  assert.deepEqual(texts.map((text) => new Throttle(text).delayMs / 1_000), [120, 120, 1.5, 1, 1, 1, 1, 1]);
+  assert.deepEqual(
+    texts.map((text) => new Throttle(text).delayMs / 1_000),
+    [120, 120, 1.5, 1, 1, 1, 1, 1],
+  );
   assert.equal(Math.round(new Throttle(new Date(Date.now() + 7_200_000).toUTCString()).delayMs / 3_600_000), 2);
 });
 
@@ -52,7 +61,10 @@ it("throttles are counted, and they and rates follow the test clock", async (t) 
   await jobs.enqueueMany([hook.job(), mail.job(), mail.job()]);
   const runs = [];
   for (const throttles of [0, 1]) {
-    await runAll([hook.handle((_, job) => (runs.push(job.throttles), new Throttle("1h"))), mail.handle(() => runs.push("mail"))]);
+    await runAll([
+      hook.handle((_, job) => (runs.push(job.throttles), new Throttle("1h"))),
+      mail.handle(() => runs.push("mail")),
+    ]);
     assert.deepEqual(runs.splice(0).sort(), [throttles, "mail"]);
     await advance("3h");
   }

@@ -15,7 +15,10 @@ const jobs = new Windlass({ logger: { info: ignore, warn: ignore, error: ignore 
 const payload = z.object({ user: z.string(), day: z.number().optional() });
 const remind = jobs.define("remind", { payload, queue: "a/b", unique: { by: ["user"] } });
 const other = jobs.define("other", { queue: "a/b" });
-const handlers = [remind.handle(({ user, day }, job) => `${user} ${day} ${job.maxAttempts}`), other.handle((given) => [given])];
+const handlers = [
+  remind.handle(({ user, day }, job) => `${user} ${day} ${job.maxAttempts}`),
+  other.handle((given) => [given]),
+];
 
 async function start(t, helper) {
   const runner = await helper();
@@ -82,9 +85,15 @@ for (const helper of [fake, startServer]) {
     it("finds a job by its key or its whole payload", async (t) => {
       await start(t, helper);
       const keyed = await remind.enqueue({ user: "ada" }, { unique: { key: "订单 17" } });
-      assert.deepEqual([(await remind.findByKey("订单 17")).id, await remind.findByKey("订单 18")], [keyed.id, undefined]);
+      assert.deepEqual(
+        [(await remind.findByKey("订单 17")).id, await remind.findByKey("订单 18")],
+        [keyed.id, undefined],
+      );
       const whole = await other.enqueue([1, 2], { unique: true });
-      assert.deepEqual([(await other.find([1, 2], { unique: true })).id, await other.find([1], { unique: true })], [whole.id, undefined]);
+      assert.deepEqual(
+        [(await other.find([1, 2], { unique: true })).id, await other.find([1], { unique: true })],
+        [whole.id, undefined],
+      );
       await assert.rejects(other.find([1, 2]), /other has no unique key/);
       assert.equal(await remind.findByKey("订单 17", { per: "queue" }), undefined);
       await assert.rejects(remind.findByKey(), /must be a string/);
@@ -110,9 +119,14 @@ for (const helper of [fake, startServer]) {
 test("the fake records the changes", async (t) => {
   const queue = await start(t, fake);
   const runAt = new Date(Date.now() + 60_000);
-  await (await remind.enqueue({ user: "ada" }, { delay: "1h" })).update({ payload: { user: "bob" }, priority: 2, runAt });
+  await (
+    await remind.enqueue({ user: "ada" }, { delay: "1h" })
+  ).update({ payload: { user: "bob" }, priority: 2, runAt });
   assert.deepEqual(queue.enqueued(remind), [{ user: "bob" }]);
-  assert.deepEqual(queue.recorded.map((job) => [job.priority, job.delay, job.runAt]), [[2, undefined, runAt]]);
+  assert.deepEqual(
+    queue.recorded.map((job) => [job.priority, job.delay, job.runAt]),
+    [[2, undefined, runAt]],
+  );
 });
 
 test("an update changes only what it names", async (t) => {
@@ -121,13 +135,18 @@ test("an update changes only what it names", async (t) => {
   const runAt = new Date(Date.now() + 86_400_000);
   await handle.update({ runAt, priority: 0 });
   const job = await site.job(handle);
-  assert.deepEqual([job.state, job.run_at, job.priority, job.max_attempts, job.payload], ["scheduled", runAt.getTime(), 0, 4, "kept"]);
+  assert.deepEqual(
+    [job.state, job.run_at, job.priority, job.max_attempts, job.payload],
+    ["scheduled", runAt.getTime(), 0, 4, "kept"],
+  );
 });
 
 test("a change is repeated only while it cannot have taken effect", async (t) => {
   const site = await server(t);
   const { id } = await site.client().define("k").enqueue(null, { delay: "1d" });
-  const { url, requests } = await proxy(t, site, (_, forward) => (requests.length === 1 ? problem(429, "busy") : forward().then(() => null)));
+  const { url, requests } = await proxy(t, site, (_, forward) =>
+    requests.length === 1 ? problem(429, "busy") : forward().then(() => null),
+  );
   // The local port of a connection refuses connections, and no other process can take it meanwhile.
   const refusing = net.connect(new URL(url).port, "127.0.0.1");
   await once(refusing, "connect");
@@ -141,7 +160,10 @@ test("a change is repeated only while it cannot have taken effect", async (t) =>
     requests.length = 0;
     const client = site.client({ url: [`127.0.0.1:${refusing.localPort}`, url] });
     await assert.rejects(change(client), { name: "Unreachable", message: /may or may not have taken effect/ });
-    assert.deepEqual(requests.map(({ path }) => path.includes(action)), [true, true]);
+    assert.deepEqual(
+      requests.map(({ path }) => path.includes(action)),
+      [true, true],
+    );
   }
 });
 
@@ -154,7 +176,10 @@ test("requests during a run create one job that runs afterwards", async (t) => {
   const first = await rebuild.enqueue({ shop: 7 });
   await started;
   const [second, third] = [await rebuild.enqueue({ shop: 7 }), await rebuild.enqueue({ shop: 7 })];
-  assert.deepEqual([second.id === first.id, second.duplicate, third.id, third.duplicate], [false, false, second.id, true]);
+  assert.deepEqual(
+    [second.id === first.id, second.duplicate, third.id, third.duplicate],
+    [false, false, second.id, true],
+  );
   // A later job has overtaken the second one, so the worker has a free slot.
   await (await rebuild.enqueue({ shop: 8 })).result();
   assert.equal((await second.status()).attempt, 0);

@@ -40,5 +40,8 @@ test("replacing the schedule of another application logs a warning", async (t) =
     jobs.schedule("cleanup", jobs.define("clean").job(), { every: "1d" });
     await jobs.apply();
   }
-  assert.deepEqual(warnings.map((text) => /application a is replaced by that of b/.test(text)), [true]);
+  assert.deepEqual(
+    warnings.map((text) => /application a is replaced by that of b/.test(text)),
+    [true],
+  );
 });

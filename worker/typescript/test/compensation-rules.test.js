@@ -12,7 +12,11 @@ const CANCELLED = { name: "JobFailed", state: "cancelled" };
 for (const [helper, start] of Object.entries(HELPERS)) {
   const jobs = new Windlass({ logger: quiet });
   const [echo, fail, main, undo] = ["echo", "fail", "main", "undo"].map((kind) => jobs.define(kind));
-  const basics = [echo.handle((payload) => payload), fail.handle(() => new Dead("broken")), undo.handle((payload) => payload)];
+  const basics = [
+    echo.handle((payload) => payload),
+    fail.handle(() => new Dead("broken")),
+    undo.handle((payload) => payload),
+  ];
 
   /** Returns a handler that charges, waits and ships, and notes its effects in `effects`. */
   const saga = (effects) =>
@@ -37,7 +41,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       };
       const handler = main.handle(async (_, job) => {
         try {
-          await Promise.all([job.onCancel(() => compensate(job)), job.waitFor("approved").then(() => job.step("ship", () => effects.push("ship")))]);
+          await Promise.all([
+            job.onCancel(() => compensate(job)),
+            job.waitFor("approved").then(() => job.step("ship", () => effects.push("ship"))),
+          ]);
           effects.push("after");
         } catch {
           effects.push("catch");
@@ -65,14 +72,28 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const { runAll } = await start(t);
       const [effects, ends, logged] = [[], [], []];
       const log = (line) => logged.push(line);
-      const around = (_, next) => next().then(() => ends.push("returned"), (error) => ends.push(error.name));
-      const typed = new Windlass({ logger: { info() {}, warn: log, error: log }, around }).define("typed", { result: z.string() });
+      const around = (_, next) =>
+        next().then(
+          () => ends.push("returned"),
+          (error) => ends.push(error.name),
+        );
+      const typed = new Windlass({ logger: { info() {}, warn: log, error: log }, around }).define("typed", {
+        result: z.string(),
+      });
       const charged = gate();
       const handler = typed.handle(async (_, job) => {
         await job.onCancel(async () => effects.push(`refund ${await job.saved("charge")}`));
-        const charge = job.step("charge", () => typed.byId(job.id).cancel().then(() => (charged.open(), "r-1")));
+        const charge = job.step("charge", () =>
+          typed
+            .byId(job.id)
+            .cancel()
+            .then(() => (charged.open(), "r-1")),
+        );
         const slow = () => charged.then(() => until(() => job.saved("charge")));
-        await Promise.all([charge, job.step("stock", () => slow().then(() => effects.push(`stock ${job.signal.aborted}`)))]).catch(() => effects.push("catch"));
+        await Promise.all([
+          charge,
+          job.step("stock", () => slow().then(() => effects.push(`stock ${job.signal.aborted}`))),
+        ]).catch(() => effects.push("catch"));
         await job.step("ship", () => effects.push("ship"));
       });
       const handle = await typed.enqueue();
@@ -92,16 +113,21 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const run = await flow.start();
       await runAll(basics);
       const status = await run.wait(WAIT);
-      assert.deepEqual([status.state, statesOf(status)], ["cancelled", { fail: "cancelled", echo: "cancelled", main: "cancelled", undo: "succeeded" }]);
+      assert.deepEqual(
+        [status.state, statesOf(status)],
+        ["cancelled", { fail: "cancelled", echo: "cancelled", main: "cancelled", undo: "succeeded" }],
+      );
       const { error, ...rest } = await run.result(refund);
       assert.deepEqual([rest, /broken/.test(error)], [{ cause: "dead", node: "fail" }, true]);
-      for (const node of ["fail", last, "main"]) await assert.rejects(run.result(node), { name: "WorkflowFailed", node: "fail", reason: /broken/ });
+      for (const node of ["fail", last, "main"])
+        await assert.rejects(run.result(node), { name: "WorkflowFailed", node: "fail", reason: /broken/ });
       await assert.rejects(run.retry(), { code: "conflict" });
       await assert.rejects(fail.byId(status.nodes.fail.job).retry(), { code: "conflict" });
       await run.delete();
       assert.equal((await flow.start()).duplicate, false);
       await assert.rejects(jobs.getWorkflow("order").delete(), { code: "conflict" });
-      for (const method of ["cancel", "terminate", "delete", "retry", "status"]) await assert.rejects(run[method](), { code: "not_found" });
+      for (const method of ["cancel", "terminate", "delete", "retry", "status"])
+        await assert.rejects(run[method](), { code: "not_found" });
       assert.equal((await jobs.getWorkflow("order").status()).state, "running");
     });
 
@@ -116,7 +142,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         runs.push(await flow.start());
       }
       await runAll([...basics, main.handle((_, job) => job.waitFor("approved"))]);
-      assert.deepEqual(await Promise.all(runs.map(async (run) => (await run.status()).state)), ["cancelled", "running", "running"]);
+      assert.deepEqual(await Promise.all(runs.map(async (run) => (await run.status()).state)), [
+        "cancelled",
+        "running",
+        "running",
+      ]);
     });
 
     it("skip the failure node after a success with an early signal, and after terminate", async (t) => {
@@ -129,19 +159,31 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         return flow.start();
       };
       const [approved, terminated, cancelled] = [await begin(), await begin(), await begin()];
-      assert.deepEqual([await approved.signal("main", "approved"), await approved.signal("main", "approved")], [{ duplicate: false }, { duplicate: true }]);
+      assert.deepEqual(
+        [await approved.signal("main", "approved"), await approved.signal("main", "approved")],
+        [{ duplicate: false }, { duplicate: true }],
+      );
       await runAll([...basics, saga(effects)]);
       await terminated.terminate();
       await cancelled.cancel();
       await runAll([...basics, saga(effects)]);
-      assert.deepEqual([await approved.result("main", WAIT), statesOf(await approved.status()).undo], ["shipped", "skipped"]);
-      assert.deepEqual([(await terminated.wait(WAIT)).nodes.undo.job, await cancelled.result("undo", WAIT)], [undefined, "own"]);
+      assert.deepEqual(
+        [await approved.result("main", WAIT), statesOf(await approved.status()).undo],
+        ["shipped", "skipped"],
+      );
+      assert.deepEqual(
+        [(await terminated.wait(WAIT)).nodes.undo.job, await cancelled.result("undo", WAIT)],
+        [undefined, "own"],
+      );
       assert.deepEqual(effects.sort(), ["charge", "charge", "charge", "refund", "ship"]);
     });
 
     it("end at their deadline, and are dead while the failure node is", async (t) => {
       const { runAll, advance } = await start(t);
-      const [plain, guarded] = [jobs.workflow(undefined, { deadline: "1h" }), jobs.workflow(undefined, { deadline: "1h" })];
+      const [plain, guarded] = [
+        jobs.workflow(undefined, { deadline: "1h" }),
+        jobs.workflow(undefined, { deadline: "1h" }),
+      ];
       for (const flow of [plain, guarded]) flow.add(main);
       guarded.onFailure(fail);
       const runs = [await plain.start(), await guarded.start()];

@@ -14,7 +14,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     const { runAll, advance } = await start(t);
     const tries = { "1m": 0, "30m": 0 };
     const call = (after) => (++tries[after] === 1 ? Promise.reject(new Retry("busy", { after })) : after);
-    const handler = main.handle((_, job) => Promise.all(Object.keys(tries).map((after) => job.tryStep(after, () => call(after), { attempts: 2 }))));
+    const handler = main.handle((_, job) =>
+      Promise.all(Object.keys(tries).map((after) => job.tryStep(after, () => call(after), { attempts: 2 }))),
+    );
     const handle = await main.enqueue();
     for (let turn = 0; turn < 4; turn++) await runAll([handler]).then(() => advance("2m"));
     assert.equal(tries["30m"], 1);
@@ -26,7 +28,8 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     it(`a step gets the value of a retried one in a job that is ${state} in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
       const [handle, effects] = [await main.enqueue(), []];
-      const charge = async () => void (await (effects.push("charge") === 1 ? fail() : state === "cancelled" && handle.cancel()));
+      const charge = async () =>
+        void (await (effects.push("charge") === 1 ? fail() : state === "cancelled" && handle.cancel()));
       const handler = main.handle(async (_, job) => {
         await job.onCancel(() => {});
         const charged = job.tryStep("charge", charge, { attempts: 2, backoff: 20 });

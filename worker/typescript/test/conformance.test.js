@@ -113,7 +113,11 @@ class ServerScript extends Script {
 
   static async behindProxy(t, site, defaults) {
     const refusals = [];
-    const front = await proxy(t, site, ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward());
+    const front = await proxy(
+      t,
+      site,
+      ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward(),
+    );
     return new ServerScript(t, site, defaults, { ...front, refusals });
   }
 

@@ -29,7 +29,8 @@ function connectionsTo(t, url) {
 }
 
 /** A proxy that plays a server without `POST /jobs/wait`. */
-const olderServer = (t, site) => proxy(t, site, ({ path }, forward) => (path === "/jobs/wait" ? problem(405, "method_not_allowed") : forward()));
+const olderServer = (t, site) =>
+  proxy(t, site, ({ path }, forward) => (path === "/jobs/wait" ? problem(405, "method_not_allowed") : forward()));
 
 const sizeOf = ({ path, body }) => (path === "/jobs/batch" ? JSON.parse(body).length : 1);
 
@@ -43,8 +44,13 @@ it("20,000 concurrent enqueues and results need at most 64 connections, while th
   await until(() => seen.most >= 20);
   assert.ok((await fetch(`${site.url}/healthz`)).ok);
   const worker = site.client();
-  startWorker(t, worker, [worker.define("double").handleMany((numbers) => numbers.map((n) => 2 * n), { maxJobs: 1_000 })]);
-  assert.deepEqual(await results, range(20_000).map((n) => 2 * n));
+  startWorker(t, worker, [
+    worker.define("double").handleMany((numbers) => numbers.map((n) => 2 * n), { maxJobs: 1_000 }),
+  ]);
+  assert.deepEqual(
+    await results,
+    range(20_000).map((n) => 2 * n),
+  );
   assert.ok(seen.most <= 64, `${seen.most} connections`);
 });
 
@@ -55,11 +61,22 @@ describe("concurrent calls", { concurrency: 3 }, () => {
     const { client } = site;
     const runs = await Promise.all(range(150).map((n) => client().chain(client().define("echo").job(n)).start()));
     const results = Promise.all(runs.map((run) => run.result(WAIT)));
-    const handles = await Promise.all(range(200).map((n) => client().define("idle", { queue: `q${n % 50}` }).enqueue(n)));
+    const handles = await Promise.all(
+      range(200).map((n) =>
+        client()
+          .define("idle", { queue: `q${n % 50}` })
+          .enqueue(n),
+      ),
+    );
     await Promise.all(handles.flatMap((handle) => [handle.status(), client().publish("nobody.listens")]));
     await assert.rejects(runs[0].wait({ timeout: 20 }), TimeoutError);
     await assert.rejects(runs[0].wait({ signal: AbortSignal.timeout(20) }), DOMException);
-    startWorker(t, site.client(), [site.client().define("echo").handle((n) => n)]);
+    startWorker(t, site.client(), [
+      site
+        .client()
+        .define("echo")
+        .handle((n) => n),
+    ]);
     assert.deepEqual(await results, range(150));
     assert.ok(seen.most <= 64, `${seen.most} connections`);
   });
@@ -77,7 +94,9 @@ describe("concurrent calls", { concurrency: 3 }, () => {
     const calls = [...range(1_200).map((n) => send.enqueue(n)), ...range(500).map(() => jobs.publish("news"))];
     await Promise.all(calls.map((call) => assert.rejects(call, Unreachable)));
     assert.ok(stub.mock.callCount() < 200, `${stub.mock.callCount()} requests`);
-    stub.mock.mockImplementation(async (url, { body }) => Response.json(url.endsWith("/batch") ? { jobs: JSON.parse(body) } : JSON.parse(body)));
+    stub.mock.mockImplementation(async (url, { body }) =>
+      Response.json(url.endsWith("/batch") ? { jobs: JSON.parse(body) } : JSON.parse(body)),
+    );
     // A busy machine can make a call miss its short deadline.
     await until(() => Promise.all(range(5).map((n) => send.enqueue(n))).catch(() => false));
   });
@@ -89,7 +108,10 @@ describe("merged enqueues", { concurrency: 3 }, () => {
     const front = await proxy(t, site);
     const send = site.client({ url: front.url }).define("send");
     const handles = await Promise.all(range(1_502).map((n) => send.enqueue(n)));
-    assert.deepEqual(front.requests.map(sizeOf).sort((a, b) => a - b), [1, 1, 500, 1_000]);
+    assert.deepEqual(
+      front.requests.map(sizeOf).sort((a, b) => a - b),
+      [1, 1, 500, 1_000],
+    );
     for (const n of [0, 1, 2, 1_001, 1_501]) assert.equal((await site.job(handles[n])).payload, n);
     await Promise.all(range(12).map(() => send.enqueue("语".repeat(50_000))));
     assert.ok(front.requests.every(({ body }) => Buffer.byteLength(body) < 600_000));
@@ -103,7 +125,10 @@ describe("merged enqueues", { concurrency: 3 }, () => {
     const unique = { key: "held", onConflict: "refuse" };
     await send.enqueue("holder", { unique });
     const outcomes = await Promise.allSettled(range(40).map((n) => send.enqueue(n, n % 13 === 5 ? { unique } : {})));
-    assert.deepEqual(outcomes.map(({ reason }) => reason?.code), range(40).map((n) => (n % 13 === 5 ? "conflict" : undefined)));
+    assert.deepEqual(
+      outcomes.map(({ reason }) => reason?.code),
+      range(40).map((n) => (n % 13 === 5 ? "conflict" : undefined)),
+    );
     jobs.limitLength("short", { maxLength: 15 });
     await jobs.apply();
     const limited = await Promise.allSettled(range(40).map((n) => send.enqueue(n, { queue: "short" })));
@@ -114,19 +139,26 @@ describe("merged enqueues", { concurrency: 3 }, () => {
   it("create no second job after a lost response, and still tell duplicates", async (t) => {
     const site = await server(t);
     let cuts = 0;
-    const front = await proxy(t, site, ({ path }, forward) => forward().then((response) => (path === "/jobs/batch" && cuts++ === 0 ? null : response)));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      forward().then((response) => (path === "/jobs/batch" && cuts++ === 0 ? null : response)),
+    );
     const send = site.client({ url: front.url }).define("send");
     const handles = await Promise.all(range(10).map((n) => send.enqueue(n)));
     assert.deepEqual([cuts, handles.some(({ duplicate }) => duplicate), (await site.list()).length], [2, false, 10]);
     const twins = await Promise.all(range(5).map((n) => send.enqueue(n, n < 2 ? {} : { idempotencyKey: "same" })));
-    assert.deepEqual(twins.map(({ duplicate }) => duplicate), [false, false, false, true, true]);
+    assert.deepEqual(
+      twins.map(({ duplicate }) => duplicate),
+      [false, false, false, true, true],
+    );
   });
 
   it("are sent outside the context of any one caller", async (t) => {
     const site = await server(t);
     const caller = new AsyncLocalStorage();
     const contexts = [];
-    const send = site.client({ fetch: (url, options) => (contexts.push(caller.getStore()), fetch(url, options)) }).define("send");
+    const send = site
+      .client({ fetch: (url, options) => (contexts.push(caller.getStore()), fetch(url, options)) })
+      .define("send");
     await Promise.all(range(5).map((n) => caller.run(n, () => send.enqueue(n))));
     assert.deepEqual(contexts, [0, 1, undefined]);
   });
@@ -149,14 +181,19 @@ describe("merged waits", { concurrency: 3 }, () => {
     const done = await echo.enqueue({ n: 7 });
     const [first, second] = await Promise.all([
       // Without an interruption, the requests of the idle jobs would last for 30 s.
-      done.result({ timeout: "25s" }).then((result) => (assert.ok(!front.requests.some(({ path }) => path.includes(`${done.id}/wait`))), result)),
+      done
+        .result({ timeout: "25s" })
+        .then((result) => (assert.ok(!front.requests.some(({ path }) => path.includes(`${done.id}/wait`))), result)),
       idle.byId(done.id).result(),
       echo.byId(done.id.toUpperCase()).result(),
       assert.rejects(handles[0].result({ timeout: 30 }), /no result after 30 ms: it is ready/),
       assert.rejects(idle.byId(crypto.randomUUID()).result(), { name: "ResultGone" }),
       assert.rejects(idle.byId("no id").result(), { name: /Error|ResultGone/ }),
     ]);
-    assert.deepEqual([first, second, first === second, await done.result({ timeout: 0 })], [{ n: 7 }, { n: 7 }, false, { n: 7 }]);
+    assert.deepEqual(
+      [first, second, first === second, await done.result({ timeout: 0 })],
+      [{ n: 7 }, { n: 7 }, false, { n: 7 }],
+    );
     stop.abort(new Error("enough"));
     await Promise.all(waits);
   });
@@ -164,10 +201,17 @@ describe("merged waits", { concurrency: 3 }, () => {
   it("outlast an outage", async (t) => {
     const site = await server(t);
     const refusals = [null, problem(429, "busy"), problem(503, "unavailable")];
-    const front = await proxy(t, site, ({ path }, forward) => (path === "/jobs/wait" && refusals.length > 0 ? refusals.pop() : forward()));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      path === "/jobs/wait" && refusals.length > 0 ? refusals.pop() : forward(),
+    );
     const jobs = site.client({ url: front.url });
     const handles = await jobs.enqueueMany(range(20).map((n) => jobs.define("echo").job(n)));
-    startWorker(t, site.client(), [site.client().define("echo").handle((n) => n)]);
+    startWorker(t, site.client(), [
+      site
+        .client()
+        .define("echo")
+        .handle((n) => n),
+    ]);
     assert.deepEqual([await Promise.all(handles.map((handle) => handle.result(WAIT))), refusals], [range(20), []]);
   });
 
@@ -177,7 +221,10 @@ describe("merged waits", { concurrency: 3 }, () => {
     const seen = connectionsTo(t, older.url);
     const jobs = site.client({ url: older.url });
     const [held, released] = [jobs.define("held"), gate()];
-    const handles = await jobs.enqueueMany([...range(100).map((n) => held.job(n, { queue: "held" })), jobs.define("quick").job()]);
+    const handles = await jobs.enqueueMany([
+      ...range(100).map((n) => held.job(n, { queue: "held" })),
+      jobs.define("quick").job(),
+    ]);
     const results = handles.map((handle) => handle.result(WAIT));
     const worker = site.client();
     startWorker(t, worker, [worker.define("held", { queue: "held" }).handle((n) => released.then(() => n))]);
@@ -185,34 +232,48 @@ describe("merged waits", { concurrency: 3 }, () => {
     assert.equal(await results.pop(), "quick");
     released.open();
     assert.deepEqual(await Promise.all(results), range(100));
-    assert.deepEqual([seen.most <= 64, older.requests.filter(({ path }) => path === "/jobs/wait").length < 5], [true, true]);
+    assert.deepEqual(
+      [seen.most <= 64, older.requests.filter(({ path }) => path === "/jobs/wait").length < 5],
+      [true, true],
+    );
   });
 });
 
 describe("a program", { concurrency: 3 }, () => {
-  const run = (t, site, body) => node(t, project(t, { "app.js": `import { Windlass } from "windlass-queue";\n${body}` }), ["app.js"], { WINDLASS_URL: site.url });
+  const run = (t, site, body) =>
+    node(t, project(t, { "app.js": `import { Windlass } from "windlass-queue";\n${body}` }), ["app.js"], {
+      WINDLASS_URL: site.url,
+    });
 
   it("ends once its waits have timed out, and is not misled by a stub of fetch", async (t) => {
     const site = await server(t);
-    const lines = await run(t, site, `globalThis.fetch = async () => Response.json({ id: "stub" });
+    const lines = await run(
+      t,
+      site,
+      `globalThis.fetch = async () => Response.json({ id: "stub" });
       const handle = await new Windlass({ giveUpAfter: "1m" }).define("idle").enqueue();
       await handle.result({ timeout: 100 }).catch(({ name }) => console.log(name));
       await new Windlass({ fetch }).define("idle").enqueue().catch(({ message }) => console.log(message));
-      setTimeout(() => console.log("still alive"), 20_000).unref();`);
+      setTimeout(() => console.log("still alive"), 20_000).unref();`,
+    );
     assert.deepEqual(lines, ["TimeoutError", "the response to POST /jobs is not that of a Windlass server"]);
     assert.equal((await site.list()).length, 1);
   });
 
   it("loses no call to an event loop that was blocked for longer than giveUpAfter", async (t) => {
     const site = await server(t);
-    await run(t, site, `const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 6_000);
+    await run(
+      t,
+      site,
+      `const block = () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 6_000);
       const send = new Windlass({ giveUpAfter: "5.5s" }).define("send");
       const all = Promise.all([1, 2, 3, 4].map((n) => send.enqueue(n)));
       setImmediate(block);
       const [handle] = await all;
       await new Promise(setImmediate);
       block();
-      await handle.update({ priority: 1 });`);
+      await handle.update({ priority: 1 });`,
+    );
     assert.equal((await site.list()).length, 4);
   });
 });

@@ -20,24 +20,49 @@ it("instanceof gives the same answers for the errors of both copies", () => {
   for (const thrown of names) {
     for (const caught of names) {
       const expected = thrown === caught || Object.prototype.isPrototypeOf.call(own[caught], own[thrown]);
-      assert.equal(Object.create(other[thrown].prototype) instanceof own[caught], expected, `${thrown} instanceof ${caught}`);
+      assert.equal(
+        Object.create(other[thrown].prototype) instanceof own[caught],
+        expected,
+        `${thrown} instanceof ${caught}`,
+      );
     }
   }
   class Declined extends own.Dead {}
-  const answers = [new Declined(), new own.Dead(), null, "Dead", Object.assign(new Error(), { name: "Dead" })].map((value) => [value instanceof Declined, value instanceof other.Dead]);
-  assert.deepEqual(answers, [[true, true], [false, true], [false, false], [false, false], [false, false]]);
+  const answers = [new Declined(), new own.Dead(), null, "Dead", Object.assign(new Error(), { name: "Dead" })].map(
+    (value) => [value instanceof Declined, value instanceof other.Dead],
+  );
+  assert.deepEqual(answers, [
+    [true, true],
+    [false, true],
+    [false, false],
+    [false, false],
+    [false, false],
+  ]);
 });
 
 it("a worker runs the handlers and understands the outcomes of the other copy", async (t) => {
   const site = await server(t);
-  const jobs = new other.Windlass({ url: site.url, giveUpAfter: TIMEOUT_MS, logger: { info() {}, warn() {}, error() {} } });
+  const jobs = new other.Windlass({
+    url: site.url,
+    giveUpAfter: TIMEOUT_MS,
+    logger: { info() {}, warn() {}, error() {} },
+  });
   const charge = jobs.define("charge", { maxAttempts: 3, backoff: "fixed:1ms" });
-  const outcomes = { dead: new other.Dead("declined"), snooze: new other.Snooze("1h"), retry: new other.Retry({ after: "1h" }) };
-  const [dead, snoozed, retried] = await site.client().enqueueMany(Object.keys(outcomes).map((name) => charge.job(name)));
+  const outcomes = {
+    dead: new other.Dead("declined"),
+    snooze: new other.Snooze("1h"),
+    retry: new other.Retry({ after: "1h" }),
+  };
+  const [dead, snoozed, retried] = await site
+    .client()
+    .enqueueMany(Object.keys(outcomes).map((name) => charge.job(name)));
   startWorker(t, jobs, [charge.handle((name) => Promise.reject(outcomes[name]))]);
   await assert.rejects(dead.result(), other.JobFailed);
   const ended = [await site.job(dead), await site.state(snoozed, "scheduled"), await site.state(retried, "retrying")];
-  assert.deepEqual(ended.map(({ attempt }) => attempt), [1, 0, 1]);
+  assert.deepEqual(
+    ended.map(({ attempt }) => attempt),
+    [1, 0, 1],
+  );
   assert.ok(ended[2].run_at - ended[2].enqueued_at > 3_000_000);
 });
 

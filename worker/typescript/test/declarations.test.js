@@ -13,17 +13,34 @@ describe("declarations", { concurrency: 4 }, () => {
     const seen = [];
     const record = (name) => (order, job) => void seen.push(`${name} ${job.kind} ${order.total} ${job.headers.tenant}`);
     const handlers = [
-      jobs.subscribe("orders.*.created", { queue: "billing", payload: z.object({ total: z.number() }) }).handle(record("billing")),
-      jobs.subscribe(["orders.#", "退款"], { queue: "billing" }).handleMany((orders, all) => orders.forEach((order, n) => record("rest")(order, all[n]))),
+      jobs
+        .subscribe("orders.*.created", { queue: "billing", payload: z.object({ total: z.number() }) })
+        .handle(record("billing")),
+      jobs
+        .subscribe(["orders.#", "退款"], { queue: "billing" })
+        .handleMany((orders, all) => orders.forEach((order, n) => record("rest")(order, all[n]))),
       jobs.subscribe("orders.#", { queue: "large", filter: "args.total>100" }).handle(record("large")),
     ];
     await jobs.apply();
     const publish = async (key, total) => (await jobs.publish(key, { total }, { headers: { tenant: "acme" } })).queues;
-    assert.deepEqual([await publish("orders.eu.created", 250), await publish("orders.paid", 5), await publish("退款", 1), await publish("a/b?c", 1)], [2, 1, 1, 0]);
+    assert.deepEqual(
+      [
+        await publish("orders.eu.created", 250),
+        await publish("orders.paid", 5),
+        await publish("退款", 1),
+        await publish("a/b?c", 1),
+      ],
+      [2, 1, 1, 0],
+    );
     await assert.rejects(jobs.publish("other", 1, { mustRoute: true }), { code: "not_found" });
     await assert.rejects(jobs.publish("other", 1, { queue: "billing" }), /no option queue/);
     await work(jobs, handlers, ONCE);
-    assert.deepEqual(seen.sort(), ["billing orders.eu.created 250 acme", "large orders.eu.created 250 acme", "rest orders.paid 5 acme", "rest 退款 1 acme"]);
+    assert.deepEqual(seen.sort(), [
+      "billing orders.eu.created 250 acme",
+      "large orders.eu.created 250 acme",
+      "rest orders.paid 5 acme",
+      "rest 退款 1 acme",
+    ]);
   });
 
   it("are stored by a worker that has waited for the server", async (t) => {
@@ -32,7 +49,11 @@ describe("declarations", { concurrency: 4 }, () => {
     const { url } = await proxy(t, site, (_, forward) => (isAway ? null : forward()));
     const jobs = site.client({ url, giveUpAfter: "2s" });
     const report = jobs.define("report", { queue: "a/b" });
-    jobs.schedule("nightly", report.job("yesterday", { priority: 3 }), { cron: "30 3 1 1 *", zone: "Europe/Berlin", catchUp: "skip" });
+    jobs.schedule("nightly", report.job("yesterday", { priority: 3 }), {
+      cron: "30 3 1 1 *",
+      zone: "Europe/Berlin",
+      catchUp: "skip",
+    });
     jobs.schedule("tick", jobs.message("clock.tick", 7), { every: "1s" });
     jobs.limit("a/b", { atOnce: 5 });
     jobs.limit("a/b", { kind: "report", rate: "10/s", burst: 2 });
@@ -42,7 +63,10 @@ describe("declarations", { concurrency: 4 }, () => {
     await until(() => site.logged.some((line) => line.endsWith("retrying")));
     isAway = false;
     assert.equal(await ticked, 7);
-    assert.match(JSON.stringify(await site.api("GET", "/schedules/nightly")), /(?=.*Europe\/Berlin)(?=.*"skip")(?=.*"yesterday")(?=.*"priority":3)/);
+    assert.match(
+      JSON.stringify(await site.api("GET", "/schedules/nightly")),
+      /(?=.*Europe\/Berlin)(?=.*"skip")(?=.*"yesterday")(?=.*"priority":3)/,
+    );
     assert.equal((await site.api("GET", "/queues/a%2Fb/limits")).at_once, 5);
     const groups = JSON.stringify(await site.api("GET", "/queues/a%2Fb/groups"));
     assert.match(groups, /"kind":"report".*"starts":10,"per_ms":1000,"burst":2/);
@@ -53,10 +77,25 @@ describe("declarations", { concurrency: 4 }, () => {
     const site = await server(t);
     const jobs = site.client();
     const [from, until] = [new Date("2090-01-01"), new Date("2091-01-01")];
-    jobs.schedule("monthly", jobs.define("report").job(), { cron: "0 6 L * *", catchUp: "all", catchUpMax: 7, overlap: "queue", spread: "10m", from, until });
+    jobs.schedule("monthly", jobs.define("report").job(), {
+      cron: "0 6 L * *",
+      catchUp: "all",
+      catchUpMax: 7,
+      overlap: "queue",
+      spread: "10m",
+      from,
+      until,
+    });
     await jobs.apply();
     const stored = await site.api("GET", "/schedules/monthly");
-    const expected = { catch_up: "all", catch_up_max: 7, overlap: "queue", spread_ms: 600_000, from: from.getTime(), until: until.getTime() };
+    const expected = {
+      catch_up: "all",
+      catch_up_max: 7,
+      overlap: "queue",
+      spread_ms: 600_000,
+      from: from.getTime(),
+      until: until.getTime(),
+    };
     assert.deepEqual(stored, { ...stored, ...expected });
   });
 
@@ -66,12 +105,20 @@ describe("declarations", { concurrency: 4 }, () => {
     const report = jobs.define("report", { payload: z.string() });
     const stored = async () => (await site.api("GET", "/schedules")).map(({ name, cron }) => `${name} ${cron}`);
     const forwarded = { headers: { "windlass-declared-by": "saas" } };
-    for (const cron of ["0 8 * * *", "0 9 * * *"]) await jobs.putSchedule("a/job", report.job("acme", forwarded), { cron });
-    await assert.rejects(jobs.putSchedule("a/job", report.job("acme"), { cron: "0 25 * * *" }), /cannot store the schedule a\/job/);
+    for (const cron of ["0 8 * * *", "0 9 * * *"])
+      await jobs.putSchedule("a/job", report.job("acme", forwarded), { cron });
+    await assert.rejects(
+      jobs.putSchedule("a/job", report.job("acme"), { cron: "0 25 * * *" }),
+      /cannot store the schedule a\/job/,
+    );
     await assert.rejects(jobs.putSchedule("wrong", report.job(1), { every: "1h" }), { name: "SchemaError" });
-    await assert.rejects(jobs.putSchedule("wrong", report.job("acme"), { every: "1h", tx: {} }), /putSchedule\(\) has no option tx/);
+    await assert.rejects(
+      jobs.putSchedule("wrong", report.job("acme"), { every: "1h", tx: {} }),
+      /putSchedule\(\) has no option tx/,
+    );
     await jobs.putSchedule("flow", jobs.chain(report.job("acme", forwarded)), { cron: "0 7 * * *" });
-    for (const name of ["deleted", "message"]) await jobs.putSchedule(name, jobs.message("tick"), { cron: "0 6 * * *" });
+    for (const name of ["deleted", "message"])
+      await jobs.putSchedule(name, jobs.message("tick"), { cron: "0 6 * * *" });
     await site.client().deleteSchedule("deleted");
     await jobs.apply({ prune: true });
     assert.deepEqual(await stored(), ["a/job 0 9 * * *", "flow 0 7 * * *", "message 0 6 * * *"]);
@@ -93,7 +140,10 @@ describe("declarations", { concurrency: 4 }, () => {
     const handle = await report.enqueue();
     await work(jobs, [report.handle(() => "ran")], ONCE);
     assert.equal(await handle.result(), "ran");
-    assert.match(site.logged.join("\n"), /^this token may not store the schedule nightly, the limit of the queue default; call apply\(\).*$/);
+    assert.match(
+      site.logged.join("\n"),
+      /^this token may not store the schedule nightly, the limit of the queue default; call apply\(\).*$/,
+    );
     await assert.rejects(jobs.apply(), { code: "denied" });
     await (await application("operator")).jobs.apply();
     assert.equal((await site.api("GET", "/queues/default/limits")).at_once, 5);
@@ -106,11 +156,21 @@ describe("declarations", { concurrency: 4 }, () => {
     assert.throws(() => jobs.schedule("a", report.job("x", { delay: 0 }), {}), /either cron or every/);
     assert.throws(() => jobs.limit("a", { weight: 3 }), /without a group has no option weight/);
     for (const wrong of [NaN, Infinity, 1.5, -1, "4"]) {
-      for (const name of ["atOnce", "burst", "weight"]) assert.throws(() => jobs.limit("a", { group: "*", rate: "5/s", [name]: wrong }), new RegExp(`TypeError: ${name} must be a whole`));
-      assert.throws(() => jobs.schedule("wrong", jobs.define("report").job(), { every: "1h", catchUpMax: wrong }), /catchUpMax must be a whole/);
+      for (const name of ["atOnce", "burst", "weight"])
+        assert.throws(
+          () => jobs.limit("a", { group: "*", rate: "5/s", [name]: wrong }),
+          new RegExp(`TypeError: ${name} must be a whole`),
+        );
+      assert.throws(
+        () => jobs.schedule("wrong", jobs.define("report").job(), { every: "1h", catchUpMax: wrong }),
+        /catchUpMax must be a whole/,
+      );
     }
     jobs.schedule("a", report.job("x", { delay: 0 }), { cron: "every day" });
-    assert.throws(() => jobs.schedule("a", report.job("x", { delay: 0 }), { every: "1m" }), /schedule a is declared twice/);
+    assert.throws(
+      () => jobs.schedule("a", report.job("x", { delay: 0 }), { every: "1m" }),
+      /schedule a is declared twice/,
+    );
     await assert.rejects(work(jobs, [report.handle(() => {})], ONCE), /cannot store the schedule a: /);
     const other = new Windlass();
     other.subscribe("a", { queue: "q", filter: "args.n>1" });

@@ -7,7 +7,8 @@ import { work } from "windlass-queue/worker";
 import { gate, problem, proxy, server, startWorker } from "./support/server.js";
 
 const defaults = 2027;
-const startOnce = (jobs) => work(jobs, [jobs.define("main").handle(() => {})], { untilEmpty: true, handleSignals: false });
+const startOnce = (jobs) =>
+  work(jobs, [jobs.define("main").handle(() => {})], { untilEmpty: true, handleSignals: false });
 
 describe("the defaults of 2027", { concurrency: 4 }, () => {
   it("refuse converted values unless strictJson is off, and are the only version", () => {
@@ -20,12 +21,22 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
   it("redeliver jobs with several attempts, whatever header a handler passes on", async (t) => {
     const site = await server(t);
     const headers = { "windlass-redeliver": "1" };
-    const cases = [[{ defaults }, {}, true], [{ defaults }, { maxAttempts: 1, headers }, false], [{ defaults }, { redeliver: false }, false], [{}, { headers }, false], [{}, { maxAttempts: 1, redeliver: true }, true]];
+    const cases = [
+      [{ defaults }, {}, true],
+      [{ defaults }, { maxAttempts: 1, headers }, false],
+      [{ defaults }, { redeliver: false }, false],
+      [{}, { headers }, false],
+      [{}, { maxAttempts: 1, redeliver: true }, true],
+    ];
     for (const [client, options, expected] of cases) {
       const jobs = site.client(client);
       const request = jobs.define("main", options).job();
       await jobs.putSchedule("yearly", request, { every: "365d" });
-      const stored = [await site.job((await jobs.enqueueMany([request]))[0]), await jobs.row(request), await site.api("GET", "/schedules")];
+      const stored = [
+        await site.job((await jobs.enqueueMany([request]))[0]),
+        await jobs.row(request),
+        await site.api("GET", "/schedules"),
+      ];
       for (const job of stored) assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected);
     }
   });
@@ -35,7 +46,9 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
     const jobs = site.client({ defaults });
     const [main, started, ended] = [jobs.define("main", { maxAttempts: 1, redeliver: true }), gate(), gate()];
     const [, hanging] = await jobs.enqueueMany([main.job(true), main.job(false)]);
-    const stop = startWorker(t, jobs, [main.handle((sleeps, job) => (sleeps ? job.sleep("a", "1d").catch(ended.open) : (started.open(), gate())))]);
+    const stop = startWorker(t, jobs, [
+      main.handle((sleeps, job) => (sleeps ? job.sleep("a", "1d").catch(ended.open) : (started.open(), gate()))),
+    ]);
     assert.ok((await ended) instanceof RunEnded);
     await started.then(stop);
     assert.equal((await site.job(hanging)).state, "ready");
@@ -66,7 +79,14 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
     await jobs.putLimit("a", { group: "bulk", inOrder: false });
     await site.client().putLimit("a", { group: 7, weight: 2 });
     const { limits } = await site.api("GET", "/queues/a/groups");
-    assert.deepEqual(limits.map((it) => [it.groups, it.in_order, it.rate?.starts, it.weight].join()).sort(), ["*,true,10,", "7,false,,2", "acme,true,100,", "bulk,false,10,", "gold/*,true,10,3", "gold/x,true,10,3"]);
+    assert.deepEqual(limits.map((it) => [it.groups, it.in_order, it.rate?.starts, it.weight].join()).sort(), [
+      "*,true,10,",
+      "7,false,,2",
+      "acme,true,100,",
+      "bulk,false,10,",
+      "gold/*,true,10,3",
+      "gold/x,true,10,3",
+    ]);
     assert.match(site.logged.join("\n"), /^the limit of the group 7 .* does not inherit inOrder.*$/);
   });
 
@@ -80,18 +100,26 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
     };
     assert.equal(await deploy(5, startOnce), 5);
     await site.api("PATCH", "/queues/a/settings", { at_once: 1 });
-    assert.deepEqual([await deploy(6, startOnce), await deploy(7, (jobs) => jobs.apply()), await deploy(8, startOnce)], [1, 7, 8]);
+    assert.deepEqual(
+      [await deploy(6, startOnce), await deploy(7, (jobs) => jobs.apply()), await deploy(8, startOnce)],
+      [1, 7, 8],
+    );
     assert.match(site.logged.join("\n"), /^.* keeps an operator's at_once.*$/);
   });
 
   it("let byId wait a limited time for a row of the outbox", async (t) => {
     const site = await server(t);
     const missed = gate();
-    const front = await proxy(t, site, ({ path }, forward) => forward().finally(() => path.endsWith("?") && missed.open()));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      forward().finally(() => path.endsWith("?") && missed.open()),
+    );
     const jobs = site.client({ url: front.url, defaults });
     const main = jobs.define("main");
     const { id, job } = await jobs.row(main.job());
-    const [{ state }] = await Promise.all([main.byId(id).status(), missed.then(() => site.api("POST", "/jobs", { id, ...JSON.parse(job) }))]);
+    const [{ state }] = await Promise.all([
+      main.byId(id).status(),
+      missed.then(() => site.api("POST", "/jobs", { id, ...JSON.parse(job) })),
+    ]);
     assert.equal(state, "ready");
     await assert.rejects(main.byId(crypto.randomUUID()).result(), ResultGone);
   });

@@ -16,7 +16,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     async function begin(t) {
       const { runAll, advance } = await start(t);
       const [handle, ledger] = [await main.enqueue(), []];
-      const book = (job, name) => job.loop(name, (n) => job.receive("pay").then((value) => (value === "end" ? undefined : (ledger.push(value), n + 1))), 0);
+      const book = (job, name) =>
+        job.loop(
+          name,
+          (n) => job.receive("pay").then((value) => (value === "end" ? undefined : (ledger.push(value), n + 1))),
+          0,
+        );
       const feed = async (run, ...values) => {
         for (const value of values) {
           await advance("1s");
@@ -37,8 +42,19 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     it("gives the next signal to a call that was added before a loop, and not also to the loop", async (t) => {
       const { handle, ledger, book, feed } = await begin(t);
       await feed(async (job) => [await job.receive("pay"), await book(job, "later")], 1, 2, 3);
-      await feed(async (job) => [await job.receive("pay"), await job.receive("pay"), await book(job, "later")], 4, 5, "end");
-      assert.deepEqual([await handle.result(WAIT), ledger], [[1, 4, 3], [2, 3, 5]]);
+      await feed(
+        async (job) => [await job.receive("pay"), await job.receive("pay"), await book(job, "later")],
+        4,
+        5,
+        "end",
+      );
+      assert.deepEqual(
+        [await handle.result(WAIT), ledger],
+        [
+          [1, 4, 3],
+          [2, 3, 5],
+        ],
+      );
     });
 
     it("continues after the reset of a loop", async (t) => {
@@ -69,15 +85,24 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     const wide = Object.fromEntries(range(100).map((n) => [`field${n}`, n]));
     const HARMLESS = {
       "new member": [[pay.job({ sum: 1 })], [pay.job({ currency: "EUR", sum: 1 })]],
-      "renamed kind": [[pay.job(1), mail.job(2)], [renamed.job(1), mail.job(2)]],
+      "renamed kind": [
+        [pay.job(1), mail.job(2)],
+        [renamed.job(1), mail.job(2)],
+      ],
       "other queue": [[pay.job(1)], [pay.job(1, { queue: "other" })]],
       "order of a set": [[pay.job({ tags: ["a", "b"] })], [pay.job({ tags: ["b", "a"] })]],
       "many paths": [[pay.job(wide)], [pay.job({ added: 1, ...wide })]],
     };
     const HARMFUL = {
       "other value": [[pay.job({ to: [{ sum: 1 }] })], [pay.job({ to: [{ sum: 2 }], added: 1 })]],
-      "order of kinds": [[pay.job({}), mail.job({})], [mail.job({}), pay.job({})]],
-      "value in another job": [[pay.job({ a: 1 }), pay.job({})], [pay.job({}), pay.job({ a: 1 })]],
+      "order of kinds": [
+        [pay.job({}), mail.job({})],
+        [mail.job({}), pay.job({})],
+      ],
+      "value in another job": [
+        [pay.job({ a: 1 }), pay.job({})],
+        [pay.job({}), pay.job({ a: 1 })],
+      ],
       "other value and kind": [[pay.job(1)], [renamed.job(2)]],
     };
 
@@ -96,7 +121,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         await runAll([version(1), ...children], /other jobs/);
         for (const [index, name] of Object.keys(cases).entries()) {
           if (name in HARMLESS) await handles[index].result(WAIT);
-          else await assert.rejects(handles[index].result(WAIT), { reason: /has other jobs.*a deployment has changed the values/ }, name);
+          else
+            await assert.rejects(
+              handles[index].result(WAIT),
+              { reason: /has other jobs.*a deployment has changed the values/ },
+              name,
+            );
         }
         assert.equal(ran.length, Object.values(cases).flatMap(([first]) => first).length);
       });

@@ -20,7 +20,11 @@ describe("a worker", { concurrency: 3 }, () => {
       await jobs.apply();
       await jobs.enqueueMany([1, 2, 3].map((n) => sync.job(n, { queue })));
       const run = t.mock.fn();
-      await work(jobs, [sync.handle(run)], { queues: [queue, "others", "absent"], untilEmpty: true, handleSignals: false });
+      await work(jobs, [sync.handle(run)], {
+        queues: [queue, "others", "absent"],
+        untilEmpty: true,
+        handleSignals: false,
+      });
       assert.equal(run.mock.callCount(), 3, queue);
     }
   });
@@ -37,7 +41,11 @@ describe("a worker", { concurrency: 3 }, () => {
           await work(jobs, [jobs.define("task").handle(run)], { stopTimeout: 100, isolate: ${isolate} });`,
       });
       const handle = await site.client().define("task").enqueue();
-      const watcher = launch(t, process.execPath, ["--watch", "worker.js"], { cwd: folder, env: { WINDLASS_URL: site.url }, killSignal: "SIGTERM" });
+      const watcher = launch(t, process.execPath, ["--watch", "worker.js"], {
+        cwd: folder,
+        env: { WINDLASS_URL: site.url },
+        killSignal: "SIGTERM",
+      });
       await until(() => watcher.lines.some((line) => line.endsWith("old")));
       writeFileSync(join(folder, "task.js"), 'export const run = () => "new";');
       assert.deepEqual([await handle.result(), (await site.job(handle)).attempt], ["new", 1]);

@@ -27,7 +27,10 @@ describe("a signal to all processes", { concurrency: 2 }, () => {
       await worker.ended;
       const { state, attempt } = await site.job(handle);
       assert.deepEqual([state, attempt, (await site.api("GET", `/jobs/${handle.id}/steps`)).steps], ["ready", 0, []]);
-      assert.match([...worker.lines, ...worker.errors].join("\n"), /was interrupted by the worker's stop and returns to the queue/);
+      assert.match(
+        [...worker.lines, ...worker.errors].join("\n"),
+        /was interrupted by the worker's stop and returns to the queue/,
+      );
     });
   }
 
@@ -56,20 +59,30 @@ describe("a signal to all processes", { concurrency: 2 }, () => {
   });
 });
 
-it("kill -9 of the worker ends the subprocesses of its jobs, except a detached one in its own process", { skip: process.platform !== "linux" }, async (t) => {
-  const { jobs, job, start } = await incidents(t);
-  const worker = start();
-  const pids = [];
-  for (const [kind, prefix] of [["act", ""], ["act", "timeout 600"], ["isolated", ""], ["isolated", "timeout 600"], ["isolated", "setsid"]]) {
-    await jobs.enqueueMany([job(kind, ["leaveGroup", [prefix, "stop"]])]);
-    pids.push(Number(await subprocessOf(worker, pids.length)));
-  }
-  const spared = pids.shift();
-  worker.kill("SIGKILL");
-  try {
-    await Promise.all(pids.map(gone));
-  } finally {
-    // This throws if the process has ended.
-    process.kill(spared, "SIGKILL");
-  }
-});
+it(
+  "kill -9 of the worker ends the subprocesses of its jobs, except a detached one in its own process",
+  { skip: process.platform !== "linux" },
+  async (t) => {
+    const { jobs, job, start } = await incidents(t);
+    const worker = start();
+    const pids = [];
+    for (const [kind, prefix] of [
+      ["act", ""],
+      ["act", "timeout 600"],
+      ["isolated", ""],
+      ["isolated", "timeout 600"],
+      ["isolated", "setsid"],
+    ]) {
+      await jobs.enqueueMany([job(kind, ["leaveGroup", [prefix, "stop"]])]);
+      pids.push(Number(await subprocessOf(worker, pids.length)));
+    }
+    const spared = pids.shift();
+    worker.kill("SIGKILL");
+    try {
+      await Promise.all(pids.map(gone));
+    } finally {
+      // This throws if the process has ended.
+      process.kill(spared, "SIGKILL");
+    }
+  },
+);

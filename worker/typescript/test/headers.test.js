@@ -12,7 +12,10 @@ const NAMESPACE = "windlass-namespace";
 it("a handler that passes on its headers does not pass on its unique option to another kind", async (t) => {
   const jobs = (await server(t)).client();
   const [event, delivery] = [jobs.define("event"), jobs.define("delivery")];
-  const twice = async (type, options) => (await jobs.enqueueMany(range(2).map(() => type.job({ id: 1 }, { ...options, queue: "later" })))).map(({ duplicate }) => duplicate);
+  const twice = async (type, options) =>
+    (await jobs.enqueueMany(range(2).map(() => type.job({ id: 1 }, { ...options, queue: "later" })))).map(
+      ({ duplicate }) => duplicate,
+    );
   const handler = event.handle(async (_, { headers }) => ({
     otherKind: await twice(delivery, { headers }),
     message: JSON.parse((await jobs.row(jobs.message("sent", 1, { headers }))).job).headers,
@@ -22,7 +25,13 @@ it("a handler that passes on its headers does not pass on its unique option to a
   }));
   startWorker(t, jobs, [handler]);
   const handle = await event.enqueue({ id: 1 }, { unique: { by: ["id"] }, headers: { request: "r-7" } });
-  const expected = { otherKind: [false, false], message: { request: "r-7" }, sameKind: [false, true], refused: [false, false], ownValue: [false, true] };
+  const expected = {
+    otherKind: [false, false],
+    message: { request: "r-7" },
+    sameKind: [false, true],
+    refused: [false, false],
+    ownValue: [false, true],
+  };
   assert.deepEqual(await handle.result(WAIT), expected);
 });
 
@@ -34,8 +43,14 @@ it("a row names the client's only namespace, and the warning about an unread out
     return JSON.parse((await jobs.row(jobs.define("echo").job(1, { headers }))).job).headers?.[NAMESPACE];
   };
   assert.equal(await nameIn({ url: `${site.url}/n/acme` }, { [NAMESPACE]: "inherited" }), "acme");
-  assert.match(await until(() => site.logged[0]), /the namespace acme at .* reads none.*NAMESPACE\/NAME URL.*acme\/main/);
-  assert.deepEqual([await nameIn({ spread: "acme" }), await nameIn({ spread: "acme,default" }), await nameIn({})], ["acme", undefined, undefined]);
+  assert.match(
+    await until(() => site.logged[0]),
+    /the namespace acme at .* reads none.*NAMESPACE\/NAME URL.*acme\/main/,
+  );
+  assert.deepEqual(
+    [await nameIn({ spread: "acme" }), await nameIn({ spread: "acme,default" }), await nameIn({})],
+    ["acme", undefined, undefined],
+  );
 });
 
 it("the server accepts a row with its namespace, which is left out at the limits of headers", async (t) => {
@@ -43,7 +58,13 @@ it("the server accepts a row with its namespace, which is left out at the limits
   const site = await server(t, { args: ["--outbox", url] });
   const jobs = new Windlass({ url: `${site.url}/n/default` });
   const many = (count) => Object.fromEntries(range(count).map((n) => [`h${n}`, "v"]));
-  const cases = [{}, { headers: many(31) }, { headers: many(32) }, { headers: many(31), group: "g" }, { headers: { long: "x".repeat(8_170) } }];
+  const cases = [
+    {},
+    { headers: many(31) },
+    { headers: many(32) },
+    { headers: many(31), group: "g" },
+    { headers: { long: "x".repeat(8_170) } },
+  ];
   const names = [];
   for (const options of cases) {
     const { id, job } = await jobs.row(jobs.define("echo").job(1, options));

@@ -22,13 +22,26 @@ describe("hooks", { concurrency: 4 }, () => {
     });
     const send = jobs.define("send", { tags: ["own"] });
     let inserted;
-    const results = (await Promise.all([
-      tenant.run("a", async () => [await send.enqueue(1), ...(await jobs.enqueueMany([send.job(2), send.job(3)])), await jobs.publish("news", 4)]),
-      tenant.run("b", async () => [await send.enqueue(5, { tx: async (_, values) => (inserted = values) }), await jobs.row(send.job(6))]),
-    ])).flat();
-    assert.deepEqual(before.sort((a, b) => a[2] - b[2]), [1, 2, 3, 4, 5, 6].map((n) => (n === 4 ? ["news", undefined, 4] : ["send", "default", n])));
+    const results = (
+      await Promise.all([
+        tenant.run("a", async () => [
+          await send.enqueue(1),
+          ...(await jobs.enqueueMany([send.job(2), send.job(3)])),
+          await jobs.publish("news", 4),
+        ]),
+        tenant.run("b", async () => [
+          await send.enqueue(5, { tx: async (_, values) => (inserted = values) }),
+          await jobs.row(send.job(6)),
+        ]),
+      ])
+    ).flat();
+    assert.deepEqual(
+      before.sort((a, b) => a[2] - b[2]),
+      [1, 2, 3, 4, 5, 6].map((n) => (n === 4 ? ["news", undefined, 4] : ["send", "default", n])),
+    );
     assert.deepEqual(after.sort(), results.map(({ id }, index) => [index < 4 ? "a" : "b", id]).sort());
-    for (const { group, tags } of await Promise.all(results.slice(0, 3).map(site.job))) assert.deepEqual([group, tags], ["a", ["own", "traced"]]);
+    for (const { group, tags } of await Promise.all(results.slice(0, 3).map(site.job)))
+      assert.deepEqual([group, tags], ["a", ["own", "traced"]]);
     for (const row of [inserted[1], results[5].job]) assert.deepEqual(JSON.parse(row).headers, { tenant: "b" });
   });
 
@@ -51,16 +64,33 @@ describe("hooks", { concurrency: 4 }, () => {
     await assert.rejects(send.enqueue("refused", { priority: 0.5 }), TypeError);
     await assert.rejects(jobs.enqueueMany([send.job("unsent"), send.job("forbidden")]), RangeError);
     await send.enqueue("stored");
-    assert.deepEqual(errors, [["refused", "priority must be a whole number from -128 to 127, not 0.5"], ["unsent", "no tenant"], ["stored", undefined]]);
-    assert.deepEqual((await site.list()).map(({ payload }) => payload), ["stored"]);
+    assert.deepEqual(errors, [
+      ["refused", "priority must be a whole number from -128 to 127, not 0.5"],
+      ["unsent", "no tenant"],
+      ["stored", undefined],
+    ]);
+    assert.deepEqual(
+      (await site.list()).map(({ payload }) => payload),
+      ["stored"],
+    );
     assert.match(site.logged.at(-1), /afterEnqueue failed .* broken hook/);
   });
 
   it("refuse an object from beforeEnqueue that is not the job or a part of it, and check what the hook has set", async (t) => {
     const site = await server(t);
-    const enqueue = (beforeEnqueue) => site.client({ beforeEnqueue }).define("send").enqueue(1, { tx: async () => {} });
-    await assert.rejects(enqueue((job) => ({ ...job, group: "acme" })), /beforeEnqueue returned an object/);
-    await assert.rejects(enqueue((job) => (job.needs = ["a b"])), /a label in needs/);
+    const enqueue = (beforeEnqueue) =>
+      site
+        .client({ beforeEnqueue })
+        .define("send")
+        .enqueue(1, { tx: async () => {} });
+    await assert.rejects(
+      enqueue((job) => ({ ...job, group: "acme" })),
+      /beforeEnqueue returned an object/,
+    );
+    await assert.rejects(
+      enqueue((job) => (job.needs = ["a b"])),
+      /a label in needs/,
+    );
     for (const hook of [(job) => job, (job) => (job.tags = ["a"]), () => null]) await enqueue(hook);
   });
 
@@ -68,7 +98,10 @@ describe("hooks", { concurrency: 4 }, () => {
     const site = await server(t);
     const jobs = site.client({ beforeEnqueue: (job) => (job.group = job.payload.tenant) });
     const [payload, runAt, expiresAt, now] = [{}, new Date(), new Date(), Date.now()];
-    const wanted = [["a", now + 1e7, now + 2e7], ["b", now + 3e7, now + 4e7]];
+    const wanted = [
+      ["a", now + 1e7, now + 2e7],
+      ["b", now + 3e7, now + 4e7],
+    ];
     const requests = wanted.map(([tenant, start, expiry]) => {
       payload.tenant = tenant;
       runAt.setTime(start);
@@ -109,7 +142,10 @@ describe("hooks", { concurrency: 4 }, () => {
       await site.client(hooks).define("main").enqueue({ toJSON });
       return toJSON.mock.callCount();
     };
-    assert.equal(await encodings({ beforeEnqueue: (job) => (job.headers = { tenant: "acme" }), afterEnqueue() {} }), await encodings({}));
+    assert.equal(
+      await encodings({ beforeEnqueue: (job) => (job.headers = { tenant: "acme" }), afterEnqueue() {} }),
+      await encodings({}),
+    );
   });
 
   it("wrap handlers with around and aroundMany, which cannot lose an outcome", async (t) => {
@@ -120,8 +156,17 @@ describe("hooks", { concurrency: 4 }, () => {
       aroundMany: (all, next) => context.run(all.length, next),
     });
     const [one, many] = [jobs.define("one", { maxAttempts: 1, headers: { tenant: "acme" } }), jobs.define("many")];
-    const handles = await jobs.enqueueMany([one.job(true), one.job(false), one.job(true, { headers: { tenant: "" } }), many.job(), many.job()]);
-    const handlers = [one.handle(async (ok) => (ok ? context.getStore() : assert.fail("broken"))), many.handleMany((all) => all.map(() => context.getStore()))];
+    const handles = await jobs.enqueueMany([
+      one.job(true),
+      one.job(false),
+      one.job(true, { headers: { tenant: "" } }),
+      many.job(),
+      many.job(),
+    ]);
+    const handlers = [
+      one.handle(async (ok) => (ok ? context.getStore() : assert.fail("broken"))),
+      many.handleMany((all) => all.map(() => context.getStore())),
+    ];
     await work(jobs, handlers, ONCE);
     assert.deepEqual([await handles[0].result(), await handles[3].result()], ["acme", 2]);
     await assert.rejects(handles[1].result(), /broken/);

@@ -12,7 +12,12 @@ import { defer, server, temporaryFolder, until } from "./support/server.js";
 
 describe("isolate", { concurrency: 2 }, () => {
   it("ends only the job that crashes or exceeds a limit, together with its subprocesses", async (t) => {
-    const { site, jobs, job, start, errorOf } = await incidents(t, { isolate: true, concurrency: 2, maxMemory: "300MiB", stuckTimeout: 200 });
+    const { site, jobs, job, start, errorOf } = await incidents(t, {
+      isolate: true,
+      concurrency: 2,
+      maxMemory: "300MiB",
+      stuckTimeout: 200,
+    });
     const enqueue = async (...given) => (await jobs.enqueueMany([job("act", ...given)]))[0];
     const healthy = await enqueue("healthy");
     const worker = start();
@@ -25,33 +30,53 @@ describe("isolate", { concurrency: 2 }, () => {
     await cancelled.cancel();
     await site.state(cancelled, "cancelled");
     await gone(pid);
-    assert.match(await errorOf(await enqueue(["block", 600_000], { timeout: 100 })), /^the job ran longer than its timeout of 100 ms; .* signal SIGKILL$/);
+    assert.match(
+      await errorOf(await enqueue(["block", 600_000], { timeout: 100 })),
+      /^the job ran longer than its timeout of 100 ms; .* signal SIGKILL$/,
+    );
     assert.match(await errorOf(await enqueue("allocate")), /memory limit of 314572800 bytes; .* signal SIGKILL$/);
     assert.equal(await errorOf(await enqueue("exit")), "its process exited with status 0");
     assert.match(await errorOf(await enqueue("exceptionAndHang")), /^Error: before resolve/);
 
     worker.kill("SIGTERM");
-    assert.deepEqual([await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")], ["done", [0, null], 1, 1]);
+    assert.deepEqual(
+      [await healthy.result(), await worker.ended, count(worker, "healthy"), count(worker, "stopped")],
+      ["done", [0, null], 1, 1],
+    );
   });
 
-  it("kills the subprocesses in other process groups after a crash or a stop", { skip: process.platform !== "linux" }, async (t) => {
-    const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1 });
-    const worker = start();
-    for (const [index, [prefix, end]] of [["timeout 600", "crash"], ["", "crash"], ["timeout 600", "stop"], ["setsid", "stop"]].entries()) {
-      const [handle] = await jobs.enqueueMany([job("act", ["leaveGroup", [prefix, end]])]);
-      const pid = await subprocessOf(worker, index);
-      // A cancellation stops a job as its timeout does, but cannot come before the subprocess has started.
-      if (end === "stop") await handle.cancel();
-      await gone(pid);
-    }
-  });
+  it(
+    "kills the subprocesses in other process groups after a crash or a stop",
+    { skip: process.platform !== "linux" },
+    async (t) => {
+      const { jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1 });
+      const worker = start();
+      for (const [index, [prefix, end]] of [
+        ["timeout 600", "crash"],
+        ["", "crash"],
+        ["timeout 600", "stop"],
+        ["setsid", "stop"],
+      ].entries()) {
+        const [handle] = await jobs.enqueueMany([job("act", ["leaveGroup", [prefix, end]])]);
+        const pid = await subprocessOf(worker, index);
+        // A cancellation stops a job as its timeout does, but cannot come before the subprocess has started.
+        if (end === "stop") await handle.cancel();
+        await gone(pid);
+      }
+    },
+  );
 
   it("keeps a handler's failure if its process then outlasts the timeout or exits", async (t) => {
     const { site, jobs, job, start } = await incidents(t, { isolate: true, concurrency: 1, stuckTimeout: 200 });
     const worker = start();
     for (const leftover of ["block", "exit"]) {
-      const [handle] = await jobs.enqueueMany([job("act", ["deadWithLeftover", leftover], { maxAttempts: 2, timeout: "2s", backoff: "fixed:1ms" })]);
-      assert.deepEqual((await site.state(handle, "dead")).attempts.map(({ error }) => /hopeless/.test(error) || error), [true]);
+      const [handle] = await jobs.enqueueMany([
+        job("act", ["deadWithLeftover", leftover], { maxAttempts: 2, timeout: "2s", backoff: "fixed:1ms" }),
+      ]);
+      assert.deepEqual(
+        (await site.state(handle, "dead")).attempts.map(({ error }) => /hopeless/.test(error) || error),
+        [true],
+      );
     }
     assert.doesNotMatch(worker.errors.join("\n"), /timed out/);
   });
@@ -132,7 +157,10 @@ describe("isolate", { concurrency: 2 }, () => {
     writeFileSync(isolateProgram, "");
     const main = jobs.define("main");
     const [handle, handlers] = [await main.enqueue(), [main.handle(() => {})]];
-    await assert.rejects(work(jobs, handlers, { isolate: true, isolateProgram, handleSignals: false }), /empty\.mjs must call work\(\).* exited with status 0/);
+    await assert.rejects(
+      work(jobs, handlers, { isolate: true, isolateProgram, handleSignals: false }),
+      /empty\.mjs must call work\(\).* exited with status 0/,
+    );
     const { state, attempt } = await site.job(handle);
     assert.deepEqual([state, attempt], ["ready", 0]);
     await assert.rejects(work(jobs, handlers, { maxMemory: "1GiB" }), /apply only to isolated jobs/);

@@ -22,7 +22,10 @@ it("the option unique of a job replaces that of its type, with a warning if it l
     const logged = [];
     await loggingTo(logged).define("sync", { unique: hourly }).enqueue({ shop: n }, { unique });
     assert.deepEqual(queue.recorded.at(-1).unique, unique);
-    assert.deepEqual(logged.map((line) => /repeat (.*) in it/.exec(line)[1]), dropped ? [dropped] : []);
+    assert.deepEqual(
+      logged.map((line) => /repeat (.*) in it/.exec(line)[1]),
+      dropped ? [dropped] : [],
+    );
   }
 });
 
@@ -31,7 +34,10 @@ it("a missing unique key causes a warning", async (t) => {
   const logged = [];
   const send = loggingTo(logged).define("send");
   for (const [n, unique] of [{ key: undefined }, { key: null }, {}].entries()) await send.enqueue(n, { unique });
-  assert.deepEqual(logged.map((line) => /unique\.key is (\w+), so the whole payload/.exec(line)[1]), ["undefined", "null"]);
+  assert.deepEqual(
+    logged.map((line) => /unique\.key is (\w+), so the whole payload/.exec(line)[1]),
+    ["undefined", "null"],
+  );
 });
 
 it("a missing value is refused as an idempotency key, unique key or group", async (t) => {
@@ -46,11 +52,15 @@ it("a missing value is refused as an idempotency key, unique key or group", asyn
     if (value !== null) await assert.rejects(byShop.enqueue({ shop: value }), TypeError);
     // An undefined option is an absent one.
     if (value === undefined) continue;
-    for (const option of ["idempotencyKey", "group"]) await assert.rejects(plain.enqueue(1, { [option]: value }), new RegExp(`${option} must be a string`));
+    for (const option of ["idempotencyKey", "group"])
+      await assert.rejects(plain.enqueue(1, { [option]: value }), new RegExp(`${option} must be a string`));
     await assert.rejects(jobs.putLimit("default", { group: value, atOnce: 1 }), /group must be a string/);
     if (value === null) continue;
     await assert.rejects(plain.enqueue(1, { unique: { key: value } }), /unique\.key must be a string/);
-    await assert.rejects(started.add(batch, [plain.job()], { idempotencyKey: value }), /idempotencyKey must be a string/);
+    await assert.rejects(
+      started.add(batch, [plain.job()], { idempotencyKey: value }),
+      /idempotencyKey must be a string/,
+    );
   }
 });
 
@@ -58,7 +68,19 @@ it("a missing value inside such a text causes one warning", async (t) => {
   t.after(fake().restore);
   const logged = [];
   const send = loggingTo(logged).define("send");
-  for (const n of [1, 2]) await send.enqueue(n, { idempotencyKey: `order-${undefined}-${n}`, unique: { key: `${new Date(NaN)}` }, group: `shop_${NaN}` });
+  for (const n of [1, 2])
+    await send.enqueue(n, {
+      idempotencyKey: `order-${undefined}-${n}`,
+      unique: { key: `${new Date(NaN)}` },
+      group: `shop_${NaN}`,
+    });
   await send.enqueue(3, { idempotencyKey: "annulled", group: "aNaNas" });
-  assert.deepEqual(logged.map((line) => /: (\S+) contains "(.*)"/.exec(line).slice(1)), [["idempotencyKey", "undefined"], ["unique.key", "Invalid Date"], ["group", "NaN"]]);
+  assert.deepEqual(
+    logged.map((line) => /: (\S+) contains "(.*)"/.exec(line).slice(1)),
+    [
+      ["idempotencyKey", "undefined"],
+      ["unique.key", "Invalid Date"],
+      ["group", "NaN"],
+    ],
+  );
 });

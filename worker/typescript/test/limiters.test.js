@@ -30,13 +30,25 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     const WORK = {
       step: (job, work) => job.step("copy", work),
       tryStep: (job, work) => job.tryStep("copy", work),
-      "inner loop": (job, work) => job.loop("copy", upTo(0, () => shared(() => job.step("row", work))), 0),
+      "inner loop": (job, work) =>
+        job.loop(
+          "copy",
+          upTo(0, () => shared(() => job.step("row", work))),
+          0,
+        ),
     };
     for (const [kind, run] of Object.entries(WORK)) {
       it(`runs the ${kind} and the sleep in every turn`, async (t) => {
         const pages = [];
-        const turn = (job, n) => shared(() => run(job, () => pages.push(n))).then(() => shared(() => job.sleep("pause", "1h")));
-        await resultOf(t, (job) => job.loop("pages", upTo(2, (n) => turn(job, n)), 0));
+        const turn = (job, n) =>
+          shared(() => run(job, () => pages.push(n))).then(() => shared(() => job.sleep("pause", "1h")));
+        await resultOf(t, (job) =>
+          job.loop(
+            "pages",
+            upTo(2, (n) => turn(job, n)),
+            0,
+          ),
+        );
         assert.deepEqual(pages, [0, 1, 2]);
       });
     }
@@ -47,7 +59,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         await resultOf(t, async (job) => {
           let limited;
           if (origin === "step") await job.step("list", () => void (limited = limiterHere()));
-          await job.loop("pages", upTo(2, (n) => (limited ??= limiterHere())(() => job.step("copy", () => pages.push(n)))), 0);
+          await job.loop(
+            "pages",
+            upTo(2, (n) => (limited ??= limiterHere())(() => job.step("copy", () => pages.push(n)))),
+            0,
+          );
         });
         assert.deepEqual(pages, [0, 1, 2]);
       });
@@ -56,9 +72,29 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     it("makes the job dead if another branch may have made it, unless it is bound", async (t) => {
       const pages = [];
       const handler = (bind) => (job) =>
-        Promise.all([job.step("beside", () => 1), job.loop("pages", upTo(1, (n) => shared(bind(() => job.step("copy", () => pages.push(n))))), 0)]);
-      await t.test("unbound", (t) => assert.rejects(resultOf(t, handler((work) => work)), /step\("copy"\) has lost its async context.*AsyncResource\.bind/));
-      await t.test("bound", (t) => resultOf(t, handler((work) => AsyncResource.bind(work))));
+        Promise.all([
+          job.step("beside", () => 1),
+          job.loop(
+            "pages",
+            upTo(1, (n) => shared(bind(() => job.step("copy", () => pages.push(n))))),
+            0,
+          ),
+        ]);
+      await t.test("unbound", (t) =>
+        assert.rejects(
+          resultOf(
+            t,
+            handler((work) => work),
+          ),
+          /step\("copy"\) has lost its async context.*AsyncResource\.bind/,
+        ),
+      );
+      await t.test("bound", (t) =>
+        resultOf(
+          t,
+          handler((work) => AsyncResource.bind(work)),
+        ),
+      );
       assert.deepEqual(pages, [0, 1]);
     });
 
@@ -71,8 +107,17 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const { runAll } = await start(t);
       const [handle, effects] = [await main.enqueue(), []];
       const refund = (job, name, n) => shared(() => job.step(name, () => effects.push(n)));
-      const undo = (job) => refund(job, "fee", "fee").then(() => job.loop("items", upTo(1, (n) => refund(job, "item", n)), 0));
-      const handler = main.handle((_, job) => job.onCancel(() => undo(job)).then(() => job.waitFor("never")), { unwind: true });
+      const undo = (job) =>
+        refund(job, "fee", "fee").then(() =>
+          job.loop(
+            "items",
+            upTo(1, (n) => refund(job, "item", n)),
+            0,
+          ),
+        );
+      const handler = main.handle((_, job) => job.onCancel(() => undo(job)).then(() => job.waitFor("never")), {
+        unwind: true,
+      });
       await runAll([handler]);
       await handle.cancel();
       await runAll([handler]);
@@ -84,9 +129,17 @@ for (const [helper, start] of Object.entries(HELPERS)) {
 it("a call in the handler's own context stays outside of the turn, with a warning", async (t) => {
   const { runAll } = await HELPERS.fake(t);
   const own = jobs.define("own");
-  const handler = (job, limited) => job.loop("pages", upTo(0, () => limited(() => job.step("copy", () => 1))), 0);
+  const handler = (job, limited) =>
+    job.loop(
+      "pages",
+      upTo(0, () => limited(() => job.step("copy", () => 1))),
+      0,
+    );
   await own.enqueue();
   logged.length = 0;
   await runAll([own.handle((_, job) => handler(job, limiterHere()))]);
-  assert.deepEqual(logged.map((line) => /step\("copy"\) is not part of the running turn of loop\("pages"\)/.test(line) || line), [true]);
+  assert.deepEqual(
+    logged.map((line) => /step\("copy"\) is not part of the running turn of loop\("pages"\)/.test(line) || line),
+    [true],
+  );
 });

@@ -14,7 +14,13 @@ async function setUp(t, payloads, options) {
   const jobs = site.client();
   const index = jobs.define("index", { backoff: "fixed:1h", ...options });
   const handles = await jobs.enqueueMany(payloads.map((payload) => index.job(payload)));
-  return { site, jobs, index, handles, states: async () => (await Promise.all(handles.map(site.job))).map(({ state }) => state) };
+  return {
+    site,
+    jobs,
+    index,
+    handles,
+    states: async () => (await Promise.all(handles.map(site.job))).map(({ state }) => state),
+  };
 }
 
 describe("handleMany", { concurrency: 4 }, () => {
@@ -30,19 +36,28 @@ describe("handleMany", { concurrency: 4 }, () => {
     allowed.open();
     await Promise.all(handles.slice(-3).map((handle) => handle.result()));
     await until(() => calls.flat().length === 600);
-    assert.deepEqual(calls.map(({ length }) => length), [250, 250, 100]);
-    assert.deepEqual(calls.flat().sort((a, b) => a - b), range(600));
+    assert.deepEqual(
+      calls.map(({ length }) => length),
+      [250, 250, 100],
+    );
+    assert.deepEqual(
+      calls.flat().sort((a, b) => a - b),
+      range(600),
+    );
   });
 
   it("gives the last retry of a job its own call, within the concurrency", async (t) => {
     const { jobs, index, handles, states } = await setUp(t, range(6), { maxAttempts: 2 });
     let [running, most] = [0, 0];
-    const handler = index.handleMany(async (payloads) => {
-      most = Math.max(most, ++running);
-      await sleep(50);
-      running--;
-      assert.ok(!payloads.includes(0));
-    }, { concurrency: 2 });
+    const handler = index.handleMany(
+      async (payloads) => {
+        most = Math.max(most, ++running);
+        await sleep(50);
+        running--;
+        assert.ok(!payloads.includes(0));
+      },
+      { concurrency: 2 },
+    );
     await work(jobs, [handler], ONCE);
     for (const handle of handles) await handle.retry();
     handles.push(await index.enqueue(6));
@@ -65,10 +80,28 @@ describe("handleMany", { concurrency: 4 }, () => {
 
   it("takes the outcomes from Promise.allSettled, and no error class for a result", async (t) => {
     const { jobs, index, handles, states } = await setUp(t, range(7));
-    const calls = [() => "ok", () => Promise.reject(new Dead("dead")), () => Promise.reject("text"), () => new Snooze("1h"), () => Dead];
+    const calls = [
+      () => "ok",
+      () => Promise.reject(new Dead("dead")),
+      () => Promise.reject("text"),
+      () => new Snooze("1h"),
+      () => Dead,
+    ];
     const own = { status: "rejected", reason: "fraud", order: 7 };
-    await work(jobs, [index.handleMany(async () => [...(await Promise.allSettled(calls.map((call) => call()))), Error, own])], ONCE);
-    assert.deepEqual(await states(), ["succeeded", "dead", "retrying", "scheduled", "retrying", "retrying", "succeeded"]);
+    await work(
+      jobs,
+      [index.handleMany(async () => [...(await Promise.allSettled(calls.map((call) => call()))), Error, own])],
+      ONCE,
+    );
+    assert.deepEqual(await states(), [
+      "succeeded",
+      "dead",
+      "retrying",
+      "scheduled",
+      "retrying",
+      "retrying",
+      "succeeded",
+    ]);
     assert.deepEqual([await handles[0].result(), await handles[6].result()], ["ok", own]);
   });
 
@@ -80,7 +113,9 @@ describe("handleMany", { concurrency: 4 }, () => {
 
   it("abandons a call that never ends, and makes the next", async (t) => {
     const { site, jobs, index, handles } = await setUp(t, range(3), { timeout: "3s", maxAttempts: 1 });
-    startWorker(t, jobs, [index.handleMany((payloads) => (payloads[0] === 0 ? gate() : payloads), { maxJobs: 2 })], { stuckTimeout: 100 });
+    startWorker(t, jobs, [index.handleMany((payloads) => (payloads[0] === 0 ? gate() : payloads), { maxJobs: 2 })], {
+      stuckTimeout: 100,
+    });
     assert.equal(await handles[2].result({ timeout: "1m" }), 2);
     assert.match(site.logged.join("\n"), /\(index\) and 1 more is still running/);
   });
@@ -90,7 +125,12 @@ describe("handleMany", { concurrency: 4 }, () => {
     ["throws", () => Promise.reject(new Dead("all dead")), "dead", /all dead/],
     ["returns too few outcomes", () => [1], "retrying", /returned 1 outcomes for 2 jobs/],
     ["returns no array", () => 7, "retrying", /not an array/],
-    ["returns rejected promises", (payloads) => payloads.map(() => Promise.reject(new Error("unseen"))), "retrying", /unseen/],
+    [
+      "returns rejected promises",
+      (payloads) => payloads.map(() => Promise.reject(new Error("unseen"))),
+      "retrying",
+      /unseen/,
+    ],
   ]) {
     it(`fails all jobs if the handler ${name}`, async (t) => {
       const { site, jobs, index, handles, states } = await setUp(t, range(2));
@@ -113,7 +153,12 @@ describe("handleMany", { concurrency: 4 }, () => {
     const seen = await proxy(t, site);
     const heartbeats = () => seen.requests.filter(({ path }) => path === "/heartbeat").length;
     const calls = [];
-    const stop = startWorker(t, site.client({ url: seen.url }), [index.handleMany((payloads) => void calls.push(payloads), { maxWait: "1h" })], { stopTimeout: "1m" });
+    const stop = startWorker(
+      t,
+      site.client({ url: seen.url }),
+      [index.handleMany((payloads) => void calls.push(payloads), { maxWait: "1h" })],
+      { stopTimeout: "1m" },
+    );
     await site.state(handles[1], "running");
     await handles[1].cancel();
     const before = heartbeats();
@@ -149,9 +194,14 @@ describe("handleMany", { concurrency: 4 }, () => {
   it("runs as many calls at once as its own concurrency allows", async (t) => {
     const { site, jobs, index } = await setUp(t, range(10));
     let calls = 0;
-    startWorker(t, jobs, [index.handleMany(() => (calls++, gate()), { maxJobs: 2, maxWait: "1m", concurrency: 3 })], { stopTimeout: 0 });
+    startWorker(t, jobs, [index.handleMany(() => (calls++, gate()), { maxJobs: 2, maxWait: "1m", concurrency: 3 })], {
+      stopTimeout: 0,
+    });
     await until(() => calls === 3);
     assert.equal((await site.list("state:running")).length, 6);
-    assert.throws(() => index.handleMany(() => {}, { maxJobs: 1_001 }), /maxJobs must be a whole number from 1 to 1000/);
+    assert.throws(
+      () => index.handleMany(() => {}, { maxJobs: 1_001 }),
+      /maxJobs must be a whole number from 1 to 1000/,
+    );
   });
 });

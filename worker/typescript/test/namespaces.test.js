@@ -17,16 +17,22 @@ it("a job of another namespace is sent with one warning for each kind", async (t
   jobs.schedule("one", job("scheduled"), { every: "1d" });
   await jobs.apply();
   const [parent, child] = [jobs.define("parent"), job("child")];
-  startWorker(t, jobs, [parent.handle((_, own) => own.runAll("children", [child])), jobs.define("child").handle(() => 2)]);
+  startWorker(t, jobs, [
+    parent.handle((_, own) => own.runAll("children", [child])),
+    jobs.define("child").handle(() => 2),
+  ]);
   assert.deepEqual(await (await parent.enqueue()).result(WAIT), [2]);
-  const kinds = warningsOf(site).map((line) => /kind (\S+) was declared for the namespace globex, but is sent to default/.exec(line)[1]);
+  const kinds = warningsOf(site).map(
+    (line) => /kind (\S+) was declared for the namespace globex, but is sent to default/.exec(line)[1],
+  );
   assert.deepEqual(kinds, ["many", "chain", "scheduled", "child"]);
 });
 
 it("only a namespace that is known to differ is reported", async (t) => {
   const site = await server(t);
   const send = (options) => site.client().enqueueMany([site.client(options).define("echo").job(1)]);
-  for (const options of [{}, { url: `${site.url}/n/default` }, { spread: "default,a" }, { url: "not a URL" }]) await send(options);
+  for (const options of [{}, { url: `${site.url}/n/default` }, { spread: "default,a" }, { url: "not a URL" }])
+    await send(options);
   assert.deepEqual(warningsOf(site), []);
   await send({ token: `wl_${"0".repeat(16)}_${"a".repeat(64)}.acme` });
   assert.match(warningsOf(site)[0], /namespace acme/);

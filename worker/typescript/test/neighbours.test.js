@@ -13,7 +13,9 @@ describe("a job", { concurrency: 4 }, () => {
     const [waiting] = await jobs.enqueueMany([job("act", "blockedBeside", { timeout: "4s" })]);
     const worker = start();
     await until(() => count(worker, "waiting") === 1);
-    const blockers = await jobs.enqueueMany(["block", "blockLater"].map((action) => job("act", [action, 4_100], { timeout: "1s" })));
+    const blockers = await jobs.enqueueMany(
+      ["block", "blockLater"].map((action) => job("act", [action, 4_100], { timeout: "1s" })),
+    );
     await until(() => count(worker, "blocking") === 2);
     worker.kill("SIGUSR2");
     assert.equal(await waiting.result(), "in time");
@@ -84,7 +86,10 @@ describe("a job", { concurrency: 4 }, () => {
       await until(() => count(worker, "suspended") === 1);
       await sleep(4_500);
       site.child.kill("SIGCONT");
-      assert.deepEqual([await handle.result()], (await site.list("kind:child")).map(({ id }) => id));
+      assert.deepEqual(
+        [await handle.result()],
+        (await site.list("kind:child")).map(({ id }) => id),
+      );
     });
   }
 
@@ -93,7 +98,14 @@ describe("a job", { concurrency: 4 }, () => {
     const other = site.client({ url: (await proxy(t, site, () => ({ status: 502 }))).url, giveUpAfter: 50 });
     const jobs = site.client();
     const main = jobs.define("main");
-    startWorker(t, jobs, [main.handle(() => other.define("child").enqueue().catch(({ code }) => code))]);
+    startWorker(t, jobs, [
+      main.handle(() =>
+        other
+          .define("child")
+          .enqueue()
+          .catch(({ code }) => code),
+      ),
+    ]);
     assert.equal(await (await main.enqueue()).result(), "unreachable");
   });
 
@@ -108,9 +120,12 @@ describe("a job", { concurrency: 4 }, () => {
       const jobs = site.client({ url: front.url });
       const [main, mayEnd] = [jobs.define("main"), gate()];
       let runs = 0;
-      startWorker(t, jobs, [main.handle((_, job) => ++runs > 1 || Promise.race([mayEnd, once(job.signal, "abort")]))], { stopUnconfirmed });
+      startWorker(t, jobs, [main.handle((_, job) => ++runs > 1 || Promise.race([mayEnd, once(job.signal, "abort")]))], {
+        stopUnconfirmed,
+      });
       const handle = await main.enqueue();
-      if (!stopUnconfirmed) await until(() => site.logged.some((line) => /were not renewed.*stopUnconfirmed/.test(line))).then(mayEnd.open);
+      if (!stopUnconfirmed)
+        await until(() => site.logged.some((line) => /were not renewed.*stopUnconfirmed/.test(line))).then(mayEnd.open);
       assert.deepEqual([(await site.state(handle, "succeeded")).attempt, runs], [1, stopUnconfirmed ? 2 : 1]);
     });
   }
@@ -136,7 +151,10 @@ describe("a job", { concurrency: 4 }, () => {
     const main = jobs.define("main", { backoff: "fixed:1ms" });
     const effect = t.mock.fn(() => "x".repeat(20_000));
     startWorker(t, jobs, [main.handle((_, job) => job.step("copy", effect))]);
-    assert.match((await site.state(await main.enqueue(), "dead")).attempts.at(-1).error, /"copy" cannot be saved with 20002 bytes: .*413.*proxy's limit/);
+    assert.match(
+      (await site.state(await main.enqueue(), "dead")).attempts.at(-1).error,
+      /"copy" cannot be saved with 20002 bytes: .*413.*proxy's limit/,
+    );
     assert.equal(effect.mock.callCount(), 1);
   });
 });

@@ -40,7 +40,10 @@ async function checkNames(t, site, url) {
     return values;
   });
   startWorker(t, worker, [handler]);
-  assert.deepEqual(await handle.result(WAIT), NAMES.map((name) => [name, name]));
+  assert.deepEqual(
+    await handle.result(WAIT),
+    NAMES.map((name) => [name, name]),
+  );
 }
 
 describe("behind nginx", { concurrency: 3, skip: !NGINX }, () => {
@@ -59,7 +62,10 @@ describe("behind nginx", { concurrency: 3, skip: !NGINX }, () => {
     const batch = flow.batch("rows");
     assert.equal(await (await flow.start()).fill(batch, rows()), 100);
     const outcomes = await Promise.allSettled([1, 2, 3, 1_500_000, 4].map((length) => row.enqueue("x".repeat(length))));
-    assert.deepEqual(outcomes.map(({ reason }) => reason?.status), [undefined, undefined, undefined, 413, undefined]);
+    assert.deepEqual(
+      outcomes.map(({ reason }) => reason?.status),
+      [undefined, undefined, undefined, 413, undefined],
+    );
     assert.match(outcomes[3].reason.message, /client_max_body_size/);
     assert.equal(await jobs.count({ kind: "row" }), 204);
   });
@@ -76,7 +82,13 @@ describe("behind nginx", { concurrency: 3, skip: !NGINX }, () => {
 describe("names in Base64", () => {
   it("fall back to percent-encoding with an older server", async (t) => {
     const site = await server(t);
-    const unknown = (path) => ({ status: 404, body: JSON.stringify({ code: "not_found", detail: `there is nothing at /api/v1${path}; /docs/api lists the routes` }) });
+    const unknown = (path) => ({
+      status: 404,
+      body: JSON.stringify({
+        code: "not_found",
+        detail: `there is nothing at /api/v1${path}; /docs/api lists the routes`,
+      }),
+    });
     const older = await proxy(t, site, ({ path }, forward) => (path.includes("/+base64/") ? unknown(path) : forward()));
     await checkNames(t, site, older.url);
   });

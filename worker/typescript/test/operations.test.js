@@ -27,13 +27,35 @@ for (const helper of [fake, startServer]) {
       const handles = await jobs.enqueueMany(range(120).map((n) => mail.job(n, { retention: "1h" })));
       await handles[7].cancel();
       const { id } = await odd.enqueue({ a: 1 }, { priority: 3, group: "acme", tags: ["x"] });
-      const payloads = async (query) => (await all(jobs.list(query))).map(({ payload }) => payload).sort((a, b) => a - b);
-      assert.deepEqual([await payloads({ queue: "team/mail" }), await payloads({ kind: "mail", state: "cancelled" })], [range(120), [7]]);
-      const queries = [undefined, { state: "ready" }, { state: ["cancelled", "dead"] }, { kind: odd.kind }, { kind: "ma*" }, { queue: "none" }];
+      const payloads = async (query) =>
+        (await all(jobs.list(query))).map(({ payload }) => payload).sort((a, b) => a - b);
+      assert.deepEqual(
+        [await payloads({ queue: "team/mail" }), await payloads({ kind: "mail", state: "cancelled" })],
+        [range(120), [7]],
+      );
+      const queries = [
+        undefined,
+        { state: "ready" },
+        { state: ["cancelled", "dead"] },
+        { kind: odd.kind },
+        { kind: "ma*" },
+        { queue: "none" },
+      ];
       assert.deepEqual(await Promise.all(queries.map((query) => jobs.count(query))), [121, 120, 1, 1, 0, 0]);
       const [{ enqueuedAt, ...listed }] = await all(jobs.list({ kind: odd.kind }));
       const status = { state: "ready", attempt: 0, reason: "", progress: undefined };
-      assert.deepEqual(listed, { id, queue: "default", kind: odd.kind, ...status, priority: 3, maxAttempts: 20, group: "acme", tags: ["x"], payload: { a: 1 }, result: null });
+      assert.deepEqual(listed, {
+        id,
+        queue: "default",
+        kind: odd.kind,
+        ...status,
+        priority: 3,
+        maxAttempts: 20,
+        group: "acme",
+        tags: ["x"],
+        payload: { a: 1 },
+        result: null,
+      });
       assert.ok(enqueuedAt.getTime() > 0);
       await assert.rejects(jobs.count({ state: "failed" }), /state must be one or more of/);
       if (helper === fake) await assert.rejects(jobs.count({ filter: "tag:x" }), /needs a real server/);
@@ -68,7 +90,8 @@ it("lists, counts and pauses in all namespaces of a spread", async (t) => {
   await jobs.enqueueMany(range(40).map((n) => jobs.define("row").job(n)));
   await jobs.pause("default");
   assert.deepEqual([await jobs.count(), (await all(jobs.list())).length], [40, 40]);
-  for (const site of Object.values(namespaces)) assert.equal((await site.api("GET", "/queues/default")).queue.paused, true);
+  for (const site of Object.values(namespaces))
+    assert.equal((await site.api("GET", "/queues/default")).queue.paused, true);
   await assert.rejects(jobs.pause("unknown"), { code: "not_found" });
   await jobs.define("rare", { queue: "rare" }).enqueue();
   assert.deepEqual([await jobs.count({ queue: "rare" }), (await all(jobs.list({ queue: "rare" }))).length], [1, 1]);
@@ -113,5 +136,8 @@ it("prunes only the schedules that the same application has declared earlier", a
   const shop = declare("shop", "kept", "new");
   await shop.apply({ prune: true });
   assert.deepEqual([await stored(), site.logged.length], [["blog", "kept", "manual", "new"], 3]);
-  assert.deepEqual([await shop.deleteSchedule("manual"), await shop.deleteSchedule("manual"), await stored()], [true, false, ["blog", "kept", "new"]]);
+  assert.deepEqual(
+    [await shop.deleteSchedule("manual"), await shop.deleteSchedule("manual"), await stored()],
+    [true, false, ["blog", "kept", "new"]],
+  );
 });

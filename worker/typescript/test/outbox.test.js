@@ -26,7 +26,10 @@ test("outbox", async (t) => {
     await tx.query("BEGIN");
     const handle = await echo.enqueue(payload, { tx, priority: 3, group: "acme" });
     assert.match(handle.id, /^\w{8}-\w{4}-4/);
-    await assert.rejects(handle.result({ timeout: 500 }), (error) => error instanceof TimeoutError && /committed.*windlass outbox list.*refused/.test(error.message));
+    await assert.rejects(
+      handle.result({ timeout: 500 }),
+      (error) => error instanceof TimeoutError && /committed.*windlass outbox list.*refused/.test(error.message),
+    );
     const result = handle.result();
     await tx.query("COMMIT");
     assert.deepEqual([await result, ran], [payload, [payload]]);
@@ -37,18 +40,32 @@ test("outbox", async (t) => {
   await t.test("status and cancel wait for the job to arrive", async () => {
     await tx.query("BEGIN");
     const handle = await echo.enqueue("later", { tx, delay: "1h" });
-    for (const early of [handle.status(), handle.cancel()].map((call) => assert.rejects(call, { code: "not_found", message: /not arrived/ }))) await early;
+    for (const early of [handle.status(), handle.cancel()].map((call) =>
+      assert.rejects(call, { code: "not_found", message: /not arrived/ }),
+    ))
+      await early;
     const cancelling = handle.cancel();
     await tx.query("COMMIT");
     // On an overloaded machine the job may need more than one wait.
-    await cancelling.catch(() => until(() => handle.cancel().then(() => true, () => false)));
+    await cancelling.catch(() =>
+      until(() =>
+        handle.cancel().then(
+          () => true,
+          () => false,
+        ),
+      ),
+    );
     assert.equal((await handle.status()).state, "cancelled");
   });
 
   await t.test("a handle does not act on a job of another kind that has its idempotency key", async () => {
     const first = await echo.enqueue("first", { idempotencyKey: "shared", delay: "1h" });
-    const [own, other] = await jobs.enqueueMany([echo, jobs.define("other")].map((type) => type.job(1, { idempotencyKey: "shared" })), { tx: async () => {} });
-    for (const method of ["status", "cancel"]) await assert.rejects(other[method](), { code: "idempotency_key_reused" });
+    const [own, other] = await jobs.enqueueMany(
+      [echo, jobs.define("other")].map((type) => type.job(1, { idempotencyKey: "shared" })),
+      { tx: async () => {} },
+    );
+    for (const method of ["status", "cancel"])
+      await assert.rejects(other[method](), { code: "idempotency_key_reused" });
     await own.retry();
     assert.deepEqual([await first.result(), await own.result()], ["first", "first"]);
     await assert.rejects(other.result(), { code: "idempotency_key_reused" });
@@ -70,7 +87,10 @@ test("outbox", async (t) => {
 
   await t.test("many jobs, a message and a row arrive in order", async () => {
     await tx.query("BEGIN");
-    await jobs.enqueueMany(range(30).map((n) => echo.job(n)), { tx });
+    await jobs.enqueueMany(
+      range(30).map((n) => echo.job(n)),
+      { tx },
+    );
     assert.equal((await jobs.publish("news.today", "message", { tx })).queues, undefined);
     const { id, job } = await jobs.row(echo.job(30));
     await tx.query("INSERT INTO windlass_outbox (id, job) VALUES ($1::text::uuid, $2::text::json)", [id, job]);
@@ -89,7 +109,10 @@ test("outbox", async (t) => {
   await t.test("a transaction of postgres.js is accepted, and its pool is not", async () => {
     const sql = postgresJs(url);
     defer(t, () => sql.end());
-    await assert.rejects(sql.begin((own) => echo.enqueue("rolled back", { tx: own }).then(() => Promise.reject(new Error("undo")))), /undo/);
+    await assert.rejects(
+      sql.begin((own) => echo.enqueue("rolled back", { tx: own }).then(() => Promise.reject(new Error("undo")))),
+      /undo/,
+    );
     await (await sql.begin((own) => echo.enqueue("committed", { tx: own }))).result();
     await assert.rejects(echo.enqueue(1, { tx: sql }), TypeError);
     assert.deepEqual([ran, site.logged.filter((line) => line.includes("outbox"))], [["committed"], []]);
@@ -99,7 +122,8 @@ test("outbox", async (t) => {
     await until(async () => (await rows()).length === 0);
     await tx.query("BEGIN");
     await assert.rejects(echo.enqueue(1, { tx: pool }), /tx is a pool/);
-    for (const wrong of [null, {}, Object.assign(() => {}, { unsafe() {} })]) await assert.rejects(echo.enqueue(1, { tx: wrong }), /see row\(\)/);
+    for (const wrong of [null, {}, Object.assign(() => {}, { unsafe() {} })])
+      await assert.rejects(echo.enqueue(1, { tx: wrong }), /see row\(\)/);
     await assert.rejects(echo.enqueue(1, { tx: () => {} }), /must return the promise/);
     await assert.rejects(echo.enqueue(1, { tx, maxAttempts: 0 }), /maxAttempts/);
     await assert.rejects(jobs.publish("news.today", 1, { tx, mustRoute: true }), /mustRoute/);

@@ -12,12 +12,15 @@ import { postgres } from "./support/postgres.js";
 import { node, PACKAGE, project, REPOSITORY, tsc } from "./support/project.js";
 import { launch, server, startWorker, temporaryFolder, until } from "./support/server.js";
 
-const STRICT = "--strict --module nodenext --target es2023 --lib esnext --types node --rewriteRelativeImportExtensions".split(" ");
+const STRICT =
+  "--strict --module nodenext --target es2023 --lib esnext --types node --rewriteRelativeImportExtensions".split(" ");
 
 /** Returns the TypeScript blocks of a text by file name. A block is named in its first line, or else numbered. */
 function codeIn(markdown, prefix) {
   const blocks = [...markdown.matchAll(/^```ts\n([^]*?)^```/gm)];
-  return Object.fromEntries(blocks.map(([, code], index) => [/^\/\/ (\S+\.ts)/.exec(code)?.[1] ?? `${prefix}${index}.ts`, code]));
+  return Object.fromEntries(
+    blocks.map(([, code], index) => [/^\/\/ (\S+\.ts)/.exec(code)?.[1] ?? `${prefix}${index}.ts`, code]),
+  );
 }
 
 const codeOf = (document, prefix) => codeIn(readFileSync(join(REPOSITORY, document), "utf8"), prefix);
@@ -59,11 +62,30 @@ describe("package", { concurrency: 2 }, () => {
   it("has a main entry that imports nothing of Node and needs only web APIs", async (t) => {
     const site = await server(t);
     // On the neutral platform, esbuild fails at an import of a Node module.
-    const options = { entryPoints: [join(PACKAGE, "dist/index.js")], bundle: true, platform: "neutral", format: "iife", globalName: "windlass" };
+    const options = {
+      entryPoints: [join(PACKAGE, "dist/index.js")],
+      bundle: true,
+      platform: "neutral",
+      format: "iife",
+      globalName: "windlass",
+    };
     const [{ text }] = (await build({ ...options, write: false })).outputFiles;
-    const web = { fetch, crypto, URL, URLSearchParams, TextEncoder, AbortController, performance, structuredClone, setTimeout, clearTimeout };
+    const web = {
+      fetch,
+      crypto,
+      URL,
+      URLSearchParams,
+      TextEncoder,
+      AbortController,
+      performance,
+      structuredClone,
+      setTimeout,
+      clearTimeout,
+    };
     const { Windlass } = runInNewContext(`${text}; windlass`, web);
-    const handle = await new Windlass({ url: site.url, giveUpAfter: "1m" }).define("edge").enqueue({ text: "语" }, { idempotencyKey: "a" });
+    const handle = await new Windlass({ url: site.url, giveUpAfter: "1m" })
+      .define("edge")
+      .enqueue({ text: "语" }, { idempotencyKey: "a" });
     assert.deepEqual((await site.job(handle)).payload, { text: "语" });
   });
 
@@ -71,7 +93,15 @@ describe("package", { concurrency: 2 }, () => {
     const site = await server(t);
     const folder = temporaryFolder(t);
     const entryPoints = [join(PACKAGE, "test/programs/worker.js")];
-    await build({ entryPoints, bundle: true, minify: true, keepNames: true, platform: "node", format: "esm", outfile: join(folder, "bundle.mjs") });
+    await build({
+      entryPoints,
+      bundle: true,
+      minify: true,
+      keepNames: true,
+      platform: "node",
+      format: "esm",
+      outfile: join(folder, "bundle.mjs"),
+    });
     const handle = await site.client().define("sleep").enqueue([0]);
     await node(t, folder, ["bundle.mjs", '{"untilEmpty":true}'], { WINDLASS_URL: site.url });
     assert.equal(await handle.result(), "attempt 1");
@@ -80,8 +110,14 @@ describe("package", { concurrency: 2 }, () => {
   it("runs the code of the manual, the doc comments and the README", async (t) => {
     const manual = { ...codeOf("docs/typescript.md", "manual"), ...codeOf("docs/typescript-worker.md", "worker") };
     const comments = codeOfComments();
-    for (const name of Object.keys(comments)) assert.equal(comments[name], manual[name] ?? comments[name], `${name} differs from the manual`);
-    const files = { ...manual, ...comments, ...codeOf("worker/typescript/README.md", "readme"), ...codeOf("docs/tracing.md", "tracing") };
+    for (const name of Object.keys(comments))
+      assert.equal(comments[name], manual[name] ?? comments[name], `${name} differs from the manual`);
+    const files = {
+      ...manual,
+      ...comments,
+      ...codeOf("worker/typescript/README.md", "readme"),
+      ...codeOf("docs/tracing.md", "tracing"),
+    };
     const folder = project(t, files);
     await tsc(t, folder, ...STRICT, "--skipLibCheck", ...Object.keys(files));
     const database = await postgres(t);
@@ -95,13 +131,21 @@ describe("package", { concurrency: 2 }, () => {
     readme.kill("SIGINT");
     assert.deepEqual(await readme.ended, [0, null]);
 
-    const mail = createServer((request, response) => response.writeHead(request.url === "/receipts/1" ? 200 : 404).end("mail-1"));
+    const mail = createServer((request, response) =>
+      response.writeHead(request.url === "/receipts/1" ? 200 : 404).end("mail-1"),
+    );
     t.after(() => mail.close());
     await once(mail.listen(0, "127.0.0.1"), "listening");
-    const mailer = launch(t, process.execPath, ["mailer.js"], { cwd: folder, env: { ...env, MAIL_URL: `http://127.0.0.1:${mail.address().port}` } });
+    const mailer = launch(t, process.execPath, ["mailer.js"], {
+      cwd: folder,
+      env: { ...env, MAIL_URL: `http://127.0.0.1:${mail.address().port}` },
+    });
     const sendReceipt = site.client().define("send_receipt", { queue: "mail" });
     assert.deepEqual(await (await sendReceipt.enqueue({ order: 1 })).result({ timeout: "1m" }), { id: "mail-1" });
-    await assert.rejects((await sendReceipt.enqueue({ order: 2 })).result({ timeout: "1m" }), { state: "dead", reason: /no such order/ });
+    await assert.rejects((await sendReceipt.enqueue({ order: 2 })).result({ timeout: "1m" }), {
+      state: "dead",
+      reason: /no such order/,
+    });
     mailer.kill("SIGINT");
     assert.deepEqual(await mailer.ended, [0, null]);
 
@@ -121,11 +165,18 @@ describe("package", { concurrency: 2 }, () => {
     start("search.js");
     await until(async () => (await site.list("kind:index state:succeeded")).length === 1);
     start("thumbnails.js");
-    assert.equal(await (await site.client().define("shrink").enqueue({ photo: "a.jpg" })).result({ timeout: "1m" }), "small-a.jpg");
+    assert.equal(
+      await (await site.client().define("shrink").enqueue({ photo: "a.jpg" })).result({ timeout: "1m" }),
+      "small-a.jpg",
+    );
     await node(t, folder, ["tenants.js"], env);
     assert.equal((await site.list("header.tenant:acme")).length, 1);
     const shop = site.client();
-    startWorker(t, shop, ["charge", "pack", "ship", "notify", "report"].map((kind) => shop.define(kind).handle(() => `${kind} done`)));
+    startWorker(
+      t,
+      shop,
+      ["charge", "pack", "ship", "notify", "report"].map((kind) => shop.define(kind).handle(() => `${kind} done`)),
+    );
     assert.deepEqual(await node(t, folder, ["order.js"], env), ["ship done"]);
     await node(t, folder, ["chain.js"], env);
     await node(t, folder, ["newsletter.js"], env);
@@ -136,22 +187,33 @@ describe("package", { concurrency: 2 }, () => {
 
   it("runs the examples of workflows", async (t) => {
     const folder = project(t);
-    cpSync(join(REPOSITORY, "examples/workflows-typescript"), folder, { recursive: true, filter: (path) => !/typescript.(node_modules|dist)$/.test(path) });
+    cpSync(join(REPOSITORY, "examples/workflows-typescript"), folder, {
+      recursive: true,
+      filter: (path) => !/typescript.(node_modules|dist)$/.test(path),
+    });
     await tsc(t, folder);
     for (const name of ["chain", "fan-in", "order", "onboarding"]) await node(t, folder, [`dist/${name}.js`]);
   });
 
   it("runs the Express example and its tests", async (t) => {
     const folder = project(t);
-    cpSync(join(REPOSITORY, "examples/express"), folder, { recursive: true, filter: (path) => !/express.(node_modules|dist)$/.test(path) });
+    cpSync(join(REPOSITORY, "examples/express"), folder, {
+      recursive: true,
+      filter: (path) => !/express.(node_modules|dist)$/.test(path),
+    });
     await tsc(t, folder);
     assert.match((await node(t, folder, ["dist/app.test.js"])).join("\n"), /pass 3/);
 
     const site = await server(t);
-    const start = (file) => launch(t, process.execPath, [file], { cwd: folder, env: { WINDLASS_URL: site.url, PORT: "0" } });
+    const start = (file) =>
+      launch(t, process.execPath, [file], { cwd: folder, env: { WINDLASS_URL: site.url, PORT: "0" } });
     const [web] = [start("dist/server.js"), start("dist/worker.js")];
     const url = await until(() => /http:\S+/.exec(web.lines[0] ?? "")?.[0]);
-    const request = { method: "POST", headers: { "content-type": "application/json" }, body: '{"order":7,"to":"ada@example.org"}' };
+    const request = {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: '{"order":7,"to":"ada@example.org"}',
+    };
     const location = (await fetch(`${url}/receipts`, request)).headers.get("location");
     await until(async () => (await (await fetch(url + location)).json()).result?.sentTo === "ada@example.org");
   });

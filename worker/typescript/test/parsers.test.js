@@ -12,7 +12,17 @@ const pick = (items) => items[random(items.length)];
 const some = (most, make) => range(random(most + 1)).map(make);
 
 test("a duration is the sum of its parts, and a rate has it as its window", () => {
-  const units = Object.entries({ ms: 1, s: 1e3, sec: 1e3, m: 6e4, min: 6e4, minutes: 6e4, h: 36e5, d: 864e5, week: 6048e5 });
+  const units = Object.entries({
+    ms: 1,
+    s: 1e3,
+    sec: 1e3,
+    m: 6e4,
+    min: 6e4,
+    minutes: 6e4,
+    h: 36e5,
+    d: 864e5,
+    week: 6048e5,
+  });
   for (let round = 0; round < 2_000; round++) {
     const parts = range(1 + random(3)).map(() => [1 + random(500), ...pick(units)]);
     const text = parts.map(([count, unit]) => `${count}${pick(["", " "])}${unit}`).join(pick(["", " "]));
@@ -21,8 +31,10 @@ test("a duration is the sum of its parts, and a rate has it as its window", () =
     assert.deepEqual(parseRate(`7 / ${text}`), { starts: 7, per_ms: total }, text);
   }
   assert.deepEqual([milliseconds("delay", "1.5h"), parseRate("100/min").per_ms], [5_400_000, 60_000]);
-  for (const bad of ["", "30", "1M", "-1s", "1s!", "s", "1,5s", "五秒", NaN, Infinity, null]) assert.throws(() => milliseconds("delay", bad), /^TypeError: delay is/);
-  for (const bad of ["100", "100/", "/s", "100/0s", "1.5/s", "100/M", 100]) assert.throws(() => parseRate(bad), /^TypeError: rate is/);
+  for (const bad of ["", "30", "1M", "-1s", "1s!", "s", "1,5s", "五秒", NaN, Infinity, null])
+    assert.throws(() => milliseconds("delay", bad), /^TypeError: delay is/);
+  for (const bad of ["100", "100/", "/s", "100/0s", "1.5/s", "100/M", 100])
+    assert.throws(() => parseRate(bad), /^TypeError: rate is/);
 });
 
 test("a size is a multiple of a power of 1,024", () => {
@@ -32,11 +44,31 @@ test("a size is a multiple of a power of 1,024", () => {
     assert.equal(bytes("size", text), count * 1024 ** power, text);
   }
   assert.deepEqual([bytes("size", 0), bytes("size", "7 B")], [0, 7]);
-  for (const bad of ["", "GiB", "-1", "1,5G", "1iB", "1PiB", "99999T", "一", -1, NaN, true]) assert.throws(() => bytes("size", bad), /^TypeError: size is/);
+  for (const bad of ["", "GiB", "-1", "1,5G", "1iB", "1PiB", "99999T", "一", -1, NaN, true])
+    assert.throws(() => bytes("size", bad), /^TypeError: size is/);
 });
 
 test("random text is either a valid duration, size, rate or URL, or a TypeError", () => {
-  const pieces = ["1", "0", "99999999999", ".", "s", "m", "h", " ", "/", ":", "-", ",", "http://", "[", "秒", "\n", "?", "@"];
+  const pieces = [
+    "1",
+    "0",
+    "99999999999",
+    ".",
+    "s",
+    "m",
+    "h",
+    " ",
+    "/",
+    ":",
+    "-",
+    ",",
+    "http://",
+    "[",
+    "秒",
+    "\n",
+    "?",
+    "@",
+  ];
   const checks = [
     (text) => Number.isSafeInteger(milliseconds("delay", text)),
     (text) => Number.isSafeInteger(bytes("size", text)),
@@ -58,7 +90,8 @@ test("random text is either a valid duration, size, rate or URL, or a TypeError"
 test("a value either survives JSON unchanged or is refused", () => {
   const leaves = [null, true, 0, 1.5, "", "语\0", NaN, -Infinity, 1n, new Map(), /a/, Symbol("a"), new Uint8Array(1)];
   const members = (depth) => some(3, () => value(depth - 1));
-  const value = (depth) => [() => pick(leaves), () => members(depth), () => ({ ...members(depth) })][depth ? random(3) : 0]();
+  const value = (depth) =>
+    [() => pick(leaves), () => members(depth), () => ({ ...members(depth) })][depth ? random(3) : 0]();
   let accepted = 0;
   for (let round = 0; round < 5_000; round++) {
     const given = value(3);

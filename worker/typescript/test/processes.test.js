@@ -16,7 +16,8 @@ describe("worker process", { concurrency: true }, () => {
     // The fetch that was pending when the handler began to block receives this job, which is then released.
     const fetched = await jobs.define("sleep").enqueue([0]);
     assert.deepEqual([await blocking.result(), await fetched.result()], ["done", "attempt 1"]);
-    const outcomesOf = async (handle) => (await site.job(handle)).attempts.map(({ outcome }) => outcome).filter((outcome) => outcome !== "released");
+    const outcomesOf = async (handle) =>
+      (await site.job(handle)).attempts.map(({ outcome }) => outcome).filter((outcome) => outcome !== "released");
     for (const handle of [blocking, fetched]) assert.deepEqual(await outcomesOf(handle), ["succeeded"]);
   });
 
@@ -41,7 +42,10 @@ describe("worker process", { concurrency: true }, () => {
       assert.deepEqual([await worker.ended, worker.lines.at(-1)], [[null, "SIGTERM"], "stopped"]);
     }
     const { state, attempt, crashes, attempts } = await site.job(handle);
-    assert.deepEqual([state, attempt, crashes, attempts.map(({ outcome }) => outcome)], ["ready", 0, 0, Array(3).fill("released")]);
+    assert.deepEqual(
+      [state, attempt, crashes, attempts.map(({ outcome }) => outcome)],
+      ["ready", 0, 0, Array(3).fill("released")],
+    );
   });
 
   it("finishes its job and exits by itself after a signal that arrives twice", async (t) => {
@@ -82,7 +86,11 @@ describe("worker process", { concurrency: true }, () => {
     await site.client().define("other").enqueue();
     site.child.kill("SIGKILL");
     const outage = sleep(60_000, "the outage has ended");
-    const failed = site.client({ url, giveUpAfter: undefined }).define("sleep").enqueue([0]).catch((error) => error);
+    const failed = site
+      .client({ url, giveUpAfter: undefined })
+      .define("sleep")
+      .enqueue([0])
+      .catch((error) => error);
     const error = await Promise.race([failed, outage]);
     assert.ok(error instanceof Unreachable && error.message.includes("within 5000 ms"), String(error));
     await outage;

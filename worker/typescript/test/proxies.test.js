@@ -42,16 +42,21 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
       await until(async () => (await site.job(handle)).state === "scheduled");
       await handle.signal("go", "signalled");
       assert.deepEqual([await handle.result(WAIT), effect.mock.callCount()], [["kept", "signalled", false], 1]);
-      for (const route of ["ack", "effect", "progress", "reports", "steps", "wait"]) assert.ok(refusals.has(route), route);
+      for (const route of ["ack", "effect", "progress", "reports", "steps", "wait"])
+        assert.ok(refusals.has(route), route);
     });
   }
 
   /** Runs `call` in a handler, and returns its value or error. The proxy responds to its requests with `responses` first. */
   async function callInHandler(t, site, responses, call) {
-    const front = await proxy(t, site, ({ path }, forward) => (/^\/(jobs|queues)/.test(path) && responses.length > 0 ? responses.shift() : forward()));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      /^\/(jobs|queues)/.test(path) && responses.length > 0 ? responses.shift() : forward(),
+    );
     const jobs = site.client({ url: front.url, giveUpAfter: "1s" });
     const main = jobs.define("main", { maxAttempts: 1 });
-    const stop = startWorker(t, jobs, [main.handle(() => call(jobs).catch(({ name, message }) => `${name}: ${message}`))]);
+    const stop = startWorker(t, jobs, [
+      main.handle(() => call(jobs).catch(({ name, message }) => `${name}: ${message}`)),
+    ]);
     return (await site.client().define("main").enqueue()).result(WAIT).finally(stop);
   }
   const FULL = Array(1_000).fill(problem(503, "store_full"));
@@ -60,12 +65,28 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
     const site = await server(t);
     const later = await site.client().define("later").enqueue(undefined, { delay: "1h" });
     const enqueue = async (jobs) => (await jobs.define("child").enqueue()).id;
-    assert.deepEqual([await callInHandler(t, site, [{ status: 500 }, RESPONSES[404], RESPONSES[204], RESPONSES["200 with an empty object"]], enqueue)], (await site.list("kind:child")).map(({ id }) => id));
+    assert.deepEqual(
+      [
+        await callInHandler(
+          t,
+          site,
+          [{ status: 500 }, RESPONSES[404], RESPONSES[204], RESPONSES["200 with an empty object"]],
+          enqueue,
+        ),
+      ],
+      (await site.list("kind:child")).map(({ id }) => id),
+    );
     assert.equal(await callInHandler(t, site, [RESPONSES[404]], (jobs) => jobs.count({ kind: "child" })), 1);
     const byId = (jobs) => jobs.define("later").byId(later.id);
-    assert.match(await callInHandler(t, site, [RESPONSES[404], RESPONSES[404]], (jobs) => byId(jobs).result({ timeout: "1s" })), /^TimeoutError/);
+    assert.match(
+      await callInHandler(t, site, [RESPONSES[404], RESPONSES[404]], (jobs) => byId(jobs).result({ timeout: "1s" })),
+      /^TimeoutError/,
+    );
     await callInHandler(t, site, [RESPONSES[404]], (jobs) => byId(jobs).update({ priority: 7 }));
-    assert.match(await callInHandler(t, site, [{ status: 500 }], (jobs) => byId(jobs).update({ priority: 8 })), /status 500/);
+    assert.match(
+      await callInHandler(t, site, [{ status: 500 }], (jobs) => byId(jobs).update({ priority: 8 })),
+      /status 500/,
+    );
     await callInHandler(t, site, [RESPONSES["200 with other JSON"]], (jobs) => byId(jobs).cancel());
     const { state, priority } = await site.job(later);
     assert.deepEqual([state, priority], ["cancelled", 7]);
@@ -73,12 +94,23 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
 
   it("lets an enqueue of a handler wait for the database, but not for room", async (t) => {
     const site = await server(t);
-    const enqueue = (jobs) => jobs.define("child").enqueue().then(() => "stored");
+    const enqueue = (jobs) =>
+      jobs
+        .define("child")
+        .enqueue()
+        .then(() => "stored");
     // These last longer than `giveUpAfter`.
-    const outage = Array(7).fill({ status: 503, body: JSON.stringify({ code: "store_full", detail: "away", outage: true }) });
+    const outage = Array(7).fill({
+      status: 503,
+      body: JSON.stringify({ code: "store_full", detail: "away", outage: true }),
+    });
     assert.equal(await callInHandler(t, site, outage, enqueue), "stored");
     assert.match(await callInHandler(t, site, [...FULL], enqueue), /^StoreFull/);
-    for (const status of [500, 504]) assert.match(await callInHandler(t, site, [{ status }, ...FULL], enqueue), /^Unreachable: (?!.*injected).*taken effect/);
+    for (const status of [500, 504])
+      assert.match(
+        await callInHandler(t, site, [{ status }, ...FULL], enqueue),
+        /^Unreachable: (?!.*injected).*taken effect/,
+      );
   });
 
   it("gives up a content that is refused while heartbeats pass, but not the outcome", async (t) => {
@@ -86,10 +118,14 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
     const front = await proxy(t, site, async ({ path, body }, forward) => {
       if (body.includes("DROP TABLE")) return { status: 403 };
       const response = await forward();
-      return path === "/fetch" && response ? { ...response, body: response.body.replace(/"heartbeat_ms":\d+/, '"heartbeat_ms":50') } : response;
+      return path === "/fetch" && response
+        ? { ...response, body: response.body.replace(/"heartbeat_ms":\d+/, '"heartbeat_ms":50') }
+        : response;
     });
     const main = site.client().define("main", { maxAttempts: 1 });
-    startWorker(t, site.client({ url: front.url }), [main.handle((isStep, job) => (isStep ? job.step("a", () => "DROP TABLE") : "DROP TABLE"))]);
+    startWorker(t, site.client({ url: front.url }), [
+      main.handle((isStep, job) => (isStep ? job.step("a", () => "DROP TABLE") : "DROP TABLE")),
+    ]);
     const [plain, stepped] = [await main.enqueue(false), await main.enqueue(true)];
     assert.match((await site.state(plain, "succeeded")).reason, /the result was not kept: .* 403/);
     assert.match((await site.state(stepped, "dead")).attempts.at(-1).error, /status 403/);
@@ -99,7 +135,9 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
     const namespaces = { a: await server(t), b: await server(t) };
     const served = gate();
     let refusals = 0;
-    const front = await proxy(t, { namespaces }, ({ path }, forward) => (path.startsWith("/n/b/") && refusals < 3 ? served.then(() => (refusals++, RESPONSES[404])) : forward()));
+    const front = await proxy(t, { namespaces }, ({ path }, forward) =>
+      path.startsWith("/n/b/") && refusals < 3 ? served.then(() => (refusals++, RESPONSES[404])) : forward(),
+    );
     const jobs = namespaces.a.client({ url: front.url, spread: ["a", "b"] });
     const handles = await Promise.all(Object.values(namespaces).map((site) => site.client().define("main").enqueue()));
     startWorker(t, jobs, [jobs.define("main").handle(() => (served.open(), "done"))]);
@@ -109,7 +147,10 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
   it("rejects if no server has ever responded at its URL", async (t) => {
     const front = await proxy(t, {}, () => RESPONSES[404]);
     const jobs = (await server(t)).client({ url: front.url });
-    await assert.rejects(work(jobs, [jobs.define("main").handle(() => {})], { handleSignals: false }), { code: "http", status: 404 });
+    await assert.rejects(work(jobs, [jobs.define("main").handle(() => {})], { handleSignals: false }), {
+      code: "http",
+      status: 404,
+    });
   });
 });
 
@@ -147,7 +188,9 @@ describe("a client behind a proxy", () => {
 
 it("a worker whose heartbeats are refused does not run a job with one attempt again", async (t) => {
   const site = await server(t);
-  const front = await proxy(t, site, ({ path }, forward) => (path === "/heartbeat" ? { status: 403, body: "Forbidden" } : forward()));
+  const front = await proxy(t, site, ({ path }, forward) =>
+    path === "/heartbeat" ? { status: 403, body: "Forbidden" } : forward(),
+  );
   const main = site.client().define("main", { maxAttempts: 1 });
   const [handle, mayEnd] = [await main.enqueue("slow"), gate()];
   const runs = [];

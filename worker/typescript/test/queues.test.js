@@ -32,7 +32,14 @@ describe("queues", { concurrency: 4 }, () => {
     await send.enqueue();
     for (const call of [() => send.enqueue(), () => jobs.enqueueMany([send.job()]), () => jobs.publish("news")]) {
       requests.length = 0;
-      await assert.rejects(call, { name: "QueueFull", code: "queue_full", message: /mail/, queue: "mail", limit: "max_length", max: 1 });
+      await assert.rejects(call, {
+        name: "QueueFull",
+        code: "queue_full",
+        message: /mail/,
+        queue: "mail",
+        limit: "max_length",
+        max: 1,
+      });
       assert.equal(requests.length, 1);
     }
   });
@@ -48,7 +55,10 @@ describe("queues", { concurrency: 4 }, () => {
     const error = await jobs.enqueueMany([free, large, free, large]).catch((thrown) => thrown);
     assert.ok(error instanceof PartlyEnqueued && error.cause instanceof QueueFull);
     assert.deepEqual([error.cause.limit, error.cause.max], ["max_bytes", 2048]);
-    assert.deepEqual(error.handles.map((handle) => handle?.queue), ["free", undefined, "free", undefined]);
+    assert.deepEqual(
+      error.handles.map((handle) => handle?.queue),
+      ["free", undefined, "free", undefined],
+    );
     assert.equal((await site.list()).length, 3);
   });
 
@@ -71,12 +81,16 @@ describe("queues", { concurrency: 4 }, () => {
       waiting = waiting.filter((_, index) => !handles[index]);
     }
     assert.deepEqual(stored, range(20 - waiting.length));
-    await assert.rejects(jobs.enqueueMany([send.job("x".repeat(1000)), send.job(0)]), { code: "too_large", message: /max_bytes of queue mail/ });
+    await assert.rejects(jobs.enqueueMany([send.job("x".repeat(1000)), send.job(0)]), {
+      code: "too_large",
+      message: /max_bytes of queue mail/,
+    });
   });
 
   it("have declarations that do not replace each other", async (t) => {
     const site = await server(t);
-    const stored = (setting, ...names) => site.api("GET", `/queues/a%2Fb/${setting}`).then((response) => names.map((name) => response[name]));
+    const stored = (setting, ...names) =>
+      site.api("GET", `/queues/a%2Fb/${setting}`).then((response) => names.map((name) => response[name]));
     const [jobs, later] = [site.client(), site.client()];
     jobs.retain("a/b", { succeeded: "7d", cancelled: 60_000, expired: "1h", maxBytes: "1GiB" });
     jobs.limitLength("a/b", { maxLength: 0, maxBytes: 5000 });
@@ -88,7 +102,10 @@ describe("queues", { concurrency: 4 }, () => {
     await later.apply();
     const retention = await stored("retention", "succeeded_ms", "cancelled_ms", "expired_ms", "dead_ms", "max_bytes");
     assert.deepEqual(retention, [7 * 86_400_000, 60_000, null, 90 * 86_400_000, 2 ** 30]);
-    assert.deepEqual([await stored("length", "max_length", "max_bytes"), await stored("limits", "at_once")], [[9, null], [3]]);
+    assert.deepEqual(
+      [await stored("length", "max_length", "max_bytes"), await stored("limits", "at_once")],
+      [[9, null], [3]],
+    );
   });
 
   it("refuse an invalid setting where it is declared", () => {
@@ -120,11 +137,18 @@ describe("a backup", { concurrency: 4 }, () => {
     const folder = temporaryFolder(t);
     const file = join(folder, "backup");
     writeFileSync(file, "old");
-    const written = () => until(() => readdirSync(folder).some((name) => readFileSync(join(folder, name), "utf8") === "new"));
+    const written = () =>
+      until(() => readdirSync(folder).some((name) => readFileSync(join(folder, name), "utf8") === "new"));
     const stop = new AbortController();
     for (const [respond, error] of [
-      [(response) => (begin(response).write("new"), written().then(() => response.destroy())), /^Unreachable: .*before it was complete/],
-      [(response) => response.writeHead(200, { "content-type": "text/html" }).end("<p>Log in"), /not as a Windlass server does/],
+      [
+        (response) => (begin(response).write("new"), written().then(() => response.destroy())),
+        /^Unreachable: .*before it was complete/,
+      ],
+      [
+        (response) => response.writeHead(200, { "content-type": "text/html" }).end("<p>Log in"),
+        /not as a Windlass server does/,
+      ],
       [(response) => response.writeHead(403).end('{"code":"denied","detail":"admins only"}'), { code: "denied" }],
       [(response) => (begin(response).write("new"), written().then(() => stop.abort())), { name: "AbortError" }],
     ]) {
@@ -135,8 +159,16 @@ describe("a backup", { concurrency: 4 }, () => {
 
   it("is retried until it begins", async (t) => {
     const folder = temporaryFolder(t);
-    const jobs = await serve(t, (response) => response.writeHead(503).end(), (response) => begin(response).end("new"));
-    for (const directory of [folder, `${folder}/new/`]) await assert.rejects(jobs.backup(directory), /is a directory; name a file/);
-    assert.deepEqual([await jobs.backup(join(folder, "backup")), readFileSync(join(folder, "backup"), "utf8")], [3, "new"]);
+    const jobs = await serve(
+      t,
+      (response) => response.writeHead(503).end(),
+      (response) => begin(response).end("new"),
+    );
+    for (const directory of [folder, `${folder}/new/`])
+      await assert.rejects(jobs.backup(directory), /is a directory; name a file/);
+    assert.deepEqual(
+      [await jobs.backup(join(folder, "backup")), readFileSync(join(folder, "backup"), "utf8")],
+      [3, "new"],
+    );
   });
 });

@@ -11,13 +11,20 @@ async function setUp(t, intercept) {
   const site = await server(t);
   const { url, requests } = await proxy(t, site, intercept);
   const jobs = site.client({ url });
-  return { site, jobs, echo: jobs.define("echo"), count: (end) => requests.filter(({ path }) => path.endsWith(end)).length };
+  return {
+    site,
+    jobs,
+    echo: jobs.define("echo"),
+    count: (end) => requests.filter(({ path }) => path.endsWith(end)).length,
+  };
 }
 
 describe("reports", { concurrency: 4 }, () => {
   it("go together and hold no slot, but fetching pauses at 1,000 unsent ones", async (t) => {
     const allowed = gate();
-    const { site, jobs, echo, count } = await setUp(t, ({ path }, forward) => (path === "/reports" ? allowed.then(forward) : forward()));
+    const { site, jobs, echo, count } = await setUp(t, ({ path }, forward) =>
+      path === "/reports" ? allowed.then(forward) : forward(),
+    );
     const handles = await jobs.enqueueMany(range(1_300).map((n) => echo.job(n)));
     const runs = [];
     startWorker(t, jobs, [echo.handle((n) => (runs.push(n), n))], { concurrency: 50 });
@@ -28,7 +35,10 @@ describe("reports", { concurrency: 4 }, () => {
     allowed.open();
     assert.equal(await handles.at(-1).result(), 1_299);
     await until(async () => (await site.list("state:running")).length === 0);
-    assert.deepEqual(runs.sort((a, b) => a - b), range(1_300));
+    assert.deepEqual(
+      runs.sort((a, b) => a - b),
+      range(1_300),
+    );
     assert.ok(count("/reports") < 150, `${count("/reports")} requests`);
   });
 
@@ -42,7 +52,9 @@ describe("reports", { concurrency: 4 }, () => {
   it("are sent again after a lost request, a server error or a busy queue", async (t) => {
     const entry = (code) => ({ status: 200, body: JSON.stringify({ reports: [{ code, detail: code }] }) });
     const faults = [null, problem(500, "internal"), problem(429, "busy"), entry("busy"), entry("store_full")];
-    const { site, jobs, echo } = await setUp(t, ({ path }, forward) => (path === "/reports" && faults.length > 0 ? faults.shift() : forward()));
+    const { site, jobs, echo } = await setUp(t, ({ path }, forward) =>
+      path === "/reports" && faults.length > 0 ? faults.shift() : forward(),
+    );
     const handle = await echo.enqueue("kept");
     await work(jobs, [echo.handle((value) => value)], ONCE);
     assert.deepEqual([await handle.result(), (await site.job(handle)).attempt, faults], ["kept", 1, []]);
@@ -50,20 +62,41 @@ describe("reports", { concurrency: 4 }, () => {
   });
 
   it("use the single routes of a server without /reports", async (t) => {
-    const { jobs, echo, count } = await setUp(t, ({ path }, forward) => (path === "/reports" ? problem(404, "not_found") : forward()));
+    const { jobs, echo, count } = await setUp(t, ({ path }, forward) =>
+      path === "/reports" ? problem(404, "not_found") : forward(),
+    );
     const handles = await jobs.enqueueMany([1, null, 3].map((n) => echo.job(n)));
     await work(jobs, [echo.handle((n) => n ?? undefined)], { ...ONCE, concurrency: 1 });
-    assert.deepEqual([await Promise.all(handles.map((handle) => handle.result())), count("/reports"), count("/ack")], [[1, null, 3], 1, 3]);
+    assert.deepEqual(
+      [await Promise.all(handles.map((handle) => handle.result())), count("/reports"), count("/ack")],
+      [[1, null, 3], 1, 3],
+    );
   });
 
   it("lose their content but not their outcome if they are refused", async (t) => {
-    const isRefused = ({ path, body }) => /reports|ack|fail|snooze/.test(path) && /refused text|"throttle":true/.test(body);
-    const { site, jobs, echo } = await setUp(t, (request, forward) => (isRefused(request) ? { status: 413 } : forward()));
-    const outcomes = [() => "refused text", () => Promise.reject(new Dead("refused text")), () => Promise.reject(new Throttle("1h")), () => "fine"];
+    const isRefused = ({ path, body }) =>
+      /reports|ack|fail|snooze/.test(path) && /refused text|"throttle":true/.test(body);
+    const { site, jobs, echo } = await setUp(t, (request, forward) =>
+      isRefused(request) ? { status: 413 } : forward(),
+    );
+    const outcomes = [
+      () => "refused text",
+      () => Promise.reject(new Dead("refused text")),
+      () => Promise.reject(new Throttle("1h")),
+      () => "fine",
+    ];
     const handles = await jobs.enqueueMany(range(4).map((n) => echo.job(n)));
     await work(jobs, [echo.handle((n) => outcomes[n]())], ONCE);
     const ended = await Promise.all(handles.map(site.job));
-    assert.deepEqual(ended.map(({ state, attempts }) => [state, attempts.length]), [["succeeded", 1], ["dead", 1], ["scheduled", 1], ["succeeded", 1]]);
+    assert.deepEqual(
+      ended.map(({ state, attempts }) => [state, attempts.length]),
+      [
+        ["succeeded", 1],
+        ["dead", 1],
+        ["scheduled", 1],
+        ["succeeded", 1],
+      ],
+    );
     assert.match(ended[0].reason, /the result was not kept: .* 413/);
     assert.equal(ended[3].result, "fine");
   });

@@ -12,7 +12,8 @@ test("a rollback during a call with tx", async (t) => {
   const tx = await pool.connect();
   defer(t, () => tx.release());
   const logged = [];
-  const client = (options) => new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} }, ...options });
+  const client = (options) =>
+    new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} }, ...options });
   const takeRows = async () => (await tx.query("DELETE FROM windlass_outbox")).rowCount;
   const callsOf = (jobs, payload = z.number()) => {
     const [a, b] = ["a", "b"].map((queue) => jobs.define(queue, { queue, payload }));
@@ -37,9 +38,26 @@ test("a rollback during a call with tx", async (t) => {
 
   await t.test("makes a call throw that has waited for its hook, schema or earlier rows", async () => {
     const jobs = client();
-    const many = (own) => jobs.enqueueMany(range(1_001).map((n) => jobs.define("a").job(n)), { tx: own });
-    const calls = [...callsOf(client({ beforeEnqueue: async () => {} })), callsOf(jobs, z.number().refine(async () => true))[0], many];
-    for (const end of ["ROLLBACK", { text: "/* why; */ abort" }, "SELECT 1; ROLLBACK; BEGIN", "ROLLBACK TO SAVEPOINT early", "COMMIT"]) {
+    const many = (own) =>
+      jobs.enqueueMany(
+        range(1_001).map((n) => jobs.define("a").job(n)),
+        { tx: own },
+      );
+    const calls = [
+      ...callsOf(client({ beforeEnqueue: async () => {} })),
+      callsOf(
+        jobs,
+        z.number().refine(async () => true),
+      )[0],
+      many,
+    ];
+    for (const end of [
+      "ROLLBACK",
+      { text: "/* why; */ abort" },
+      "SELECT 1; ROLLBACK; BEGIN",
+      "ROLLBACK TO SAVEPOINT early",
+      "COMMIT",
+    ]) {
       for (const call of end === "COMMIT" ? calls.slice(0, -1) : calls) {
         await tx.query("BEGIN; SAVEPOINT early");
         await Promise.all([assert.rejects(call(tx), /transaction ended or was rolled back/), tx.query(end)]);
@@ -60,7 +78,8 @@ test("a rollback during a call with tx", async (t) => {
 
   await t.test("keeps the job if it goes to a savepoint that was set during the call", async () => {
     const beforeEnqueue = async () => {
-      for (const sql of ['SAVEPOINT "own"', "SELECT '; rollback'", "DO $$ BEGIN NULL; END $$", "ROLLBACK TO own"]) await tx.query(sql);
+      for (const sql of ['SAVEPOINT "own"', "SELECT '; rollback'", "DO $$ BEGIN NULL; END $$", "ROLLBACK TO own"])
+        await tx.query(sql);
     };
     await tx.query("BEGIN");
     await callsOf(client({ beforeEnqueue }))[0](tx);
@@ -93,9 +112,15 @@ test("a rollback during a call with tx", async (t) => {
   await t.test("leaves no row with postgres.js", async () => {
     const sql = postgresJs(url);
     defer(t, () => sql.end());
-    for (const call of [...callsOf(client()), ...callsOf(client({ beforeEnqueue: () => tx.query("SELECT 1").then(() => {}) }))]) {
+    for (const call of [
+      ...callsOf(client()),
+      ...callsOf(client({ beforeEnqueue: () => tx.query("SELECT 1").then(() => {}) })),
+    ]) {
       let running;
-      await assert.rejects(sql.begin((own) => Promise.all([(running = call(own)), Promise.reject(new Error("undo"))])), /undo/);
+      await assert.rejects(
+        sql.begin((own) => Promise.all([(running = call(own)), Promise.reject(new Error("undo"))])),
+        /undo/,
+      );
       await running.catch(() => {});
       assert.equal(await takeRows(), 0);
     }

@@ -39,7 +39,9 @@ describe("a handler without room", { concurrency: 3 }, () => {
     const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
     const handles = await jobs.enqueueMany([0, 1, 2].map((n) => main.job(n)));
-    startWorker(t, jobs, [main.handleMany((all) => all.map((n) => (n === 1 ? new PartlyEnqueued([], full()) : full())))]);
+    startWorker(t, jobs, [
+      main.handleMany((all) => all.map((n) => (n === 1 ? new PartlyEnqueued([], full()) : full()))),
+    ]);
     for (const [n, delay] of [/again in 5 s/, /again in 1[01]\d s/, /again in 600 s/].entries()) {
       assert.match(await until(() => site.logged.find((line) => line.includes(handles[n].id))), delay);
     }
@@ -70,7 +72,10 @@ describe("a handler without room", { concurrency: 3 }, () => {
 
   it("uses its attempts if each run would enqueue the same jobs again", async (t) => {
     const jobs = (await server(t)).client();
-    const [main, mail] = [jobs.define("main", { maxAttempts: 2, backoff: "fixed:1ms" }), jobs.define("mail", { queue: "mail" })];
+    const [main, mail] = [
+      jobs.define("main", { maxAttempts: 2, backoff: "fixed:1ms" }),
+      jobs.define("mail", { queue: "mail" }),
+    ];
     startWorker(t, jobs, [main.handle(() => mail.enqueue().then(() => raise(full())))]);
     await assert.rejects((await main.enqueue()).result(WAIT), /is dead: .*the quota is reached/);
   });
@@ -78,7 +83,10 @@ describe("a handler without room", { concurrency: 3 }, () => {
   it("fails if the job has one attempt or has timed out", async (t) => {
     const site = await server(t);
     const jobs = site.client();
-    const [once, slow] = [jobs.define("once", { maxAttempts: 1 }), jobs.define("slow", { maxAttempts: 2, timeout: 50, backoff: "fixed:1ms" })];
+    const [once, slow] = [
+      jobs.define("once", { maxAttempts: 1 }),
+      jobs.define("slow", { maxAttempts: 2, timeout: 50, backoff: "fixed:1ms" }),
+    ];
     startWorker(t, jobs, [
       once.handle((inStep, job) => (inStep ? job.tryStep("mail", () => raise(full())) : raise(full()))),
       slow.handle((_, job) => until(() => job.signal.aborted).then(() => raise(full()))),
@@ -101,7 +109,9 @@ describe("a starting worker", { concurrency: 2 }, () => {
   async function start(t, refusal) {
     const site = await server(t);
     const state = { refusal };
-    const front = await proxy(t, site, ({ path }, forward) => (path.startsWith("/schedules/") && state.refusal ? state.refusal : forward()));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      path.startsWith("/schedules/") && state.refusal ? state.refusal : forward(),
+    );
     const jobs = site.client({ url: front.url, ...(refusal.body.includes("outage") && { giveUpAfter: "1s" }) });
     const main = jobs.define("main");
     jobs.schedule("nightly", main.job(), { cron: "0 0 1 1 *" });
@@ -114,7 +124,10 @@ describe("a starting worker", { concurrency: 2 }, () => {
 
   it("takes jobs although there is no room for a schedule, and stores it later", async (t) => {
     const { site, state, ran } = await start(t, problem(503, "store_full"));
-    assert.match(await until(() => site.logged.find((line) => line.includes("nightly"))), /no room for the schedule nightly/);
+    assert.match(
+      await until(() => site.logged.find((line) => line.includes("nightly"))),
+      /no room for the schedule nightly/,
+    );
     await ran;
     assert.equal((await site.api("GET", "/queues/default/limits")).at_once, 5);
     state.refusal = undefined;
@@ -122,7 +135,10 @@ describe("a starting worker", { concurrency: 2 }, () => {
   });
 
   it("waits for the end of an outage of the database", async (t) => {
-    const { site, state, ran } = await start(t, { status: 503, body: JSON.stringify({ code: "store_full", detail: "away", outage: true }) });
+    const { site, state, ran } = await start(t, {
+      status: 503,
+      body: JSON.stringify({ code: "store_full", detail: "away", outage: true }),
+    });
     await until(() => site.logged.some((line) => line.endsWith("retrying")));
     state.refusal = undefined;
     assert.equal(await ran, undefined);

@@ -23,18 +23,28 @@ async function cluster(t) {
     await all.before(request);
     return request.path.startsWith(`/n/${all.away}/`) ? problem(503, "unavailable") : forward();
   };
-  Object.assign(all, await proxy(t, { namespaces: Object.fromEntries(NAMES.map((name, index) => [name, sites[index]])) }, intercept));
+  Object.assign(
+    all,
+    await proxy(t, { namespaces: Object.fromEntries(NAMES.map((name, index) => [name, sites[index]])) }, intercept),
+  );
   all.client = (options) => sites[0].client({ url: all.url, spread: NAMES, ...options });
   return all;
 }
 
 describe("spread", { concurrency: 3 }, () => {
   it("chooses the namespaces of the shared test vectors", async () => {
-    const { namespaces, cases } = JSON.parse(readFileSync(join(import.meta.dirname, "../../spread-vectors.json"), "utf8"));
-    const keys = await Promise.all(cases.map(({ job }) => jobBytes({ fields: job, payload: JSON.stringify(job.payload) }, job.id)));
+    const { namespaces, cases } = JSON.parse(
+      readFileSync(join(import.meta.dirname, "../../spread-vectors.json"), "utf8"),
+    );
+    const keys = await Promise.all(
+      cases.map(({ job }) => jobBytes({ fields: job, payload: JSON.stringify(job.payload) }, job.id)),
+    );
     for (const names of [namespaces, namespaces.toReversed()]) {
       const rendezvous = new Rendezvous(names);
-      assert.deepEqual(keys.map((key) => names[rendezvous.choose(key)]), cases.map(({ namespace }) => namespace));
+      assert.deepEqual(
+        keys.map((key) => names[rendezvous.choose(key)]),
+        cases.map(({ namespace }) => namespace),
+      );
     }
   });
 
@@ -52,8 +62,15 @@ describe("spread", { concurrency: 3 }, () => {
       assert.throws(() => new Windlass(options).producer.members, cause);
     }
     const endpoints = (options) => new Windlass(options).producer.members.map(({ endpoint }) => endpoint);
-    const three = endpoints({ url: "a:1, b:1/", spread: "\ufeffx, y.x ,default,\n", token: "wl_1_s.y.x, wl_2_s, wl_3_s.x" });
-    assert.deepEqual(three.map(({ headers }) => headers.authorization), ["Bearer wl_3_s.x", "Bearer wl_1_s.y.x", "Bearer wl_2_s"]);
+    const three = endpoints({
+      url: "a:1, b:1/",
+      spread: "\ufeffx, y.x ,default,\n",
+      token: "wl_1_s.y.x, wl_2_s, wl_3_s.x",
+    });
+    assert.deepEqual(
+      three.map(({ headers }) => headers.authorization),
+      ["Bearer wl_3_s.x", "Bearer wl_1_s.y.x", "Bearer wl_2_s"],
+    );
     assert.deepEqual(three[1].urls, ["http://a:1/n/y.x", "http://b:1/n/y.x"]);
     assert.equal(endpoints({ spread: "x", token: "pass, word" })[0].headers.authorization, "Bearer pass, word");
   });
@@ -75,7 +92,10 @@ describe("spread", { concurrency: 3 }, () => {
   it("does not take a server without namespaces for one without the job", async (t) => {
     const body = JSON.stringify({ code: "not_found", detail: "there is nothing at /n/orders-0/api/v1/jobs/find" });
     const { url } = await proxy(t, {}, () => ({ status: 404, body }));
-    await assert.rejects(new Windlass({ url, spread: NAMES, giveUpAfter: TIMEOUT_MS }).define("ship").findByKey("a"), /too old for namespaces/);
+    await assert.rejects(
+      new Windlass({ url, spread: NAMES, giveUpAfter: TIMEOUT_MS }).define("ship").findByKey("a"),
+      /too old for namespaces/,
+    );
   });
 
   it("keeps groups together and handles in order", async (t) => {
@@ -94,9 +114,13 @@ describe("spread", { concurrency: 3 }, () => {
     const { sites, client } = await cluster(t);
     const reindex = client().define("reindex", { unique: { by: ["shop"] } });
     for (const shop of range(20)) {
-      const [first, second] = [await reindex.enqueue({ shop, reason: "a" }), await reindex.enqueue({ shop, reason: "b" })];
+      const [first, second] = [
+        await reindex.enqueue({ shop, reason: "a" }),
+        await reindex.enqueue({ shop, reason: "b" }),
+      ];
       assert.deepEqual([second.duplicate, second.id, (await reindex.find({ shop })).id], [true, first.id, first.id]);
-      const once = async () => (await reindex.enqueue({ shop }, { unique: false, idempotencyKey: `shop-${shop}` })).duplicate;
+      const once = async () =>
+        (await reindex.enqueue({ shop }, { unique: false, idempotencyKey: `shop-${shop}` })).duplicate;
       assert.deepEqual([await once(), await once()], [false, true]);
     }
     for (const site of sites) assert.ok((await site.list()).length > 0);
@@ -133,7 +157,10 @@ describe("spread", { concurrency: 3 }, () => {
     for (const n of range(2)) assert.equal((await jobs.publish("orders.paid", n, { group: GROUPS[n] })).queues, 1);
     await work(jobs, [orders.handle((n) => void received.push(n))], { untilEmpty: true, handleSignals: false });
     assert.deepEqual(received.sort(), [0, 1]);
-    assert.deepEqual(await Promise.all(sites.map(async (site) => (await site.api("GET", "/schedules")).length)), [1, 0]);
+    assert.deepEqual(
+      await Promise.all(sites.map(async (site) => (await site.api("GET", "/schedules")).length)),
+      [1, 0],
+    );
     await assert.rejects(jobs.backup("unused"), /\/n\/orders-0/);
   });
 
@@ -142,25 +169,37 @@ describe("spread", { concurrency: 3 }, () => {
     const [ship, double, order] = [jobs.define("ship"), jobs.define("double"), []];
     await jobs.enqueueMany(GROUPS.flatMap((group) => range(30).map((n) => ship.job(n, { group }))));
     const handles = await jobs.enqueueMany(range(40).map((n) => double.job(n, { group: GROUPS[n % 2] })));
-    const handlers = [ship.handle((_, job) => (order.push(job.group), sleep(20))), double.handleMany((all) => all.map((n) => 2 * n), { maxJobs: 10 })];
+    const handlers = [
+      ship.handle((_, job) => (order.push(job.group), sleep(20))),
+      double.handleMany((all) => all.map((n) => 2 * n), { maxJobs: 10 }),
+    ];
     await work(jobs, handlers, { concurrency: 1, untilEmpty: true, handleSignals: false });
     assert.equal(order.length, 60);
-    for (const group of GROUPS) assert.ok(order.slice(0, 30).filter((each) => each === group).length >= 8, order.join());
+    for (const group of GROUPS)
+      assert.ok(order.slice(0, 30).filter((each) => each === group).length >= 8, order.join());
     for (const [n, handle] of handles.entries()) assert.equal(await handle.result(WAIT), 2 * n);
   });
 
   it("lets one namespace use all slots, and releases a job that gets none", async (t) => {
     const all = await cluster(t);
     const [jobs, started, isWaiting, isFull, mayEnd] = [all.client(), [], gate(), gate(), gate()];
-    all.before = ({ path, body }) => path === "/n/orders-1/fetch" && JSON.parse(body).wait_ms > 0 && (isWaiting.open(), isFull);
+    all.before = ({ path, body }) =>
+      path === "/n/orders-1/fetch" && JSON.parse(body).wait_ms > 0 && (isWaiting.open(), isFull);
     const hold = jobs.define("hold");
-    const stop = startWorker(t, jobs, [hold.handle((_, job) => (started.push(job.group), mayEnd.then(() => job.attempt)))], { concurrency: 4 });
+    const stop = startWorker(
+      t,
+      jobs,
+      [hold.handle((_, job) => (started.push(job.group), mayEnd.then(() => job.attempt)))],
+      { concurrency: 4 },
+    );
     await isWaiting;
     const handles = await jobs.enqueueMany(range(6).map((n) => hold.job(n, { group: GROUPS[0] })));
     await until(() => started.length === 4);
     handles.push(await hold.enqueue(6, { group: GROUPS[1] }));
     isFull.open();
-    await until(() => all.requests.some(({ path, body }) => path === "/n/orders-1/reports" && body.includes('"release"')));
+    await until(() =>
+      all.requests.some(({ path, body }) => path === "/n/orders-1/reports" && body.includes('"release"')),
+    );
     assert.deepEqual(started, Array(4).fill(GROUPS[0]));
     mayEnd.open();
     for (const handle of handles) assert.equal(await handle.result(WAIT), 1);
@@ -171,13 +210,19 @@ describe("spread", { concurrency: 3 }, () => {
   it("works in real namespaces with a token for each", async (t) => {
     const admin = "an-admin-token-for-this-test";
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: admin } });
-    const api = (name, ...request) => site.client({ url: `${site.url}/n/${name}`, token: admin }).producer.backend.call(...request);
+    const api = (name, ...request) =>
+      site.client({ url: `${site.url}/n/${name}`, token: admin }).producer.backend.call(...request);
     for (const name of NAMES) await site.api("PUT", `/namespaces/${name}`);
-    const tokens = await Promise.all(NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"admin"}')));
+    const tokens = await Promise.all(
+      NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"admin"}')),
+    );
     const jobs = site.client({ spread: NAMES, token: tokens.map(({ secret }) => secret).join(", ") });
     const double = jobs.define("double");
     const handles = await jobs.enqueueMany(range(5).map((n) => double.job(n, { group: GROUPS[n % 2] })));
-    assert.deepEqual(await Promise.all(NAMES.map(async (name) => (await api(name, "GET", "/jobs")).jobs.length)), [3, 2]);
+    assert.deepEqual(
+      await Promise.all(NAMES.map(async (name) => (await api(name, "GET", "/jobs")).jobs.length)),
+      [3, 2],
+    );
     const handlers = [double.handle((n) => 2 * n)];
     await work(jobs, handlers, { untilEmpty: true, handleSignals: false });
     assert.deepEqual(await Promise.all(handles.map(({ id }) => double.byId(id).result(WAIT))), [0, 2, 4, 6, 8]);

@@ -46,7 +46,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       // The fake does not run a snoozed job again, and passes the error to the test.
       if (helper === "fake") return assert.rejects(runAll([handler]), Snooze);
       for (let turn = 0; turn < 2; turn++) await runAll([handler]).then(() => advance("2m"));
-      assert.deepEqual([(await handle.status()).state, effects], [reaction === "compensates" ? "cancelled" : "succeeded", ["hotel", "hotel"]]);
+      assert.deepEqual(
+        [(await handle.status()).state, effects],
+        [reaction === "compensates" ? "cancelled" : "succeeded", ["hotel", "hotel"]],
+      );
     });
   }
 }

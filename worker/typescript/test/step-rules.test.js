@@ -24,8 +24,13 @@ for (const [helper, start] of Object.entries(HELPERS)) {
           job.waitFor("go"),
           job.tryStep("a", () => flaky("a"), { attempts: 3 }),
           job.tryStep("b", () => flaky("b"), { attempts: 3 }),
-          job.tryStep("now", () => job.step("inner", () => ++calls.inner).then(() => flaky("now")), { attempts: 3, backoff: 0 }),
-          job.tryStep("dead", () => (calls.dead++, raise(new Dead("x".repeat(3_000)))), { attempts: 3 }).catch(({ error }) => error.length),
+          job.tryStep("now", () => job.step("inner", () => ++calls.inner).then(() => flaky("now")), {
+            attempts: 3,
+            backoff: 0,
+          }),
+          job
+            .tryStep("dead", () => (calls.dead++, raise(new Dead("x".repeat(3_000)))), { attempts: 3 })
+            .catch(({ error }) => error.length),
         ]),
       );
       const handle = await main.enqueue();
@@ -41,7 +46,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
 
     it("leaves a failure that a plain step ignores, after the payload was corrected", async (t) => {
       const { runAll } = await start(t);
-      const handler = main.handle((method, job) => job[method]("a", () => (method === "step" ? "mended" : raise("text"))));
+      const handler = main.handle((method, job) =>
+        job[method]("a", () => (method === "step" ? "mended" : raise("text"))),
+      );
       const handle = await main.enqueue("tryStep");
       await runAll([handler]);
       await handle.update({ payload: "step" });
@@ -72,7 +79,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await late.signal("yes", 5);
       await advance("2d");
       await runAll([handler]);
-      assert.deepEqual(await Promise.all([early, during, late].map((handle) => handle.result(WAIT))), [{ name: "no", value: "1" }, { name: "no", value: "3" }, "timeout"]);
+      assert.deepEqual(await Promise.all([early, during, late].map((handle) => handle.result(WAIT))), [
+        { name: "no", value: "1" },
+        { name: "no", value: "3" },
+        "timeout",
+      ]);
     });
   });
 
@@ -103,7 +114,17 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   describe(`the children of runAll in the ${helper}`, () => {
     it("must stay the same, apart from the order of keys", async (t) => {
       const { runAll, advance } = await start(t);
-      const lists = { keys: [[{ a: 1, b: { c: 2, d: 3 } }], [{ b: { d: 3, c: 2 }, a: 1 }]], order: [[1, 2], [2, 1]], woken: [[1, 2], [1, 3]] };
+      const lists = {
+        keys: [[{ a: 1, b: { c: 2, d: 3 } }], [{ b: { d: 3, c: 2 }, a: 1 }]],
+        order: [
+          [1, 2],
+          [2, 1],
+        ],
+        woken: [
+          [1, 2],
+          [1, 3],
+        ],
+      };
       let version = 0;
       const children = (name) => lists[name][version].map((payload) => echo.job(payload, { delay: "1h" }));
       const handler = main.handle((name, job) => job.runAll("all", children(name)).catch(() => "caught"));
@@ -115,7 +136,8 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await advance("1h");
       await runAll([echoing, handler], /other jobs/);
       assert.deepEqual(await keys.result(WAIT), lists.keys[0]);
-      for (const handle of [order, woken]) await assert.rejects(handle.result(WAIT), { reason: /runAll\("all"\) has other jobs than in an earlier run/ });
+      for (const handle of [order, woken])
+        await assert.rejects(handle.result(WAIT), { reason: /runAll\("all"\) has other jobs than in an earlier run/ });
     });
   });
 
@@ -129,23 +151,49 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         [/1 to 16 signals, not 17/, (job) => job.waitForFirst("a", range(17).map(String))],
         [/name of one of its signals/, (job) => job.waitForFirst("a", ["a"])],
         [/must be an array/, (job) => job.waitForFirst("a", "b")],
-        [/sent to the wait's own name "early"/, (job) => main.byId(job.id).signal("early", 7).then(() => job.waitForFirst("early", ["b"]))],
+        [
+          /sent to the wait's own name "early"/,
+          (job) =>
+            main
+              .byId(job.id)
+              .signal("early", 7)
+              .then(() => job.waitForFirst("early", ["b"])),
+        ],
         [/1 to 100 bytes/, (job) => job.receive("x".repeat(101))],
         [/attempts must be a whole number/, (job) => job.tryStep("a", () => 1, { attempts: 0 })],
-        [/tryStep\("b"\) is inside step\("a"\)/, (job) => job.step("a", () => job.tryStep("b", () => 1, { attempts: 2 }))],
-        [/without waiting for tryStep\("a"\)/, (job) => Promise.race([job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }), 1])],
-        [/rename its key windlass_failed/, (job) => job.step("a", () => ({ windlass_failed: { failures: 1, error: "", wait: null } }))],
-        [/a turn of loop\("a"\) returned without waiting for step\("b"\)/, (job) => job.loop("a", () => void job.step("b", () => 1), 0)],
-        [/"b" is used twice/, (job) => job.step("b", () => 1).then(() => job.loop("a", () => job.step("b", () => null), 0))],
+        [
+          /tryStep\("b"\) is inside step\("a"\)/,
+          (job) => job.step("a", () => job.tryStep("b", () => 1, { attempts: 2 })),
+        ],
+        [
+          /without waiting for tryStep\("a"\)/,
+          (job) => Promise.race([job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }), 1]),
+        ],
+        [
+          /rename its key windlass_failed/,
+          (job) => job.step("a", () => ({ windlass_failed: { failures: 1, error: "", wait: null } })),
+        ],
+        [
+          /a turn of loop\("a"\) returned without waiting for step\("b"\)/,
+          (job) => job.loop("a", () => void job.step("b", () => 1), 0),
+        ],
+        [
+          /"b" is used twice/,
+          (job) => job.step("b", () => 1).then(() => job.loop("a", () => job.step("b", () => null), 0)),
+        ],
         [/needs a function and a first state/, (job) => job.loop("a", 0, () => {})],
-        [/onCancel\(\) is not awaited/, async (job) => (job.onCancel(() => {}), job.step("a", () => reached.push("step")))],
+        [
+          /onCancel\(\) is not awaited/,
+          async (job) => (job.onCancel(() => {}), job.step("a", () => reached.push("step"))),
+        ],
         [/onCancel\(\) is called twice/, (job) => job.onCancel(() => {}).then(() => job.onCancel(() => {}))],
         [/onCancel\(\) is inside a loop/, (job) => job.loop("a", () => job.onCancel(() => {}), 0)],
         [/onCancel\(\) is inside step/, (job) => job.step("a", () => job.onCancel(() => {}))],
       ];
       const handles = await jobs.enqueueMany(cases.map((_, index) => main.job(index, { maxAttempts: 5 })));
       await runAll([main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))]);
-      for (const [index, [reason]] of cases.entries()) await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
+      for (const [index, [reason]] of cases.entries())
+        await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
       assert.deepEqual(reached, []);
     });
   });

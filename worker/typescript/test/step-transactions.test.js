@@ -37,7 +37,21 @@ test("steps and database transactions", async (t) => {
     const [site, client] = [await server(t), await pool.connect()];
     const jobs = site.client();
     const own = jobs.define("main");
-    startWorker(t, jobs, [own.handle((_, job) => job.step("a", () => client.query("BEGIN").then(() => client.query("SELECT 1")).then(() => 1)))], { checks: true });
+    startWorker(
+      t,
+      jobs,
+      [
+        own.handle((_, job) =>
+          job.step("a", () =>
+            client
+              .query("BEGIN")
+              .then(() => client.query("SELECT 1"))
+              .then(() => 1),
+          ),
+        ),
+      ],
+      { checks: true },
+    );
     await site.state(await own.enqueue(), "succeeded").finally(() => client.release(true));
     assert.match(site.logged.join("\n"), /step\("a"\) seems to leave its database transaction open/);
   });
@@ -66,7 +80,11 @@ test("steps and database transactions", async (t) => {
       const cases = {
         step: (job) => sql.begin((own) => job.step("a", () => select(own))),
         savepoint: (job) => sql.begin((own) => job.step("a", () => own.savepoint(select))),
-        inside: (job) => sql.begin(select).then(() => job.step("a", () => sql.begin(select))).then(() => job.step("b", () => select(sql))),
+        inside: (job) =>
+          sql
+            .begin(select)
+            .then(() => job.step("a", () => sql.begin(select)))
+            .then(() => job.step("b", () => select(sql))),
         beside: (job) => sql.begin(() => job.step("a", () => select(sql))),
       };
       for (const name of Object.keys(cases)) {
@@ -81,28 +99,39 @@ test("steps and database transactions", async (t) => {
       const { runAll } = await start(t);
       const handles = [await main.enqueue("step"), await main.enqueue("loop")];
       const handler = main.handle((method, job) =>
-        transaction((client) => job[method]("a", () => ({ then: (resolve) => client.query("SELECT 1").then(() => resolve(null)) }), ...(method === "loop" ? [0] : []))),
+        transaction((client) =>
+          job[method](
+            "a",
+            () => ({ then: (resolve) => client.query("SELECT 1").then(() => resolve(null)) }),
+            ...(method === "loop" ? [0] : []),
+          ),
+        ),
       );
       await runAll([handler]);
       await runAll([handler]);
-      for (const handle of handles) await assert.rejects(handle.result(WAIT), /\("a"\) is inside a database transaction/);
+      for (const handle of handles)
+        await assert.rejects(handle.result(WAIT), /\("a"\) is inside a database transaction/);
     });
 
-    await t.test(`a job is not blamed for a transaction that a limiter runs in its context in the ${helper}`, async (t) => {
-      const { runAll } = await start(t);
-      const waiting = [];
-      const next = () => waiting[0]?.().finally(() => (waiting.shift(), void next()));
-      const limited = (work) => new Promise((resolve) => waiting.push(() => work().then(resolve)) === 1 && next());
-      const write = () => limited(() => transaction(async (client) => void (await client.query("SELECT pg_sleep(0.02)"))));
-      const handles = await Promise.all([1, 2, 3, 4].map((number) => main.enqueue(number)));
-      const handler = main.handle(async (_, job) => {
-        await Promise.all([write(), write().then(() => job.step("beside", () => 1))]);
-        await job.step("inside", write);
-        return job.step("after", () => 1);
-      });
-      await runAll([handler]);
-      for (const handle of handles) assert.equal(await handle.result(WAIT), 1);
-    });
+    await t.test(
+      `a job is not blamed for a transaction that a limiter runs in its context in the ${helper}`,
+      async (t) => {
+        const { runAll } = await start(t);
+        const waiting = [];
+        const next = () => waiting[0]?.().finally(() => (waiting.shift(), void next()));
+        const limited = (work) => new Promise((resolve) => waiting.push(() => work().then(resolve)) === 1 && next());
+        const write = () =>
+          limited(() => transaction(async (client) => void (await client.query("SELECT pg_sleep(0.02)"))));
+        const handles = await Promise.all([1, 2, 3, 4].map((number) => main.enqueue(number)));
+        const handler = main.handle(async (_, job) => {
+          await Promise.all([write(), write().then(() => job.step("beside", () => 1))]);
+          await job.step("inside", write);
+          return job.step("after", () => 1);
+        });
+        await runAll([handler]);
+        for (const handle of handles) assert.equal(await handle.result(WAIT), 1);
+      },
+    );
 
     await t.test(`steps may run beside the transactions of other steps in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
@@ -110,7 +139,10 @@ test("steps and database transactions", async (t) => {
       const handler = main.handle(async (_, job) => {
         await transaction(() => {});
         let hasBegun, mayEnd;
-        const [begun, ended] = [new Promise((resolve) => (hasBegun = resolve)), new Promise((resolve) => (mayEnd = resolve))];
+        const [begun, ended] = [
+          new Promise((resolve) => (hasBegun = resolve)),
+          new Promise((resolve) => (mayEnd = resolve)),
+        ];
         const writing = job.step("write", () => transaction(() => (hasBegun(), ended)));
         return Promise.all([writing, begun.then(() => job.step("beside", () => (mayEnd(1), 2)))]);
       });

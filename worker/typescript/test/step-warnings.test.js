@@ -9,7 +9,11 @@ import { HELPERS, quiet, WAIT } from "./support/rules.js";
 function application() {
   const warnings = [];
   const jobs = new Windlass({ logger: { ...quiet, warn: (text) => warnings.push(text) } });
-  return { jobs, main: jobs.define("main", { maxAttempts: 1 }), hasWarned: (text) => warnings.some((warning) => warning.includes(text)) };
+  return {
+    jobs,
+    main: jobs.define("main", { maxAttempts: 1 }),
+    hasWarned: (text) => warnings.some((warning) => warning.includes(text)),
+  };
 }
 
 const decline = () => Promise.reject(new Error("declined"));
@@ -21,7 +25,8 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       for (const method of ["step", "tryStep"]) {
         const { main, hasWarned } = application();
         await main.enqueue();
-        const undoing = (_, job) => job[method]("pay", decline).catch((error) => job.step("release", () => 1).then(() => Promise.reject(error)));
+        const undoing = (_, job) =>
+          job[method]("pay", decline).catch((error) => job.step("release", () => 1).then(() => Promise.reject(error)));
         await runAll([main.handle(undoing)], /declined/);
         assert.equal(hasWarned('step("release") has run after an error of step("pay")'), method === "step");
       }
@@ -50,14 +55,20 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const FIRST = {
         waitFor: (job) => job.waitFor("approved"),
         waitForFirst: (job) => job.waitForFirst("adjuster", ["approved"]),
-        loop: (job, handle) => job.loop("rounds", async () => void (await FIRST.waitForFirst(job)), 0).then(() => handle.signal("approved")),
+        loop: (job, handle) =>
+          job.loop("rounds", async () => void (await FIRST.waitForFirst(job)), 0).then(() => handle.signal("approved")),
       };
       for (const [name, first] of Object.entries(FIRST)) {
         const { main, hasWarned } = application();
         const handle = await main.enqueue();
         await handle.signal("approved");
-        await runAll([main.handle((_, job) => first(job, handle).then(() => job.waitForFirst("manager", ["approved"])))]);
-        assert.deepEqual([(await handle.status()).state, hasWarned('also ends waitForFirst("manager")')], ["succeeded", name !== "loop"]);
+        await runAll([
+          main.handle((_, job) => first(job, handle).then(() => job.waitForFirst("manager", ["approved"]))),
+        ]);
+        assert.deepEqual(
+          [(await handle.status()).state, hasWarned('also ends waitForFirst("manager")')],
+          ["succeeded", name !== "loop"],
+        );
       }
     });
 
@@ -85,9 +96,18 @@ for (const [helper, start] of Object.entries(HELPERS)) {
 
     it("a short backoff does not wait for a long one", async (t) => {
       const [{ runAll, advance }, { main }] = [await start(t), application()];
-      for (const backoffs of [["1d", "1h"], ["1h", "1d"]]) {
+      for (const backoffs of [
+        ["1d", "1h"],
+        ["1h", "1d"],
+      ]) {
         const tries = [];
-        const handler = main.handle((_, job) => Promise.all(backoffs.map((backoff) => job.tryStep(backoff, () => (tries.push(backoff), decline()), { attempts: 9, backoff }))));
+        const handler = main.handle((_, job) =>
+          Promise.all(
+            backoffs.map((backoff) =>
+              job.tryStep(backoff, () => (tries.push(backoff), decline()), { attempts: 9, backoff }),
+            ),
+          ),
+        );
         const handle = await main.enqueue();
         for (let hour = 0; hour < 3; hour++) await runAll([handler]).then(() => advance("1h"));
         assert.deepEqual(tries.sort(), ["1d", "1h", "1h", "1h"]);

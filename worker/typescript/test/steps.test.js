@@ -19,7 +19,9 @@ describe("steps", { concurrency: 3 }, () => {
   it("release the slot, the hook and the memory of a suspended job, and do not delay a stop", async (t) => {
     const site = await server(t);
     const [ends, references] = [[], []];
-    const jobs = site.client({ around: (job, next) => next().catch((error) => ends.push([error instanceof Snooze, job.signal.aborted])) });
+    const jobs = site.client({
+      around: (job, next) => next().catch((error) => ends.push([error instanceof Snooze, job.signal.aborted])),
+    });
     const nap = jobs.define("nap", { timeout: "1h" });
     const handler = nap.handle(async (_, job) => {
       const data = {};
@@ -49,7 +51,9 @@ describe("steps", { concurrency: 3 }, () => {
     const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
     let calls = 0;
-    const handler = main.handle(async (_, job) => [await job.step("a", () => ++calls), await job.sleep("lost", 1), await job.sleep("late", 1)][0]);
+    const handler = main.handle(
+      async (_, job) => [await job.step("a", () => ++calls), await job.sleep("lost", 1), await job.sleep("late", 1)][0],
+    );
     const handle = await main.enqueue(null, { maxAttempts: 1 });
     startWorker(t, jobs, [handler], { concurrency: 1 });
     assert.deepEqual([await handle.result(WAIT), warnings(site)], [1, []]);
@@ -59,13 +63,18 @@ describe("steps", { concurrency: 3 }, () => {
   it("are saved through an outage, and are not loaded for a job that has none", async (t) => {
     const site = await server(t);
     let refusals = 3;
-    const front = await proxy(t, site, ({ path }, forward) => (path.includes("/steps") && refusals-- > 0 ? problem(503, "unavailable") : forward()));
+    const front = await proxy(t, site, ({ path }, forward) =>
+      path.includes("/steps") && refusals-- > 0 ? problem(503, "unavailable") : forward(),
+    );
     const jobs = site.client({ url: front.url });
     const main = jobs.define("main", { maxAttempts: 1 });
     startWorker(t, jobs, [main.handle((_, job) => job.step("a", () => 7))]);
     const handle = await main.enqueue();
     assert.equal(await handle.result(WAIT), 7);
-    assert.deepEqual(front.requests.flatMap(({ path }) => /\/steps.*/.exec(path) ?? []), range(4).map(() => "/steps/a"));
+    assert.deepEqual(
+      front.requests.flatMap(({ path }) => /\/steps.*/.exec(path) ?? []),
+      range(4).map(() => "/steps/a"),
+    );
   });
 
   it("are loaded from several pages", async (t) => {
@@ -73,7 +82,9 @@ describe("steps", { concurrency: 3 }, () => {
     const main = jobs.define("main");
     let calls = 0;
     const handler = main.handle(async (_, job) => {
-      const values = await Promise.all(range(6).map((n) => job.step(`part-${n}`, () => (calls++, "x".repeat(1_500_000 + n)))));
+      const values = await Promise.all(
+        range(6).map((n) => job.step(`part-${n}`, () => (calls++, "x".repeat(1_500_000 + n)))),
+      );
       await job.sleep("nap", 200);
       return values.map(({ length }) => length - 1_500_000);
     });
@@ -103,7 +114,11 @@ describe("steps", { concurrency: 3 }, () => {
     const jobs = site.client();
     const main = jobs.define("main");
     const timer = gate();
-    startWorker(t, jobs, [main.handle((_, job) => (job.signal.addEventListener("abort", timer.open), Promise.race([job.waitFor("go"), timer])))]);
+    startWorker(t, jobs, [
+      main.handle(
+        (_, job) => (job.signal.addEventListener("abort", timer.open), Promise.race([job.waitFor("go"), timer])),
+      ),
+    ]);
     const handle = await main.enqueue();
     await until(() => site.logged.some((line) => line.includes("Promise.race")));
     await site.state(handle, "scheduled");
@@ -123,7 +138,10 @@ describe("steps", { concurrency: 3 }, () => {
     });
     startWorker(t, jobs, [handler]);
     await (await main.enqueue()).result(WAIT);
-    assert.deepEqual([calls, site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? [])], [3, ["failed in attempt 1 of 2"]]);
+    assert.deepEqual(
+      [calls, site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? [])],
+      [3, ["failed in attempt 1 of 2"]],
+    );
   });
 
   it("count a turn without steps as progress, but not a changed value", async (t) => {
@@ -133,7 +151,10 @@ describe("steps", { concurrency: 3 }, () => {
     const failure = () => new Retry("flaky", { after: 0 });
     let [failures, cursor] = [0, 0];
     const turn = (page) => (page > failures ? (failures++, failure()) : page < 3 ? page + 1 : undefined);
-    startWorker(t, jobs, [looping.handle((_, job) => job.loop("pages", turn, 0)), saving.handle((_, job) => job.save("cursor", ++cursor).then(failure))]);
+    startWorker(t, jobs, [
+      looping.handle((_, job) => job.loop("pages", turn, 0)),
+      saving.handle((_, job) => job.save("cursor", ++cursor).then(failure)),
+    ]);
     assert.equal(await (await looping.enqueue()).result(), 3);
     await assert.rejects((await saving.enqueue()).result(), { state: "dead" });
     const logged = () => site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? []);
@@ -145,17 +166,23 @@ describe("steps", { concurrency: 3 }, () => {
     const site = await server(t);
     const jobs = site.client();
     const main = jobs.define("main");
-    startWorker(t, jobs, [main.handle((_, job) => job.step("card", () => assert.fail()).catch(() => job.sleep("pause", "1d")))]);
+    startWorker(t, jobs, [
+      main.handle((_, job) => job.step("card", () => assert.fail()).catch(() => job.sleep("pause", "1d"))),
+    ]);
     for (const handle of await jobs.enqueueMany([main.job(), main.job()])) await site.state(handle, "scheduled");
     await until(() => warnings(site).length > 0);
-    assert.deepEqual(warnings(site).map((line) => /step\("card"\).*use tryStep/.test(line)), [true]);
+    assert.deepEqual(
+      warnings(site).map((line) => /step\("card"\).*use tryStep/.test(line)),
+      [true],
+    );
   });
 
   it("keep working with a server before 0.1.2, or name the version that they need", async (t) => {
     const site = await server(t);
     const refusal = (status, code, detail) => ({ status, body: JSON.stringify({ code, detail }) });
     const front = await proxy(t, site, ({ path, body }, forward) => {
-      if (/wake-on-cancel|terminate|series|nodes\/.*\/(jobs|signals)\//.test(path)) return refusal(404, "not_found", `there is nothing at /api/v1${path}`);
+      if (/wake-on-cancel|terminate|series|nodes\/.*\/(jobs|signals)\//.test(path))
+        return refusal(404, "not_found", `there is nothing at /api/v1${path}`);
       if (path.endsWith("/same/wait")) return problem(409, "conflict");
       const [key] = /"(forget|signals|digest|deadline_ms|on_failure)"/.exec(body) ?? [];
       return key ? refusal(422, "invalid", `there is no key ${key} (line 1 column 2)`) : forward();
@@ -164,7 +191,10 @@ describe("steps", { concurrency: 3 }, () => {
     const [echo, main] = [jobs.define("echo"), jobs.define("main")];
     let calls = 0;
     const cases = [
-      async (job) => [await job.tryStep("a", () => (assert.ok(++calls > 1), calls), { attempts: 2, backoff: 1 }), await job.runAll("b", [echo.job(7)])],
+      async (job) => [
+        await job.tryStep("a", () => (assert.ok(++calls > 1), calls), { attempts: 2, backoff: 1 }),
+        await job.runAll("b", [echo.job(7)]),
+      ],
       (job) => job.onCancel(() => {}),
       (job) => job.waitForFirst("a", ["b"]),
       (job) => job.receive("a"),
@@ -174,11 +204,17 @@ describe("steps", { concurrency: 3 }, () => {
     startWorker(t, jobs, [echo.handle((n) => n), main.handle((index, job) => cases[index](job))]);
     const [working, ...refused] = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
     assert.deepEqual(await working.result(WAIT), [2, [7]]);
-    for (const handle of refused) await assert.rejects(handle.result(WAIT), { state: "dead", reason: /version 0\.1\.2/ });
+    for (const handle of refused)
+      await assert.rejects(handle.result(WAIT), { state: "dead", reason: /version 0\.1\.2/ });
     const [plain, limited] = [jobs.workflow(), jobs.workflow(undefined, { deadline: "1h" })];
     for (const flow of [plain, limited]) flow.add(echo, flow.add(jobs.define("idle")));
     const run = await plain.start();
-    for (const call of [() => working.terminate(), () => working.send("a"), () => run.terminate(), () => limited.start()]) {
+    for (const call of [
+      () => working.terminate(),
+      () => working.send("a"),
+      () => run.terminate(),
+      () => limited.start(),
+    ]) {
       await assert.rejects(call(), { code: "unsupported", message: /version 0\.1\.2/ });
     }
     await assert.rejects(run.signal("echo", "go"), { code: "conflict", message: /held.*version 0\.1\.2/ });
@@ -188,8 +224,13 @@ describe("steps", { concurrency: 3 }, () => {
 
   it("start children without a digest if the server accepts only a short one", async (t) => {
     const site = await server(t);
-    const refusal = { status: 422, body: JSON.stringify({ code: "invalid", detail: "a digest needs a parent, and may have 128 bytes" }) };
-    const jobs = site.client({ url: (await proxy(t, site, ({ body }, forward) => (body.includes('"digest"') ? refusal : forward()))).url });
+    const refusal = {
+      status: 422,
+      body: JSON.stringify({ code: "invalid", detail: "a digest needs a parent, and may have 128 bytes" }),
+    };
+    const jobs = site.client({
+      url: (await proxy(t, site, ({ body }, forward) => (body.includes('"digest"') ? refusal : forward()))).url,
+    });
     const [echo, main] = ["echo", "main"].map((kind) => jobs.define(kind, { maxAttempts: 1 }));
     startWorker(t, jobs, [echo.handle((n) => n), main.handle((_, job) => job.runAll("all", [echo.job(7)]))]);
     assert.deepEqual(await (await main.enqueue()).result(WAIT), [7]);
@@ -199,6 +240,8 @@ describe("steps", { concurrency: 3 }, () => {
     const jobs = (await server(t)).client();
     const main = jobs.define("main", { maxAttempts: 1 });
     startWorker(t, jobs, [main.handleMany((_, [job]) => job.step("a", () => 1))]);
-    await assert.rejects((await main.enqueue()).result(WAIT), { reason: /step\(\) works only inside a function of handle\(\)/ });
+    await assert.rejects((await main.enqueue()).result(WAIT), {
+      reason: /step\(\) works only inside a function of handle\(\)/,
+    });
   });
 });

@@ -33,7 +33,10 @@ describe("a stopping worker", { concurrency: 4 }, () => {
         if (path === "/fetch") return forward().then(() => null);
         return isDown && path.startsWith("/workers/") ? { status: 502 } : forward();
       });
-      const worker = workerProcess(t, front.url, { lease: ending === "end of the lease" ? "5s" : "5m", stopTimeout: ending === "stop timeout" ? "5s" : "never" });
+      const worker = workerProcess(t, front.url, {
+        lease: ending === "end of the lease" ? "5s" : "5m",
+        stopTimeout: ending === "stop timeout" ? "5s" : "never",
+      });
       await until(async () => (await site.job(handle)).state === "running");
       worker.kill("SIGTERM");
       await until(() => front.requests.filter(({ path }) => path.startsWith("/workers/")).length > 1);
@@ -57,7 +60,10 @@ describe("a stopping worker", { concurrency: 4 }, () => {
     const handler = main.handle(async (_, job) => {
       const step = (name, run) => job.step(name, () => (effects.push(name), run?.()));
       try {
-        await Promise.all([step("quick", () => once(job.stopping, "abort").then(() => 1)).then(() => step("next")), step("slow", () => mayEnd.then(() => step("inner")))]);
+        await Promise.all([
+          step("quick", () => once(job.stopping, "abort").then(() => 1)).then(() => step("next")),
+          step("slow", () => mayEnd.then(() => step("inner"))),
+        ]);
       } catch {
         effects.push("undone");
       }
@@ -80,13 +86,28 @@ describe("a stopping worker", { concurrency: 4 }, () => {
     const site = await server(t);
     const jobs = site.client();
     const wait = jobs.define("wait", { maxAttempts: 1, backoff: "fixed:1h" });
-    const handles = await jobs.enqueueMany([wait.job("hang"), wait.job("snooze"), wait.job("hang", { maxAttempts: 2 }), wait.job("hang", { maxAttempts: 2, timeout: 1 })]);
-    const handler = t.mock.fn((how, job) => (how === "hang" ? gate() : once(job.stopping, "abort").then(() => new Snooze("1h"))));
+    const handles = await jobs.enqueueMany([
+      wait.job("hang"),
+      wait.job("snooze"),
+      wait.job("hang", { maxAttempts: 2 }),
+      wait.job("hang", { maxAttempts: 2, timeout: 1 }),
+    ]);
+    const handler = t.mock.fn((how, job) =>
+      how === "hang" ? gate() : once(job.stopping, "abort").then(() => new Snooze("1h")),
+    );
     const stop = startWorker(t, jobs, [wait.handle(handler)], { stuckTimeout: "1h" });
     await until(() => handler.mock.callCount() === 4 && site.logged.some((line) => line.includes("has timed out")));
     await stop();
     const ended = await Promise.all(handles.map(site.job));
-    assert.deepEqual(ended.map(({ state, attempt }) => [state, attempt]), [["dead", 1], ["scheduled", 0], ["ready", 0], ["retrying", 1]]);
+    assert.deepEqual(
+      ended.map(({ state, attempt }) => [state, attempt]),
+      [
+        ["dead", 1],
+        ["scheduled", 0],
+        ["ready", 0],
+        ["retrying", 1],
+      ],
+    );
     assert.match(ended[0].reason, /the worker stopped before the job finished, and the job has only one attempt/);
   });
 
@@ -108,7 +129,10 @@ describe("a stopping worker", { concurrency: 4 }, () => {
     await isolated.result();
     worker.kill("SIGTERM");
     await worker.ended;
-    assert.deepEqual([(await site.job(handle)).state, (await site.api("GET", `/jobs/${handle.id}/steps`)).steps], ["ready", []]);
+    assert.deepEqual(
+      [(await site.job(handle)).state, (await site.api("GET", `/jobs/${handle.id}/steps`)).steps],
+      ["ready", []],
+    );
     assert.ok(worker.errors.some((line) => line.includes(`subprocess ${pid} was killed`)));
   });
 
@@ -122,7 +146,13 @@ describe("a stopping worker", { concurrency: 4 }, () => {
       worker.kill("SIGTERM");
       await until(() => worker.lines.includes("stopped"));
       await gone(pid);
-      assert.deepEqual((await Promise.all(handles.map(site.job))).map(({ state, attempt }) => [state, attempt]), [["ready", 0], ["ready", 0]]);
+      assert.deepEqual(
+        (await Promise.all(handles.map(site.job))).map(({ state, attempt }) => [state, attempt]),
+        [
+          ["ready", 0],
+          ["ready", 0],
+        ],
+      );
       assert.ok(worker.lines.includes("cleaned up"));
     });
   }

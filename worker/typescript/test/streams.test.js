@@ -28,14 +28,19 @@ async function collect(reader, count = Infinity) {
 }
 
 const numbers = async (reader, count) => (await collect(reader, count)).map(({ payload }) => payload.n);
-const positions = async (stream) => Object.fromEntries((await stream.get()).consumers.map(({ name, offset }) => [name, offset]));
+const positions = async (stream) =>
+  Object.fromEntries((await stream.get()).consumers.map(({ name, offset }) => [name, offset]));
 const isLongPoll = ({ path }) => path.includes("wait_ms=20000");
 
 describe("streams", { concurrency: 3 }, () => {
   it("changes only the given settings, and lists and deletes streams", async (t) => {
     const { jobs, orders, publish } = await setUp(t);
     const settings = ({ topics, maxAge, maxBytes }) => [topics, maxAge, maxBytes];
-    assert.deepEqual(settings(await orders.set({ maxAge: "1h", maxBytes: undefined })), [["orders.#"], 3_600_000, 2 ** 30]);
+    assert.deepEqual(settings(await orders.set({ maxAge: "1h", maxBytes: undefined })), [
+      ["orders.#"],
+      3_600_000,
+      2 ** 30,
+    ]);
     assert.deepEqual(settings(await orders.set({ maxAge: null, maxBytes: "5MiB" })), [["orders.#"], null, 5 * 2 ** 20]);
     await publish([0, 1]);
     assert.deepEqual(settings(await orders.set({ topics: [], maxBytes: null })), [[], null, null]);
@@ -53,7 +58,10 @@ describe("streams", { concurrency: 3 }, () => {
     assert.equal((await orders.set({ consumerExpiry: null })).consumerExpiry, null);
     const body = JSON.stringify({ code: "invalid", detail: 'there is no key "consumer_expiry_ms"' });
     const { url } = await proxy(t, site, () => ({ status: 400, body }));
-    await assert.rejects(site.client({ url }).stream("orders").set({ consumerExpiry: null }), { code: "unsupported", message: /consumerExpiry .*0\.1\.2/ });
+    await assert.rejects(site.client({ url }).stream("orders").set({ consumerExpiry: null }), {
+      code: "unsupported",
+      message: /consumerExpiry .*0\.1\.2/,
+    });
   });
 
   it("says why a subscription waits and what is wrong", async (t) => {
@@ -70,8 +78,14 @@ describe("streams", { concurrency: 3 }, () => {
   it("fails a worker at its start if the stream cannot receive its topic", async (t) => {
     const { jobs, orders } = await setUp(t);
     await orders.subscribe("billing");
-    const running = work(jobs, [jobs.subscribe("refunds.*", { queue: "billing" }).handle(() => {})], { handleSignals: false, untilEmpty: true });
-    await assert.rejects(running, { code: "conflict", message: /the subscription of the queue billing.*stream orders.*refunds/ });
+    const running = work(jobs, [jobs.subscribe("refunds.*", { queue: "billing" }).handle(() => {})], {
+      handleSignals: false,
+      untilEmpty: true,
+    });
+    await assert.rejects(running, {
+      code: "conflict",
+      message: /the subscription of the queue billing.*stream orders.*refunds/,
+    });
   });
 
   it("fails if the stream is created again, and stores no position in the new one", async (t) => {
@@ -90,8 +104,13 @@ describe("streams", { concurrency: 3 }, () => {
     const { site, orders, publish, createAgain } = await setUp(t);
     await publish(range(3));
     await orders.seek("audit", 2);
-    const { url } = await proxy(t, site, ({ path }, forward) => (path.includes("/messages") ? createAgain().then(() => forward()) : forward()));
-    assert.deepEqual(await numbers(site.client({ url }).stream("orders").read({ consumer: "audit", from: "first", follow: false })), [100, 101, 102]);
+    const { url } = await proxy(t, site, ({ path }, forward) =>
+      path.includes("/messages") ? createAgain().then(() => forward()) : forward(),
+    );
+    assert.deepEqual(
+      await numbers(site.client({ url }).stream("orders").read({ consumer: "audit", from: "first", follow: false })),
+      [100, 101, 102],
+    );
   });
 
   for (const selection of [{ topics: "orders.rare" }, { where: "args.n>8" }]) {
@@ -112,15 +131,32 @@ describe("streams", { concurrency: 3 }, () => {
     const { ids } = await publish(range(3));
     const { id } = await jobs.publish("orders.us", { n: 3 }, { headers: { tenant: "acme" } });
     const messages = await collect(orders.read({ from: "first", follow: false }));
-    assert.deepEqual(messages.map((message) => message.id), [...ids, id]);
+    assert.deepEqual(
+      messages.map((message) => message.id),
+      [...ids, id],
+    );
     const time = (await orders.get()).newestAt;
     const routing = { exchange: "amq.topic", topic: "orders.us", kind: "orders.us" };
     assert.deepEqual(messages[3], { offset: 3, id, time, ...routing, payload: { n: 3 }, headers: { tenant: "acme" } });
-    const starts = [[undefined, []], ["last", [3]], [2, [2, 3]], ["2h", range(4)], [messages[0].time, range(4)], [new Date(+time + 1), []]];
-    for (const [from, expected] of starts) assert.deepEqual(await numbers(orders.read({ from, follow: false })), expected);
+    const starts = [
+      [undefined, []],
+      ["last", [3]],
+      [2, [2, 3]],
+      ["2h", range(4)],
+      [messages[0].time, range(4)],
+      [new Date(+time + 1), []],
+    ];
+    for (const [from, expected] of starts)
+      assert.deepEqual(await numbers(orders.read({ from, follow: false })), expected);
     assert.deepEqual(await numbers(orders.read({ from: 0, follow: false, topics: ["*.us", "x"] })), [3]);
     assert.deepEqual(await numbers(orders.read({ from: 0, follow: false, topics: "*.eu", where: "args.n>0" })), [1, 2]);
-    for (const wrong of [{ from: 1.5 }, { from: new Date(NaN) }, { consumer: ".." }, { follow: "no" }, { filter: "a" }]) {
+    for (const wrong of [
+      { from: 1.5 },
+      { from: new Date(NaN) },
+      { consumer: ".." },
+      { follow: "no" },
+      { filter: "a" },
+    ]) {
       assert.throws(() => orders.read(wrong), TypeError);
     }
   });
@@ -142,14 +178,23 @@ describe("streams", { concurrency: 3 }, () => {
     const consume = async (body, signal) => {
       for await (const message of orders.read({ consumer: "audit", from: "first", signal })) await body(message);
     };
-    await assert.rejects(consume(({ offset }) => assert.ok(offset < 2, "in the body")), /in the body/);
+    await assert.rejects(
+      consume(({ offset }) => assert.ok(offset < 2, "in the body")),
+      /in the body/,
+    );
     assert.deepEqual(await numbers(orders.read({ consumer: "audit" }), 2), [2, 3]);
     assert.deepEqual(await positions(orders), { audit: 3 });
     const stop = new AbortController();
-    await assert.rejects(consume(() => stop.abort(), stop.signal), { name: "AbortError" });
+    await assert.rejects(
+      consume(() => stop.abort(), stop.signal),
+      { name: "AbortError" },
+    );
     assert.deepEqual(await positions(orders), { audit: 4 });
     // The position cannot be stored in a deleted stream, and that must not hide the error of the loop.
-    await assert.rejects(consume(async ({ offset }) => offset === 5 && assert.fail(`deleted ${await orders.delete()}`)), /deleted 6/);
+    await assert.rejects(
+      consume(async ({ offset }) => offset === 5 && assert.fail(`deleted ${await orders.delete()}`)),
+      /deleted 6/,
+    );
   });
 
   it("stores the position while it is idle, and is aborted in a long poll that is never answered", async (t) => {
@@ -158,7 +203,12 @@ describe("streams", { concurrency: 3 }, () => {
     const isIdle = (request) => isLongPoll(request) && request.path.includes("from=3");
     const { url, requests } = await proxy(t, site, (request, forward) => (isIdle(request) ? gate() : forward()));
     const stop = new AbortController();
-    const reading = collect(site.client({ url, giveUpAfter: "1h" }).stream("orders").read({ consumer: "audit", from: "first", signal: stop.signal }));
+    const reading = collect(
+      site
+        .client({ url, giveUpAfter: "1h" })
+        .stream("orders")
+        .read({ consumer: "audit", from: "first", signal: stop.signal }),
+    );
     await until(() => requests.some(isIdle));
     assert.deepEqual(await positions(orders), { audit: 3 });
     stop.abort(new Error("enough"));
@@ -168,7 +218,9 @@ describe("streams", { concurrency: 3 }, () => {
   it("skips nothing when the response of a long poll is lost", async (t) => {
     const { site, publish } = await setUp(t);
     const faults = [(forward) => forward().then(() => null), () => problem(429, "busy")];
-    const { url, requests } = await proxy(t, site, (request, forward) => (isLongPoll(request) && faults.length > 0 ? faults.pop()(forward) : forward()));
+    const { url, requests } = await proxy(t, site, (request, forward) =>
+      isLongPoll(request) && faults.length > 0 ? faults.pop()(forward) : forward(),
+    );
     const reading = numbers(site.client({ url }).stream("orders").read(), 2);
     await until(() => faults.length === 0);
     await publish(range(2));
@@ -213,7 +265,11 @@ describe("streams", { concurrency: 3 }, () => {
     const { site, jobs, publish } = await setUp(t);
     const [stream, name, topic] = [jobs.stream("shop/eu:orders"), "a b/c+%?#é", 'a b/"é"&+'];
     await stream.set({ topics: "#" });
-    await fetch(`${site.url}/api/v1/publish/note`, { method: "POST", headers: { "content-type": "text/plain" }, body: "hello" });
+    await fetch(`${site.url}/api/v1/publish/note`, {
+      method: "POST",
+      headers: { "content-type": "text/plain" },
+      body: "hello",
+    });
     await publish([1], topic);
     const [note] = await collect(stream.read({ consumer: name, from: "first", topics: "note", follow: false }));
     assert.deepEqual(note.payload, { content_type: "text/plain", base64: "aGVsbG8=" });
@@ -231,7 +287,9 @@ describe("streams", { concurrency: 3 }, () => {
     await publish(range(3));
     await orders.subscribe("billing", { topics: "*.eu", filter: "args.n>0", from: "first" });
     const seen = [];
-    startWorker(t, jobs, [jobs.define("orders.eu", { queue: "billing" }).handle(({ n }) => void seen.push(n))], { concurrency: 1 });
+    startWorker(t, jobs, [jobs.define("orders.eu", { queue: "billing" }).handle(({ n }) => void seen.push(n))], {
+      concurrency: 1,
+    });
     await until(() => seen.length === 2);
     assert.deepEqual(seen, [1, 2]);
   });
@@ -254,20 +312,34 @@ describe("streams", { concurrency: 3 }, () => {
 
   it("stores a repeated publishMany once, and runs the hooks once", async (t) => {
     const { site, orders } = await setUp(t);
-    const { url, requests } = await proxy(t, site, (_, forward) => (requests.length === 1 ? forward().then(() => null) : forward()));
+    const { url, requests } = await proxy(t, site, (_, forward) =>
+      requests.length === 1 ? forward().then(() => null) : forward(),
+    );
     const confirmed = [];
-    const jobs = site.client({ url, beforeEnqueue: (job) => void (job.headers.tenant = "acme"), afterEnqueue: (_, { handle }) => confirmed.push(handle.id) });
+    const jobs = site.client({
+      url,
+      beforeEnqueue: (job) => void (job.headers.tenant = "acme"),
+      afterEnqueue: (_, { handle }) => confirmed.push(handle.id),
+    });
     const { ids } = await jobs.publishMany(range(2).map((n) => jobs.message("orders.eu", { n })));
     assert.deepEqual([requests.length, confirmed], [2, ids]);
     const keyed = [2, 3].map((n) => jobs.message("orders.eu", { n }, { idempotencyKey: String(n) }));
     await jobs.publishMany(keyed);
     await jobs.publishMany(keyed);
-    assert.deepEqual(await numbers(orders.read({ from: "first", follow: false, where: "header.tenant:acme" })), range(4));
+    assert.deepEqual(
+      await numbers(orders.read({ from: "first", follow: false, where: "header.tenant:acme" })),
+      range(4),
+    );
   });
 
   it("is refused by a client that spreads its jobs", async (t) => {
     const jobs = (await server(t)).client({ spread: ["a", "b"] });
-    for (const call of [() => jobs.streams(), () => jobs.stream("s").get(), () => jobs.stream("s").read(), () => jobs.publishMany([])]) {
+    for (const call of [
+      () => jobs.streams(),
+      () => jobs.stream("s").get(),
+      () => jobs.stream("s").read(),
+      () => jobs.publishMany([]),
+    ]) {
       await assert.rejects(async () => call(), /spread over several/);
     }
   });

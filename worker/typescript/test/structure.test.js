@@ -10,15 +10,26 @@ import { server } from "./support/server.js";
 
 it("the modules have no import cycle, and only the test helpers import the development checks", async () => {
   const entryPoints = ["dist/index.js", "dist/worker.js", "dist/testing.js"];
-  const { metafile } = await build({ absWorkingDir: PACKAGE, entryPoints, bundle: true, platform: "node", metafile: true, write: false, outdir: "unused" });
+  const { metafile } = await build({
+    absWorkingDir: PACKAGE,
+    entryPoints,
+    bundle: true,
+    platform: "node",
+    metafile: true,
+    write: false,
+    outdir: "unused",
+  });
   const visited = new Set();
   const visit = (file, path) => {
     assert.ok(!path.includes(file), [...path, file].join(" imports "));
     if (visited.has(file)) return;
     visited.add(file);
-    for (const next of metafile.inputs[file].imports) if (!next.external && next.kind !== "dynamic-import") visit(next.path, [...path, file]);
+    for (const next of metafile.inputs[file].imports)
+      if (!next.external && next.kind !== "dynamic-import") visit(next.path, [...path, file]);
   };
-  const loadsChecks = entryPoints.map((entry) => (visit(entry, []), [...visited].some((file) => file.startsWith("dist/checks"))));
+  const loadsChecks = entryPoints.map(
+    (entry) => (visit(entry, []), [...visited].some((file) => file.startsWith("dist/checks"))),
+  );
   assert.deepEqual(loadsChecks, [false, false, true]);
 });
 
@@ -28,12 +39,21 @@ const listed = [...section.matchAll(/^\| `(\S+)`/gm)].map(([, name]) => name);
 for (const [name, options, env, replaced, state] of [
   ["replaces exactly the functions that the manual lists", {}, {}, listed, "succeeded"],
   ["replaces nothing without patches", { patches: false }, {}, [], "succeeded"],
-  ["observes the driver and refuses a returned function with WINDLASS_CHECKS", { patches: false }, { WINDLASS_CHECKS: "1" }, ["module.prototype.require", "pg.Client.prototype.query"], "dead"],
+  [
+    "observes the driver and refuses a returned function with WINDLASS_CHECKS",
+    { patches: false },
+    { WINDLASS_CHECKS: "1" },
+    ["module.prototype.require", "pg.Client.prototype.query"],
+    "dead",
+  ],
 ]) {
   it(`a worker ${name}`, async (t) => {
     const site = await server(t);
     const handle = await site.client().define("main").enqueue(null, { maxAttempts: 1, timeout: "1m" });
-    const lines = await node(t, PACKAGE, ["test/programs/replaced.js", JSON.stringify(options)], { WINDLASS_URL: site.url, ...env });
+    const lines = await node(t, PACKAGE, ["test/programs/replaced.js", JSON.stringify(options)], {
+      WINDLASS_URL: site.url,
+      ...env,
+    });
     assert.deepEqual([lines.sort(), (await site.job(handle)).state], [replaced.sort(), state]);
   });
 }

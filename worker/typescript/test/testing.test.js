@@ -64,11 +64,18 @@ test("startServer controls the clock of delays, retries and schedules", async (t
   const jobs = site.client();
   const remind = jobs.define("remind", { backoff: "fixed:1h" });
   const runs = [];
-  const handlers = [remind.handle((name, job) => (runs.push(name), job.attempt === 1 && name === "Ada" ? assert.fail() : "sent"))];
+  const handlers = [
+    remind.handle((name, job) => (runs.push(name), job.attempt === 1 && name === "Ada" ? assert.fail() : "sent")),
+  ];
   const real = await startServer();
   t.after(() => real.stop());
   const handle = await remind.enqueue("Ada", { delay: "3d" });
-  for (const [time, count] of [["2d", 0], ["1d", 1], ["59m", 1], ["1m", 2]]) {
+  for (const [time, count] of [
+    ["2d", 0],
+    ["1d", 1],
+    ["59m", 1],
+    ["1m", 2],
+  ]) {
     await real.advance(time);
     await real.runAll(handlers);
     assert.equal(runs.length, count, time);
@@ -85,7 +92,9 @@ test("startServer controls the clock of delays, retries and schedules", async (t
 });
 
 test("startServer finds the binary in the package or the PATH, and the server ends with the process", async (t) => {
-  const folder = project(t, { "app.js": 'import { startServer } from "windlass-queue/testing"; console.log((await startServer()).url);' });
+  const folder = project(t, {
+    "app.js": 'import { startServer } from "windlass-queue/testing"; console.log((await startServer()).url);',
+  });
   const env = { WINDLASS_BINARY: "", WINDLASS_ADMIN_TOKEN: "too short", PATH: join(folder, "bin") };
   await assert.rejects(node(t, folder, ["app.js"], env), /install windlass-server or set WINDLASS_BINARY/);
 
@@ -98,7 +107,11 @@ test("startServer finds the binary in the package or the PATH, and the server en
   writeFileSync(join(installed, "package.json"), "{}");
   mkdirSync(env.PATH);
   const pidFile = join(folder, "pid");
-  writeFileSync(join(env.PATH, "windlass"), `#!/bin/sh\necho $$ >"${pidFile}"\nexec "${process.env.WINDLASS_BINARY}" "$@"\n`, { mode: 0o755 });
+  writeFileSync(
+    join(env.PATH, "windlass"),
+    `#!/bin/sh\necho $$ >"${pidFile}"\nexec "${process.env.WINDLASS_BINARY}" "$@"\n`,
+    { mode: 0o755 },
+  );
   assert.match((await node(t, folder, ["app.js"], env))[0], /^http:\/\/127\.0\.0\.1:\d+$/);
   const pid = readFileSync(pidFile, "utf8").trim();
   // A process that has ended stays listed with the state Z until it is collected.
@@ -109,7 +122,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   test(`an expired job runs only after a retry in the ${helper}`, async (t) => {
     const { runAll, advance } = await start(t);
     const late = new Windlass({ logger: quiet }).define("late");
-    const handles = [await late.enqueue(0, { expiresIn: "1h" }), await late.enqueue(1, { expiresAt: new Date(Date.now() + 3_600_000) })];
+    const handles = [
+      await late.enqueue(0, { expiresIn: "1h" }),
+      await late.enqueue(1, { expiresAt: new Date(Date.now() + 3_600_000) }),
+    ];
     await advance("2h");
     for (const state of ["expired", "succeeded"]) {
       await runAll([late.handle(() => {})]);

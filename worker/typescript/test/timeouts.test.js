@@ -55,7 +55,11 @@ describe("timeouts", { concurrency: 3 }, () => {
 describe("a blocked event loop", { concurrency: 2 }, () => {
   it("holds back neither the reports before it nor the jobs behind it", async (t) => {
     const { site, jobs, job, start } = await incidents(t);
-    const [before, , behind] = await jobs.enqueueMany([job("act", "pid"), job("act", ["block", 600_000]), job("act", "pid")]);
+    const [before, , behind] = await jobs.enqueueMany([
+      job("act", "pid"),
+      job("act", ["block", 600_000]),
+      job("act", "pid"),
+    ]);
     const worker = start();
     await until(() => count(worker, "blocking") === 1);
     await site.state(before, "succeeded");
@@ -73,7 +77,10 @@ describe("a blocked event loop", { concurrency: 2 }, () => {
 });
 
 describe("a handler that returns after its signal was aborted", { concurrency: 3 }, () => {
-  const stopEarly = async (type, job) => (await Promise.all([once(job.signal, "abort"), type.byId(job.id).cancel()]), "partial");
+  const stopEarly = async (type, job) => (
+    await Promise.all([once(job.signal, "abort"), type.byId(job.id).cancel()]),
+    "partial"
+  );
   const ways = {
     handle: (copy) => copy.handle((_, job) => stopEarly(copy, job)),
     handleMany: (copy) => copy.handleMany(async (_, [job]) => [await stopEarly(copy, job)]),
@@ -89,7 +96,10 @@ describe("a handler that returns after its signal was aborted", { concurrency: 3
       const jobs = (await server(t)).client();
       const [copy, remove] = [jobs.define("copy"), jobs.define("remove")];
       startWorker(t, jobs, [handlerOf(copy), remove.handle(() => "removed")]);
-      await assert.rejects((await jobs.chain(copy.job(), remove).start()).result(), { node: "copy", state: "cancelled" });
+      await assert.rejects((await jobs.chain(copy.job(), remove).start()).result(), {
+        node: "copy",
+        state: "cancelled",
+      });
     });
   }
 
@@ -97,7 +107,15 @@ describe("a handler that returns after its signal was aborted", { concurrency: 3
     const jobs = (await server(t)).client();
     const copy = jobs.define("copy");
     // The response to the progress brings the cancellation.
-    startWorker(t, jobs, [copy.handle((_, job) => copy.byId(job.id).cancel().then(() => job.progress(99)).then(() => "complete"))]);
+    startWorker(t, jobs, [
+      copy.handle((_, job) =>
+        copy
+          .byId(job.id)
+          .cancel()
+          .then(() => job.progress(99))
+          .then(() => "complete"),
+      ),
+    ]);
     assert.equal(await (await copy.enqueue()).result(), "complete");
   });
 
@@ -105,7 +123,9 @@ describe("a handler that returns after its signal was aborted", { concurrency: 3
     const site = await server(t);
     const jobs = site.client();
     const copy = jobs.define("copy", { timeout: 200, maxAttempts: 1 });
-    startWorker(t, jobs, [copy.handle((_, job) => job.step("files", () => once(job.signal, "abort").then(() => "partial")))]);
+    startWorker(t, jobs, [
+      copy.handle((_, job) => job.step("files", () => once(job.signal, "abort").then(() => "partial"))),
+    ]);
     const handle = await copy.enqueue();
     await site.state(handle, "dead");
     assert.deepEqual((await site.api("GET", `/jobs/${handle.id}/steps`)).steps, []);

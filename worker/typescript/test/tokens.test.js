@@ -30,7 +30,8 @@ function tokenFile(t, text) {
 async function secured(t) {
   const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: ADMIN } });
   for (const name of ["acme", "other"]) await site.api("PUT", `/namespaces/${name}`, {});
-  const api = (namespace, ...request) => site.client({ url: `${site.url}/n/${namespace}`, token: ADMIN }).producer.backend.call(...request);
+  const api = (namespace, ...request) =>
+    site.client({ url: `${site.url}/n/${namespace}`, token: ADMIN }).producer.backend.call(...request);
   const create = async (namespace, name, role = "admin") => {
     const { secret } = await api(namespace, "POST", "/tokens", JSON.stringify({ name, role }));
     return { secret, revoke: () => api(namespace, "DELETE", `/tokens/${secret.split("_")[1]}`) };
@@ -46,7 +47,8 @@ it("a row names the namespace of the token, from each of its sources", async (t)
   };
   assert.equal(await nameIn({ token: `${TOKEN}.eu.acme` }), "eu.acme");
   assert.equal(await nameIn({ token: `${TOKEN}.acme`, url: `${url}/n/named` }), "named");
-  for (const token of [TOKEN, "admin.secret", "wl_admin_token.secret"]) assert.equal(await nameIn({ token }), undefined);
+  for (const token of [TOKEN, "admin.secret", "wl_admin_token.secret"])
+    assert.equal(await nameIn({ token }), undefined);
   assert.equal(await nameIn({ token: `${TOKEN}.a,${TOKEN}.b`, spread: "a,b" }), undefined);
   setVariable(t, "WINDLASS_ACCESS_TOKEN", `"${TOKEN}.variable"`);
   assert.equal(await nameIn({}), "variable");
@@ -56,7 +58,11 @@ it("a row names the namespace of the token, from each of its sources", async (t)
 
 it("a client reads its token file again after a refusal, but stays in its namespace", async (t) => {
   const { site, create } = await secured(t);
-  const [first, second, foreign] = [await create("acme", "first"), await create("acme", "second"), await create("other", "foreign")];
+  const [first, second, foreign] = [
+    await create("acme", "first"),
+    await create("acme", "second"),
+    await create("other", "foreign"),
+  ];
   const write = tokenFile(t, first.secret);
   const [echo, fixed] = [site.client().define("echo"), site.client({ token: first.secret }).define("echo")];
   await echo.enqueue(0);
@@ -100,7 +106,9 @@ it("a refused request is repeated only once, and only with another token", async
 it("a worker with spread keeps its jobs with the new tokens in its file", async (t) => {
   const { site, create } = await secured(t);
   const spread = ["acme", "other"];
-  const [old, fresh] = await Promise.all(["old", "fresh"].map((name) => Promise.all(spread.map((namespace) => create(namespace, name, "worker")))));
+  const [old, fresh] = await Promise.all(
+    ["old", "fresh"].map((name) => Promise.all(spread.map((namespace) => create(namespace, name, "worker")))),
+  );
   const write = tokenFile(t, old.map(({ secret }) => secret).join(","));
   const [started, finish] = [gate(), gate()];
   const jobs = site.client({ spread });
@@ -128,5 +136,8 @@ it("a worker takes a new id once if its id is denied after a change of the token
   });
   const jobs = new Windlass({ url: front.url, logger: { info() {}, warn() {}, error() {} } });
   await assert.rejects(work(jobs, [jobs.define("echo").handle(() => {})], { handleSignals: false }), /denied/);
-  assert.deepEqual(ids.map((id) => id === ids[0]), [true, true, false]);
+  assert.deepEqual(
+    ids.map((id) => id === ids[0]),
+    [true, true, false],
+  );
 });

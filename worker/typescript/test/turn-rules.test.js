@@ -17,7 +17,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     it("keeps the first state, and the changes that the last turn makes to it", async (t) => {
       const runner = await start(t);
       let today = 0;
-      const handler = main.handle((_, job) => job.loop("months", (state) => job.sleep("pause", "1d").then(() => void state.total++), { day: today++, total: 0 }));
+      const handler = main.handle((_, job) =>
+        job.loop("months", (state) => job.sleep("pause", "1d").then(() => void state.total++), {
+          day: today++,
+          total: 0,
+        }),
+      );
       const handle = await main.enqueue();
       await runDays(runner, handler, 2);
       assert.deepEqual(await handle.result(WAIT), { day: 0, total: 1 });
@@ -28,7 +33,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
 it("the unread signals of a series do not count towards the limits of steps", async (t) => {
   const { runAll } = await HELPERS.fake(t);
   const handler = main.handle(async (_, job) => (await job.receive("rows"), job.step("first", () => "saved")));
-  for (const [count, value] of [[10_001, 1], [17, "x".repeat(4_000_000)]]) {
+  for (const [count, value] of [
+    [10_001, 1],
+    [17, "x".repeat(4_000_000)],
+  ]) {
     const handle = await main.enqueue();
     for (let n = 0; n < count; n++) await handle.send("rows", value);
     await runAll([handler]);

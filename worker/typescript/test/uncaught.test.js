@@ -32,17 +32,25 @@ describe("an uncaught error", { concurrency: 3 }, () => {
         ["many", "rejection", /^Error: no await/],
         ["many", "pid", /^Error: no await/],
       ];
-      const [healthy, late, ...bad] = await jobs.enqueueMany([job("act", "healthy"), job("act", "lateRejection"), ...expected.map(([kind, action]) => job(kind, action))]);
+      const [healthy, late, ...bad] = await jobs.enqueueMany([
+        job("act", "healthy"),
+        job("act", "lateRejection"),
+        ...expected.map(([kind, action]) => job(kind, action)),
+      ]);
       const worker = start();
       for (const [index, [, , error]] of expected.entries()) assert.match(await errorOf(bad[index]), error);
       await site.state(late, "succeeded");
       await until(() => count(worker, "healthy") > 0);
       worker.kill("SIGUSR2");
-      await until(() => worker.errors.some((line) => line.includes(late.id) && /has already ended.*too late/.test(line)));
+      await until(() =>
+        worker.errors.some((line) => line.includes(late.id) && /has already ended.*too late/.test(line)),
+      );
       assert.deepEqual([await healthy.result(), worker.exitCode], ["done", null]);
       if (extras.length === 0) return;
       worker.kill("SIGHUP");
-      await until(() => count(worker, "application saw not of a job") === 1 && count(worker, "application saw no await") === 2);
+      await until(
+        () => count(worker, "application saw not of a job") === 1 && count(worker, "application saw no await") === 2,
+      );
     });
   }
 
@@ -60,11 +68,17 @@ describe("an uncaught error", { concurrency: 3 }, () => {
     const [opener] = await jobs.enqueueMany([job("act", ["healthyQuery", port])]);
     const worker = start();
     await until(() => count(worker, "healthy") === 1);
-    const [bad, own] = await jobs.enqueueMany([job("act", ["badQuery", port]), job("act", ["exceptionOfOwnSocket", port])]);
+    const [bad, own] = await jobs.enqueueMany([
+      job("act", ["badQuery", port]),
+      job("act", ["exceptionOfOwnSocket", port]),
+    ]);
     assert.match(await errorOf(own), /^Error: of its own socket/);
     await until(() => worker.errors.some((line) => /several jobs may use.*isolate: Error: in a callback/.test(line)));
     await bad.cancel();
-    assert.match((await site.state(bad, "cancelled")).attempts.at(-1).error, /several jobs may use.*isolate: Error: in a callback/);
+    assert.match(
+      (await site.state(bad, "cancelled")).attempts.at(-1).error,
+      /several jobs may use.*isolate: Error: in a callback/,
+    );
     worker.kill("SIGUSR2");
     assert.equal(await opener.result(), "done");
   });

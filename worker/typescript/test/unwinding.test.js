@@ -47,7 +47,10 @@ describe("the option unwind", { concurrency: 3 }, () => {
 
   it("runs no step in a catch block, and ignores the handler's result", async (t) => {
     const { events, handle, reaches } = await start(t, { unwind: true }, (job, note) =>
-      job.waitFor("paid").catch(() => job.step("refund", () => note("refund"))).catch((error) => note(error instanceof RunEnded)),
+      job
+        .waitFor("paid")
+        .catch(() => job.step("refund", () => note("refund")))
+        .catch((error) => note(error instanceof RunEnded)),
     );
     await reaches("scheduled");
     assert.deepEqual(events, [true, "released", "end"]);
@@ -57,7 +60,9 @@ describe("the option unwind", { concurrency: 3 }, () => {
 
   it("does not save a step that has caught the end of the run", async (t) => {
     let calls = 0;
-    const { events, handle, reaches } = await start(t, { unwind: true }, (job) => job.step("outer", () => (++calls > 1 ? "whole" : job.sleep("misused", 1).catch(() => "part"))));
+    const { events, handle, reaches } = await start(t, { unwind: true }, (job) =>
+      job.step("outer", () => (++calls > 1 ? "whole" : job.sleep("misused", 1).catch(() => "part"))),
+    );
     await reaches("dead");
     assert.deepEqual(events, ["released", "end"]);
     await handle.retry();
@@ -92,7 +97,11 @@ describe("the option unwind", { concurrency: 3 }, () => {
     assert.deepEqual(events, ["end"]);
   });
 
-  for (const [unwind, expected] of [[true, ["released"]], [undefined, []], [false, []]]) {
+  for (const [unwind, expected] of [
+    [true, ["released"]],
+    [undefined, []],
+    [false, []],
+  ]) {
     it(`decides what runs in a stopping worker if it is ${unwind}`, async (t) => {
       const { events, stop } = await start(t, { unwind }, acrossStop);
       await until(() => events.length > 0);

@@ -20,13 +20,38 @@ class Order {
   id = 7;
 }
 
-const text = fc.oneof(fc.string({ unit: "binary" }), fc.constantFrom("\ud800", "a\udc00", "\0", `": ${LARGE}`, "\\", '\\"', "__proto__"));
+const text = fc.oneof(
+  fc.string({ unit: "binary" }),
+  fc.constantFrom("\ud800", "a\udc00", "\0", `": ${LARGE}`, "\\", '\\"', "__proto__"),
+);
 const number = fc.oneof(fc.double(), fc.integer(), fc.constantFrom(2 ** 53, -(2 ** 60), 1e20, 1e21, -0));
-const odd = fc.constantFrom(undefined, new Date(0), new Map(), new Set([1]), new Order(), new Uint8Array(1), Object(1), Symbol("a"), { [Symbol("a")]: 1 }, /a/, "ab".match(/a/));
+const odd = fc.constantFrom(
+  undefined,
+  new Date(0),
+  new Map(),
+  new Set([1]),
+  new Order(),
+  new Uint8Array(1),
+  Object(1),
+  Symbol("a"),
+  { [Symbol("a")]: 1 },
+  /a/,
+  "ab".match(/a/),
+);
 const { value: anyValue } = fc.letrec((tie) => ({
-  value: fc.oneof({ maxDepth: 3 }, fc.oneof(text, number, fc.boolean(), fc.constant(null), fc.bigInt()), tie("list"), tie("object"), odd),
+  value: fc.oneof(
+    { maxDepth: 3 },
+    fc.oneof(text, number, fc.boolean(), fc.constant(null), fc.bigInt()),
+    tie("list"),
+    tie("object"),
+    odd,
+  ),
   list: fc.array(tie("value"), { maxLength: 3 }),
-  object: fc.dictionary(text, tie("value").filter((member) => member !== undefined), { maxKeys: 3, noNullPrototype: true }),
+  object: fc.dictionary(
+    text,
+    tie("value").filter((member) => member !== undefined),
+    { maxKeys: 3, noNullPrototype: true },
+  ),
 }));
 
 /** Returns the JSON of a value, or undefined if it is refused. */
@@ -62,7 +87,9 @@ describe("a value", { concurrency: 3 }, () => {
 
     it(`arrives equal as a payload, a saved step, a signal and a result, with bigint: ${bigint}`, async (t) => {
       const jobs = (await server(t)).client(options);
-      const values = fc.sample(anyValue, { seed: SEED, numRuns: 200 }).filter((value) => encoded(value, options) !== undefined);
+      const values = fc
+        .sample(anyValue, { seed: SEED, numRuns: 200 })
+        .filter((value) => encoded(value, options) !== undefined);
       assert.ok(values.length > 40);
       const echo = jobs.define("echo", KEPT);
       const handler = echo.handle(async (payload, job) => {
@@ -73,12 +100,19 @@ describe("a value", { concurrency: 3 }, () => {
       const handles = await jobs.enqueueMany(values.map((value) => echo.job(value)));
       await Promise.all(handles.map((handle, index) => handle.signal("go", values[index])));
       startWorker(t, jobs, [handler]);
-      assert.deepEqual(await Promise.all(handles.map((handle) => handle.result())), values.map((value) => [value, value, value]));
+      assert.deepEqual(
+        await Promise.all(handles.map((handle) => handle.result())),
+        values.map((value) => [value, value, value]),
+      );
     });
   }
 
   it("is decoded as JSON.parse does it, apart from large integers, also from damaged text", () => {
-    const damaged = fc.tuple(fc.json(), fc.nat(30), fc.constantFrom("", '"', "\\", "-", "0", ".", "e", LARGE, `,${LARGE}`, `${LARGE}:1,`));
+    const damaged = fc.tuple(
+      fc.json(),
+      fc.nat(30),
+      fc.constantFrom("", '"', "\\", "-", "0", ".", "e", LARGE, `,${LARGE}`, `${LARGE}:1,`),
+    );
     const outcome = (parse) => {
       try {
         return parse();
@@ -88,20 +122,34 @@ describe("a value", { concurrency: 3 }, () => {
     };
     const holds = ([json, at, inserted]) => {
       const whole = `[${LARGE},${json.slice(0, at)}${inserted}${json.slice(at)}]`;
-      const rounded = (value) => JSON.stringify(value, (_, member) => (typeof member === "bigint" ? Number(member) : member));
-      assert.equal(outcome(() => rounded(parseResponse(whole))), outcome(() => rounded(JSON.parse(whole))));
+      const rounded = (value) =>
+        JSON.stringify(value, (_, member) => (typeof member === "bigint" ? Number(member) : member));
+      assert.equal(
+        outcome(() => rounded(parseResponse(whole))),
+        outcome(() => rounded(JSON.parse(whole))),
+      );
     };
     fc.assert(fc.property(damaged, holds), { seed: SEED, numRuns: 3_000 });
   });
 
   it("is converted as the manual states, unless strictJson is set", () => {
-    const converted = [[new Date(0), '"1970-01-01T00:00:00.000Z"'], [new Order(), '{"id":7}'], [-0, "0"], [{ [Symbol("a")]: 1 }, "{}"], ["\ud800", '"\\ud800"'], [2 ** 60, "1152921504606847000"]];
+    const converted = [
+      [new Date(0), '"1970-01-01T00:00:00.000Z"'],
+      [new Order(), '{"id":7}'],
+      [-0, "0"],
+      [{ [Symbol("a")]: 1 }, "{}"],
+      ["\ud800", '"\\ud800"'],
+      [2 ** 60, "1152921504606847000"],
+    ];
     const strict = new Windlass({ strictJson: true }).define("strict");
     for (const [value, json] of converted) {
       assert.equal(toJson("value", value), json);
       assert.throws(() => strict.job({ field: value }), /^TypeError: strict: payload\.field .* strictJson/);
     }
-    assert.equal(toJson("value", [2 ** 53, 1e18, 1e21], { strictJson: true }), "[9007199254740992,1000000000000000000,1e+21]");
+    assert.equal(
+      toJson("value", [2 ** 53, 1e18, 1e21], { strictJson: true }),
+      "[9007199254740992,1000000000000000000,1e+21]",
+    );
   });
 
   for (const isolate of [false, true]) {
@@ -109,7 +157,10 @@ describe("a value", { concurrency: 3 }, () => {
       const { site, start } = await incidents(t, { isolate });
       const handle = await post(site, "/jobs", `{"kind":"act","max_attempts":1,"payload":["pid",{"id":${LARGE}}]}`);
       start();
-      assert.match(await errorOf(site, { ...handle, queue: "default" }), /^RangeError: payload\.1\.id is 1234567890123456789, .* bigint/);
+      assert.match(
+        await errorOf(site, { ...handle, queue: "default" }),
+        /^RangeError: payload\.1\.id is 1234567890123456789, .* bigint/,
+      );
     });
   }
 
@@ -130,9 +181,21 @@ describe("a value", { concurrency: 3 }, () => {
 
   it("that is absent gives a parameter its default value", async (t) => {
     const jobs = (await server(t)).client();
-    const runs = { pattern: ({ limit = 10 } = {}) => limit, named: async (limit = 10) => limit, plain: (payload) => typeof payload, rest: (...all) => typeof all[0] };
-    startWorker(t, jobs, Object.entries(runs).map(([kind, run]) => jobs.define(kind).handle(run)));
-    assert.deepEqual(await Promise.all(Object.keys(runs).map(async (kind) => (await jobs.define(kind).enqueue()).result())), [10, 10, "object", "object"]);
+    const runs = {
+      pattern: ({ limit = 10 } = {}) => limit,
+      named: async (limit = 10) => limit,
+      plain: (payload) => typeof payload,
+      rest: (...all) => typeof all[0],
+    };
+    startWorker(
+      t,
+      jobs,
+      Object.entries(runs).map(([kind, run]) => jobs.define(kind).handle(run)),
+    );
+    assert.deepEqual(
+      await Promise.all(Object.keys(runs).map(async (kind) => (await jobs.define(kind).enqueue()).result())),
+      [10, 10, "object", "object"],
+    );
   });
 
   it("that result() will refuse is logged, and strictJson stores no key that the schema removes", async (t) => {
@@ -168,7 +231,11 @@ describe("unfinished work", { concurrency: 2 }, () => {
     "result.0.0 is a function": () => [[never]],
     "result is a running subprocess": () => spawn("true"),
     "result.sent.0 is a promise": () => Object.assign(new (class extends Order {})(), { sent: [never()] }),
-    "result.1 is a promise": () => new Map([["ada", 1], ["bob", never()]]).values(),
+    "result.1 is a promise": () =>
+      new Map([
+        ["ada", 1],
+        ["bob", never()],
+      ]).values(),
     "result is a workflow that was not started; await its start()": () => client.chain(child.job()),
     "result is a node of a workflow that was not started": () => client.workflow().add(child),
     "result.0 is a job that was not sent; call enqueue()": () => [child.job()],
@@ -183,7 +250,13 @@ describe("unfinished work", { concurrency: 2 }, () => {
     },
     "the response of an HTTP client": () => ({ status: 200, config: { transformRequest: [never] } }),
     "an instance with a function in a field": () => Object.assign(new Order(), { total: () => 1 }),
-    "an instance with methods": () => Object.assign(new (class { close() {} })(), { closed: never() }),
+    "an instance with methods": () =>
+      Object.assign(
+        new (class {
+          close() {}
+        })(),
+        { closed: never() },
+      ),
     "a timer that was cleared": () => setTimeout(() => {}, 600_000).close(),
     "a timer without a reference": () => setTimeout(() => {}, 600_000).unref(),
     "a workflow, jobs and messages that were sent": () => sent,
@@ -202,12 +275,24 @@ describe("unfinished work", { concurrency: 2 }, () => {
     await Promise.all([flow.start(), jobs.enqueueMany(requests), jobs.publishMany(messages)]);
     const run = (name) => (unfinished[name] ?? finished[name])();
     const [single, many, stepped] = ["single", "many", "stepped"].map((kind) => jobs.define(kind, KEPT));
-    startWorker(t, jobs, [single.handle(run), many.handleMany((names) => Promise.all(names.map(run))), stepped.handle((name, job) => job.step("a", () => run(name)))], { checks: true });
+    startWorker(
+      t,
+      jobs,
+      [
+        single.handle(run),
+        many.handleMany((names) => Promise.all(names.map(run))),
+        stepped.handle((name, job) => job.step("a", () => run(name))),
+      ],
+      { checks: true },
+    );
     const [bad, good] = [Object.keys(unfinished), Object.keys(finished)];
     for (const type of [single, many, stepped]) {
       const names = type === stepped ? bad : [...bad, ...good];
       for (const [index, handle] of (await jobs.enqueueMany(names.map((name) => type.job(name)))).entries()) {
-        const error = await handle.result().then(() => "", (thrown) => thrown.reason ?? "");
+        const error = await handle.result().then(
+          () => "",
+          (thrown) => thrown.reason ?? "",
+        );
         const expected = type === stepped ? names[index].replace("result", "a: value") : names[index];
         assert.ok(index < bad.length ? error.includes(expected) : error === "", `${type.kind}, ${expected}: ${error}`);
       }
@@ -221,7 +306,10 @@ describe("unfinished work", { concurrency: 2 }, () => {
     const calls = [(job) => job.step("a", () => 1, { retries: 3 }), (job) => job.addToBatch([], { tx: () => {} })];
     startWorker(t, jobs, [main.handle((index, job) => calls[index](job))]);
     assert.match(await errorOf(site, await main.enqueue(0)), /^TypeError: step\(\) has no options/);
-    assert.match(await errorOf(site, await main.enqueue(1)), /^TypeError: addToBatch\(\) cannot be part of a transaction/);
+    assert.match(
+      await errorOf(site, await main.enqueue(1)),
+      /^TypeError: addToBatch\(\) cannot be part of a transaction/,
+    );
   });
 
   it("is not counted as done for the wrong job after handleMany has sorted its payloads", async (t) => {
@@ -234,8 +322,14 @@ describe("unfinished work", { concurrency: 2 }, () => {
       nothing: [(ids) => void ids.sort(), []],
       drained: [(ids) => ids.splice(0).map(outcome), [/bad/]],
     };
-    const handles = await jobs.enqueueMany(Object.keys(runs).flatMap((kind) => [3, 2, 1].map((id) => jobs.define(kind, KEPT).job(id))));
-    startWorker(t, jobs, Object.entries(runs).map(([kind, [run]]) => jobs.define(kind).handleMany(run, { maxJobs: 3, maxWait: "1m" })));
+    const handles = await jobs.enqueueMany(
+      Object.keys(runs).flatMap((kind) => [3, 2, 1].map((id) => jobs.define(kind, KEPT).job(id))),
+    );
+    startWorker(
+      t,
+      jobs,
+      Object.entries(runs).map(([kind, [run]]) => jobs.define(kind).handleMany(run, { maxJobs: 3, maxWait: "1m" })),
+    );
     for (const [index, handle] of handles.entries()) {
       const error = Object.values(runs)[Math.floor(index / 3)][1][index % 3];
       if (error) assert.match(await errorOf(site, handle), error);

@@ -16,14 +16,18 @@ async function setUp(t, count, options, kind = "send") {
   const jobs = site.client();
   const send = jobs.define(kind, { backoff: "fixed:1h", ...options });
   const handles = await jobs.enqueueMany(range(count).map((n) => send.job(n)));
-  const states = async () => (await Promise.all(handles.map(site.job))).map(({ state, attempt }) => `${state} ${attempt}`);
+  const states = async () =>
+    (await Promise.all(handles.map(site.job))).map(({ state, attempt }) => `${state} ${attempt}`);
   const ends = () => until(() => states().then((all) => all.every((state) => !/ready|running/.test(state)) && all));
   return { site, jobs, send, handles, states, ends };
 }
 
 describe("a webhook service", { concurrency: 4 }, () => {
   for (const where of ["shared", "isolated"]) {
-    const start = (t, site) => launch(t, process.execPath, [join(import.meta.dirname, "programs/webhooks.js"), where], { env: { WINDLASS_URL: site.url } });
+    const start = (t, site) =>
+      launch(t, process.execPath, [join(import.meta.dirname, "programs/webhooks.js"), where], {
+        env: { WINDLASS_URL: site.url },
+      });
 
     it(`fails no job because stdout is closed (${where})`, async (t) => {
       const { site, ends } = await setUp(t, 3, {}, "log");
@@ -48,7 +52,9 @@ describe("a webhook service", { concurrency: 4 }, () => {
   it("releases at a stop only the job whose own promise is pending", async (t) => {
     const { jobs, send, states } = await setUp(t, 2);
     const called = gate();
-    const stop = startWorker(t, jobs, [send.handleMany((_, all) => (called.open(), all.map(async ({ signal }, n) => n && hang(signal))))]);
+    const stop = startWorker(t, jobs, [
+      send.handleMany((_, all) => (called.open(), all.map(async ({ signal }, n) => n && hang(signal)))),
+    ]);
     await called;
     await stop();
     assert.deepEqual(await states(), ["succeeded 1", "ready 0"]);
@@ -58,7 +64,8 @@ describe("a webhook service", { concurrency: 4 }, () => {
     const ways = [
       hang,
       (signal) => once(signal, "abort").then(() => signal.throwIfAborted()),
-      (signal) => hang(signal).catch(() => Object.assign(new Error("canceled"), { code: "ERR_CANCELED", config: { signal } })),
+      (signal) =>
+        hang(signal).catch(() => Object.assign(new Error("canceled"), { code: "ERR_CANCELED", config: { signal } })),
       (signal) => hang(signal).catch(() => new Error("another error")),
       (signal) => hang(signal).catch((cause) => new Dead("chosen", { cause })),
     ];
@@ -73,7 +80,11 @@ describe("a webhook service", { concurrency: 4 }, () => {
   it("does not save the abort of job.stopping as a failure of tryStep", async (t) => {
     const { jobs, send, handles, states } = await setUp(t, 2);
     const [post, undo] = [t.mock.fn(hang), t.mock.fn()];
-    const handler = send.handle((n, job) => job.tryStep("post", () => post(job.stopping)).catch((error) => (n ? job.step("undo", undo) : Promise.reject(error))));
+    const handler = send.handle((n, job) =>
+      job
+        .tryStep("post", () => post(job.stopping))
+        .catch((error) => (n ? job.step("undo", undo) : Promise.reject(error))),
+    );
     const stop = startWorker(t, jobs, [handler], { stopTimeout: "1m" });
     await until(() => post.mock.callCount() === 2);
     await stop();
@@ -102,27 +113,45 @@ describe("a webhook service", { concurrency: 4 }, () => {
     assert.equal(handler.mock.callCount(), 0);
   });
 
-  for (const [keys, state] of [["stable", "scheduled"], ["random", "dead"]]) {
+  for (const [keys, state] of [
+    ["stable", "scheduled"],
+    ["random", "dead"],
+  ]) {
     it(`leaves a fan-out with ${keys} idempotency keys ${state} at a length limit`, async (t) => {
       const { site, jobs, send, handles } = await setUp(t, 1, { maxAttempts: 2, backoff: "fixed:1ms" });
       const child = jobs.define("child", { queue: "short" });
       jobs.limitLength("short", { maxLength: 1 });
       const fanOut = async () => {
         await jobs.purge("short");
-        for (const n of range(100)) await child.enqueue(n, { idempotencyKey: keys === "stable" ? `key-${n}` : crypto.randomUUID() });
+        for (const n of range(100))
+          await child.enqueue(n, { idempotencyKey: keys === "stable" ? `key-${n}` : crypto.randomUUID() });
       };
       startWorker(t, jobs, [send.handle(fanOut)]);
       if (state === "dead") await site.state(handles[0], state);
-      else assert.match(await until(() => site.logged.find((line) => /is dead|without using an attempt/.test(line))), /without using/);
+      else
+        assert.match(
+          await until(() => site.logged.find((line) => /is dead|without using an attempt/.test(line))),
+          /without using/,
+        );
     });
   }
 
   it("does not take a proxy's JSON page for a stored setting", async (t) => {
     const site = await server(t);
-    const jobs = site.client({ url: (await proxy(t, site, () => ({ status: 200, body: '{"status":"maintenance"}' }))).url });
+    const jobs = site.client({
+      url: (await proxy(t, site, () => ({ status: 200, body: '{"status":"maintenance"}' }))).url,
+    });
     const stream = jobs.stream("events");
     jobs.limit("hooks", { group: "*", inOrder: true });
-    const calls = [jobs.apply(), jobs.putSchedule("a", jobs.define("a").job(), { every: "1h" }), stream.set(), stream.get(), stream.seek("a", 0), stream.subscribe("a"), stream.deleteConsumer("a")];
+    const calls = [
+      jobs.apply(),
+      jobs.putSchedule("a", jobs.define("a").job(), { every: "1h" }),
+      stream.set(),
+      stream.get(),
+      stream.seek("a", 0),
+      stream.subscribe("a"),
+      stream.deleteConsumer("a"),
+    ];
     await Promise.all(calls.map((call) => assert.rejects(call, { code: "http" })));
   });
 
@@ -135,7 +164,10 @@ describe("a webhook service", { concurrency: 4 }, () => {
   });
 
   it("waits a second for a date that has passed", () => {
-    assert.deepEqual([new Throttle(-5).delayMs, new Snooze(-5).delayMs, new Retry({ after: -5 }).afterMs], [1_000, 1_000, 1_000]);
+    assert.deepEqual(
+      [new Throttle(-5).delayMs, new Snooze(-5).delayMs, new Retry({ after: -5 }).afterMs],
+      [1_000, 1_000, 1_000],
+    );
     assert.deepEqual([new Throttle(0).delayMs, new Throttle("0s").delayMs, new Snooze(0).delayMs], [1_000, 1_000, 0]);
     assert.throws(() => new Throttle(NaN), TypeError);
   });

@@ -23,10 +23,16 @@ describe("worker", { concurrency: 4 }, () => {
     assert.deepEqual(await handle.result(), at);
     const [[given, job]] = calls;
     assert.deepEqual(given, { at, n: 2 });
-    assert.deepEqual([job.id, job.queue, job.kind, job.attempt, job.maxAttempts, job.group, job.tags], [handle.id, "mail", "send", 1, 3, "acme", ["a"]]);
+    assert.deepEqual(
+      [job.id, job.queue, job.kind, job.attempt, job.maxAttempts, job.group, job.tags],
+      [handle.id, "mail", "send", 1, 3, "acme", ["a"]],
+    );
     assert.equal(await (await jobs.define("old", { queue: "mail" }).enqueue({ at, n: 1 })).result(), at.toISOString());
     assert.equal(await (await bare.enqueue()).result(), undefined);
-    assert.equal(site.logged[0], `worker typescript started; server: ${site.url}; queues: mail, default; kinds: bare, old, send`);
+    assert.equal(
+      site.logged[0],
+      `worker typescript started; server: ${site.url}; queues: mail, default; kinds: bare, old, send`,
+    );
   });
 
   it("turns each kind of error into its outcome, and logs failures with their stack", async (t) => {
@@ -45,12 +51,29 @@ describe("worker", { concurrency: 4 }, () => {
     await work(jobs, [fail.handle((name) => Promise.reject(errors[name]))], ONCE);
     const ended = await Promise.all([...handles, unfit].map(site.job));
     assert.deepEqual(
-      ended.map(({ state, attempt, run_at }) => [state, attempt, Math.abs(Math.round((run_at - Date.now()) / 3_600_000))]),
-      [["retrying", 1, 1], ["dead", 1, 0], ["retrying", 1, 2], ["scheduled", 0, 3], ["ready", 0, 0], ["retrying", 1, 1]],
+      ended.map(({ state, attempt, run_at }) => [
+        state,
+        attempt,
+        Math.abs(Math.round((run_at - Date.now()) / 3_600_000)),
+      ]),
+      [
+        ["retrying", 1, 1],
+        ["dead", 1, 0],
+        ["retrying", 1, 2],
+        ["scheduled", 0, 3],
+        ["ready", 0, 0],
+        ["retrying", 1, 1],
+      ],
     );
     assert.match(ended[5].attempts.at(-1).error, /fail: payload: .*expected string/);
-    await assert.rejects(handles[1].result(), (error) => error instanceof JobFailed && /no such shop/.test(error.reason));
-    assert.match(site.logged.join("\n"), /failed in attempt 1 of 20: Error: broken\n +at [^]*caused by Error: the cause/);
+    await assert.rejects(
+      handles[1].result(),
+      (error) => error instanceof JobFailed && /no such shop/.test(error.reason),
+    );
+    assert.match(
+      site.logged.join("\n"),
+      /failed in attempt 1 of 20: Error: broken\n +at [^]*caused by Error: the cause/,
+    );
     assert.equal(site.logged.length, 4);
   });
 
@@ -73,11 +96,20 @@ describe("worker", { concurrency: 4 }, () => {
     const site = await server(t);
     const caught = [];
     const jobs = site.client({ around: (_, next) => next().catch(({ name }) => caught.push(name)) });
-    const calls = [() => new Dead("no"), () => new Retry({ after: "1h" }), () => new Snooze("1h"), () => Dead, (job) => void job.progress({ a: 1 })];
+    const calls = [
+      () => new Dead("no"),
+      () => new Retry({ after: "1h" }),
+      () => new Snooze("1h"),
+      () => Dead,
+      (job) => void job.progress({ a: 1 }),
+    ];
     const fail = jobs.define("fail", { backoff: "fixed:1h" });
     const handles = await jobs.enqueueMany(calls.map((_, index) => fail.job(index)));
     await work(jobs, [fail.handle((index, job) => calls[index](job))], { ...ONCE, concurrency: 1 });
-    assert.deepEqual((await Promise.all(handles.map(site.job))).map(({ state }) => state), ["dead", "retrying", "scheduled", "retrying", "retrying"]);
+    assert.deepEqual(
+      (await Promise.all(handles.map(site.job))).map(({ state }) => state),
+      ["dead", "retrying", "scheduled", "retrying", "retrying"],
+    );
     assert.deepEqual(caught, ["Dead", "Retry", "Snooze", "TypeError", "TypeError"]);
   });
 
@@ -88,7 +120,11 @@ describe("worker", { concurrency: 4 }, () => {
     const handles = await jobs.enqueueMany(range(13).map((n) => hang.job(n)));
     const gates = [];
     const count = (pattern) => site.logged.filter((line) => pattern.test(line)).length;
-    startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], { concurrency: 1, stopTimeout: 0, stuckTimeout: 100 });
+    startWorker(t, jobs, [hang.handle(() => (gates.push(gate()), gates.at(-1)))], {
+      concurrency: 1,
+      stopTimeout: 0,
+      stuckTimeout: 100,
+    });
     for (const n of range(10)) await until(() => count(/\(hang\) is still running .* its slot is free/) > n);
     await until(() => count(/keeps its slot/) === 1);
     assert.deepEqual([count(/\(hang\) has timed out/), gates.length], [11, 11]);
@@ -97,7 +133,13 @@ describe("worker", { concurrency: 4 }, () => {
     // No further handler ends, so only the time limit can free the slot.
     await until(() => gates.length === 13);
     const { state, attempts } = await site.job(handles[0]);
-    assert.deepEqual([state, attempts.at(-1).error], ["dead", "the job ran longer than its timeout of 1000 ms; the handler was still running 100 ms later, and the worker abandoned it"]);
+    assert.deepEqual(
+      [state, attempts.at(-1).error],
+      [
+        "dead",
+        "the job ran longer than its timeout of 1000 ms; the handler was still running 100 ms later, and the worker abandoned it",
+      ],
+    );
   });
 
   it("warns if it serves none of the queues of its handlers", async (t) => {
@@ -113,11 +155,17 @@ describe("worker", { concurrency: 4 }, () => {
     const broken = t.mock.fn(() => assert.fail("broken logger"));
     const jobs = site.client({ logger: { info: broken, warn: broken, error: broken } });
     const unreadable = Object.defineProperty(new Error(), "message", { get: () => assert.fail() });
-    const thrown = [[new Error("half \ud83d"), /half \ufffd/], [Object.create(null), /null prototype/], [undefined, /undefined/], [unreadable, /cannot be shown/]];
+    const thrown = [
+      [new Error("half \ud83d"), /half \ufffd/],
+      [Object.create(null), /null prototype/],
+      [undefined, /undefined/],
+      [unreadable, /cannot be shown/],
+    ];
     const fail = jobs.define("fail", { maxAttempts: 1 });
     const handles = await jobs.enqueueMany(thrown.map((_, index) => fail.job(index)));
     await work(jobs, [fail.handle((index) => Promise.reject(thrown[index][0]))], ONCE);
-    for (const [index, [, text]] of thrown.entries()) assert.match((await site.state(handles[index], "dead")).attempts.at(-1).error, text);
+    for (const [index, [, text]] of thrown.entries())
+      assert.match((await site.state(handles[index], "dead")).attempts.at(-1).error, text);
     assert.equal(broken.mock.callCount(), 4);
   });
 
@@ -138,8 +186,16 @@ describe("worker", { concurrency: 4 }, () => {
     const site = await server(t);
     const jobs = site.client();
     const known = jobs.define("known");
-    const left = await jobs.enqueueMany([jobs.define("newer").job(0, { queue: "a" }), known.job(0, { queue: "a", needs: ["tpu"] }), known.job(0)]);
-    await jobs.enqueueMany([known.job(3, { queue: "b", needs: ["gpu"] }), known.job(1, { queue: "a" }), known.job(2, { queue: "a" })]);
+    const left = await jobs.enqueueMany([
+      jobs.define("newer").job(0, { queue: "a" }),
+      known.job(0, { queue: "a", needs: ["tpu"] }),
+      known.job(0),
+    ]);
+    await jobs.enqueueMany([
+      known.job(3, { queue: "b", needs: ["gpu"] }),
+      known.job(1, { queue: "a" }),
+      known.job(2, { queue: "a" }),
+    ]);
     const order = [];
     const handlers = [known.handle((n) => void order.push(n))];
     await work(jobs, handlers, { ...ONCE, queues: "a, b", strict: true, labels: "gpu, eu", concurrency: 1 });
@@ -154,14 +210,16 @@ describe("worker", { concurrency: 4 }, () => {
     const jobs = site.client();
     const wait = jobs.define("wait", { maxAttempts: 1 });
     const reasons = [];
-    startWorker(t, jobs, [wait.handle(async (_, { signal, progress }) => {
-      const aborted = once(signal, "abort");
-      await progress(NaN, "\ud83d");
-      await progress(250, "x".repeat(1_000_000));
-      await aborted;
-      reasons.push(signal.reason);
-      signal.throwIfAborted();
-    })]);
+    startWorker(t, jobs, [
+      wait.handle(async (_, { signal, progress }) => {
+        const aborted = once(signal, "abort");
+        await progress(NaN, "\ud83d");
+        await progress(250, "x".repeat(1_000_000));
+        await aborted;
+        reasons.push(signal.reason);
+        signal.throwIfAborted();
+      }),
+    ]);
     const cancelled = await wait.enqueue();
     await until(async () => (await cancelled.status()).progress?.percent === 100);
     await cancelled.cancel();
@@ -176,11 +234,18 @@ describe("worker", { concurrency: 4 }, () => {
     const jobs = site.client();
     const late = jobs.define("late", { timeout: "4s", backoff: "fixed:10ms" });
     const [second, first] = [gate(), gate()];
-    startWorker(t, jobs, [late.handle(async (_, job) => {
-      if (job.attempt === 1) await second.then(() => job.progress(1)).catch(first.open);
-      else await (second.open(), first.then(() => sleep(100)));
-      return job.attempt;
-    })], { stuckTimeout: 100 });
+    startWorker(
+      t,
+      jobs,
+      [
+        late.handle(async (_, job) => {
+          if (job.attempt === 1) await second.then(() => job.progress(1)).catch(first.open);
+          else await (second.open(), first.then(() => sleep(100)));
+          return job.attempt;
+        }),
+      ],
+      { stuckTimeout: 100 },
+    );
     assert.equal(await (await late.enqueue()).result(), 2);
     assert.equal((await first).code, "stale_lease");
   });
@@ -191,7 +256,9 @@ describe("worker", { concurrency: 4 }, () => {
     const wait = jobs.define("wait");
     const [quick, slow] = await jobs.enqueueMany([wait.job("quick"), wait.job("slow")]);
     const [stopping, signals] = [gate(), []];
-    const stop = startWorker(t, jobs, [wait.handle((speed, { signal }) => (signals.push(signal), speed === "quick" ? stopping : once(signal, "abort")))]);
+    const stop = startWorker(t, jobs, [
+      wait.handle((speed, { signal }) => (signals.push(signal), speed === "quick" ? stopping : once(signal, "abort"))),
+    ]);
     await until(() => signals.length === 2);
     const stopped = stop();
     stopping.open("finished");
@@ -208,7 +275,10 @@ describe("worker", { concurrency: 4 }, () => {
     const send = jobs.define("send");
     const handler = send.handle(() => {});
     await assert.rejects(work(jobs, [send]), /sendReceipt\.handle/);
-    await assert.rejects(work(jobs, [handler, jobs.define("new", { aliases: ["send"] }).handle(() => {})]), /two handlers for send/);
+    await assert.rejects(
+      work(jobs, [handler, jobs.define("new", { aliases: ["send"] }).handle(() => {})]),
+      /two handlers for send/,
+    );
     await assert.rejects(work(jobs, [handler], { concurrency: "4" }), /concurrency must be a whole number .* not "4"/);
     await assert.rejects(work(jobs, [handler], { queue: "mail" }), /no option queue/);
     await assert.rejects(work(jobs, [handler], { handleSignals: false }), { code: "unauthenticated" });

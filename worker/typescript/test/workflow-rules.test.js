@@ -45,12 +45,21 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const flow = jobs.workflow();
       const broken = flow.add(fail);
       const last = flow.add(echo, flow.add(echo, broken, { name: "next" }), { name: "last" });
-      const [alarm, always] = [flow.add(echo, broken.on("death"), { name: "alarm" }), flow.add(echo, { got: broken.on("end") }, { name: "always" })];
+      const [alarm, always] = [
+        flow.add(echo, broken.on("death"), { name: "alarm" }),
+        flow.add(echo, { got: broken.on("end") }, { name: "always" }),
+      ];
       const unused = flow.add(echo, 0, { name: "unused" }).after(always.on("death"));
       const run = await flow.start();
       await runAll(basics);
       const status = await run.wait(WAIT);
-      assert.deepEqual([status.state, statesOf(status)], ["dead", { fail: "dead", next: "held", last: "held", alarm: "succeeded", always: "succeeded", unused: "skipped" }]);
+      assert.deepEqual(
+        [status.state, statesOf(status)],
+        [
+          "dead",
+          { fail: "dead", next: "held", last: "held", alarm: "succeeded", always: "succeeded", unused: "skipped" },
+        ],
+      );
       await assert.rejects(run.result(last), { name: "WorkflowFailed", node: "fail", state: "dead", reason: /broken/ });
       await assert.rejects(run.result(unused), { node: "unused", state: "skipped" });
       assert.equal((await run.result(alarm)).id, status.nodes.fail.job);
@@ -77,13 +86,23 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const all = flow.batch("all", { results: echo });
       const run = await flow.start();
       async function* source(failAt) {
-        for (const n of range(2_100)) yield n === failAt ? assert.fail("the source broke") : echo.job(n < 2_000 ? 0 : n);
+        for (const n of range(2_100))
+          yield n === failAt ? assert.fail("the source broke") : echo.job(n < 2_000 ? 0 : n);
       }
       await assert.rejects(run.fill(all, source(1_500)), /the source broke/);
-      assert.deepEqual((await run.status()).nodes.all.batch, { total: 1_000, succeeded: 0, dead: 0, cancelled: 0, open: true });
+      assert.deepEqual((await run.status()).nodes.all.batch, {
+        total: 1_000,
+        succeeded: 0,
+        dead: 0,
+        cancelled: 0,
+        open: true,
+      });
       assert.equal(await run.fill(all, source()), 2_100);
       await runAll(basics);
-      assert.deepEqual(await run.result(all, WAIT), range(2_100).map((n) => (n < 2_000 ? 0 : n)));
+      assert.deepEqual(
+        await run.result(all, WAIT),
+        range(2_100).map((n) => (n < 2_000 ? 0 : n)),
+      );
       assert.equal(await run.fill(all, source()), 2_100);
       await assert.rejects(run.add(all, [echo.job(1)]), { code: "conflict" });
     });
@@ -94,7 +113,8 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const [pages, empty] = [flow.batch("pages"), flow.batch("empty")];
       const report = flow.add(echo, { pages: pages.on("end"), empty });
       const run = await flow.start();
-      for (const options of [{}, {}, { idempotencyKey: "a" }, { idempotencyKey: "a" }]) await run.add(pages, [echo.job(0)], options);
+      for (const options of [{}, {}, { idempotencyKey: "a" }, { idempotencyKey: "a" }])
+        await run.add(pages, [echo.job(0)], options);
       await run.fill(pages, [main.job(), fail.job()]);
       await run.close(empty);
       const crawl = main.handle(async (_, job) => {
@@ -107,7 +127,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await advance("1h");
       await runAll([...basics, crawl]);
       const none = { total: 0, succeeded: 0, dead: 0, cancelled: 0 };
-      assert.deepEqual(await run.result(report, WAIT), { pages: { total: 8, succeeded: 7, dead: 1, cancelled: 0 }, empty: none });
+      assert.deepEqual(await run.result(report, WAIT), {
+        pages: { total: 8, succeeded: 7, dead: 1, cancelled: 0 },
+        empty: none,
+      });
       assert.deepEqual(await run.result("empty"), none);
     });
 
@@ -145,7 +168,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         return [signal === undefined, await saved("runs")];
       });
       const handle = await main.enqueue(null, { maxAttempts: 1 });
-      for (const [time, runs] of [[0, 1], ["71h", 1], ["1h", 2]]) {
+      for (const [time, runs] of [
+        [0, 1],
+        ["71h", 1],
+        ["1h", 2],
+      ]) {
         await advance(time);
         await runAll([handler]);
         assert.deepEqual([seen.length, (await handle.status()).state], [runs, "scheduled"]);
@@ -153,8 +180,17 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       await assert.rejects(handle.signal("confirmed"), { code: "conflict" });
       await advance("4d");
       await runAll([handler]);
-      assert.deepEqual([await handle.result(WAIT), calls], [[true, 3], ["first", "second"]]);
-      assert.deepEqual(seen, range(3).map(() => ({ at: "1970-01-01T00:00:00.000Z" })));
+      assert.deepEqual(
+        [await handle.result(WAIT), calls],
+        [
+          [true, 3],
+          ["first", "second"],
+        ],
+      );
+      assert.deepEqual(
+        seen,
+        range(3).map(() => ({ at: "1970-01-01T00:00:00.000Z" })),
+      );
     });
 
     it("keep the first value of a signal, whether it comes before or during the wait", async (t) => {
@@ -166,7 +202,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         await job.waitFor("wrong", { schema: z.string() }).catch((error) => error.name),
       ]);
       const handle = await main.enqueue();
-      assert.deepEqual([await handle.signal("early", 1), await handle.signal("early", 2)], [{ duplicate: false }, { duplicate: true }]);
+      assert.deepEqual(
+        [await handle.signal("early", 1), await handle.signal("early", 2)],
+        [{ duplicate: false }, { duplicate: true }],
+      );
       await runAll([handler]);
       await handle.signal("wrong", 7);
       await main.byId(handle.id).signal("late");
@@ -202,7 +241,15 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const date = jobs.define("date", { result: z.coerce.date() });
       const handler = main.handle(async (_, job) => {
         const [when, failed] = await job.runAll("mixed", [date.job(), fail.job()], { on: "end" });
-        return [when.getTime(), failed, await job.runAll("none", []), await job.runAll("many", range(1_001).map((n) => echo.job(n)))];
+        return [
+          when.getTime(),
+          failed,
+          await job.runAll("none", []),
+          await job.runAll(
+            "many",
+            range(1_001).map((n) => echo.job(n)),
+          ),
+        ];
       });
       const handle = await main.enqueue();
       await runAll([...basics, date.handle(() => 5), handler]);
@@ -214,7 +261,16 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const child = jobs.define("child", { result: z.number() });
       const VALUES = { misfit: () => "text", map: () => new Map(), large: () => "x".repeat(1_000_000) };
       const children = child.handle((name) => VALUES[name]());
-      const parent = (results) => main.handle((name, job) => job.runAll("all", range(name === "large" ? 5 : 1).map(() => child.job(name)), { results }).then((value) => value ?? "done"));
+      const parent = (results) =>
+        main.handle((name, job) =>
+          job
+            .runAll(
+              "all",
+              range(name === "large" ? 5 : 1).map(() => child.job(name)),
+              { results },
+            )
+            .then((value) => value ?? "done"),
+        );
       for (const name of Object.keys(VALUES)) {
         const old = await main.enqueue(name, { maxAttempts: 1 });
         await runAll([children, parent(undefined)], /no results|expected number/);
@@ -229,7 +285,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     it("keep a parent waiting for a dead child, and throw if its batch is cancelled", async (t) => {
       const { runAll } = await start(t);
       let batch;
-      const child = fail.handle((_, job) => ((batch = job.headers["windlass-workflow"].split("/")[0]), new Dead("broken")));
+      const child = fail.handle(
+        (_, job) => ((batch = job.headers["windlass-workflow"].split("/")[0]), new Dead("broken")),
+      );
       const handlers = [child, main.handle((_, job) => job.runAll("all", [fail.job()]).catch((error) => error.code))];
       const handle = await main.enqueue();
       await runAll(handlers);
@@ -244,9 +302,18 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const reached = [];
       let runs = 0;
       const cases = [
-        [/"page" is used twice.*page-\$\{n\}/, async (job) => [await job.step("page", () => 1), await job.step("page", () => reached.push("page"))]],
-        [/sleep\("nap"\) is not awaited/, async (job) => (job.sleep("nap", "1d"), job.step("next", () => reached.push("next")))],
-        [/sleep\("a"\) is not awaited/, async (job) => (job.sleep("a", "1d"), job.sleep("b", "1d").then(() => {}), nextTurn().then(nextTurn))],
+        [
+          /"page" is used twice.*page-\$\{n\}/,
+          async (job) => [await job.step("page", () => 1), await job.step("page", () => reached.push("page"))],
+        ],
+        [
+          /sleep\("nap"\) is not awaited/,
+          async (job) => (job.sleep("nap", "1d"), job.step("next", () => reached.push("next"))),
+        ],
+        [
+          /sleep\("a"\) is not awaited/,
+          async (job) => (job.sleep("a", "1d"), job.sleep("b", "1d").then(() => {}), nextTurn().then(nextTurn)),
+        ],
         [/without waiting for sleep\("nap"\)/, async (job) => void job.sleep("nap", "1d")],
         [/without waiting for step\("a"\)/, async (job) => void job.step("a", () => assert.fail())],
         [/without waiting for waitFor\("a"\)/, (job) => Promise.race([job.waitFor("a"), 1])],
@@ -261,14 +328,22 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         [/has no option timout/, (job) => job.waitFor("a", { timout: 1 })],
         [/member of a batch/, (job) => job.addToBatch([echo.job()])],
         // Without the delay, the jobs could end before their parent is suspended.
-        [/has 2 jobs, but an earlier run started 1/, (job) => job.runAll("a", range(++runs).map((n) => echo.job(n, { delay: "1h" })))],
+        [
+          /has 2 jobs, but an earlier run started 1/,
+          (job) =>
+            job.runAll(
+              "a",
+              range(++runs).map((n) => echo.job(n, { delay: "1h" })),
+            ),
+        ],
       ];
       const handles = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
       const handlers = [...basics, main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))];
       await runAll(handlers);
       await advance("1h");
       await runAll(handlers);
-      for (const [index, [reason]] of cases.entries()) await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
+      for (const [index, [reason]] of cases.entries())
+        await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
       assert.deepEqual(reached, []);
     });
   });
@@ -285,9 +360,15 @@ describe("a scheduled workflow", () => {
     const loaded = [];
     for (const time of ["3h", "1h"]) {
       await server.advance(time);
-      await server.runAll([extract.handle((n) => n + 1), load.handle((n, job) => void loaded.push([n, job.headers["windlass-schedule"]]))]);
+      await server.runAll([
+        extract.handle((n) => n + 1),
+        load.handle((n, job) => void loaded.push([n, job.headers["windlass-schedule"]])),
+      ]);
     }
-    assert.deepEqual(loaded, [[21, "etl"], [21, "etl"]]);
+    assert.deepEqual(loaded, [
+      [21, "etl"],
+      [21, "etl"],
+    ]);
     jobs.schedule("wrong", jobs.chain(extract.job("20"), load), { every: "1h" });
     await assert.rejects(jobs.apply(), { name: "SchemaError" });
   });

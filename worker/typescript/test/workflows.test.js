@@ -47,7 +47,11 @@ describe("workflows", { concurrency: 3 }, () => {
       [/payload\.parcel/, () => jobs.getWorkflow("a").fill("all", [ship.job({ to: "Ada" })])],
     ]) {
       const flow = jobs.workflow();
-      await assert.rejects(async () => (await build(flow), flow.start()), (error) => error instanceof TypeError && message.test(error.message), String(message));
+      await assert.rejects(
+        async () => (await build(flow), flow.start()),
+        (error) => error instanceof TypeError && message.test(error.message),
+        String(message),
+      );
     }
     assert.deepEqual(front.requests, []);
   });
@@ -61,7 +65,11 @@ describe("workflows", { concurrency: 3 }, () => {
     });
     const events = [];
     const beforeEnqueue = (job) => void (job.headers.tenant = "acme");
-    const jobs = site.client({ url: front.url, beforeEnqueue, afterEnqueue: ({ payload }, { handle }) => events.push([payload, handle.id]) });
+    const jobs = site.client({
+      url: front.url,
+      beforeEnqueue,
+      afterEnqueue: ({ payload }, { handle }) => events.push([payload, handle.id]),
+    });
     const echo = jobs.define("echo");
     const flow = jobs.workflow();
     const all = flow.batch("all", { results: true });
@@ -73,7 +81,16 @@ describe("workflows", { concurrency: 3 }, () => {
     assert.throws(() => flow.add(echo), /cannot be changed after start/);
     startWorker(t, site.client(), [echo.handle((payload, job) => [payload, job.headers.tenant])]);
     assert.deepEqual(await run.result(last, WAIT), [{ own: 1, all: [[2, "acme"]] }, "acme"]);
-    assert.deepEqual([run.duplicate, events], [false, [[{ own: 1 }, run.name], [2, run.name]]]);
+    assert.deepEqual(
+      [run.duplicate, events],
+      [
+        false,
+        [
+          [{ own: 1 }, run.name],
+          [2, run.name],
+        ],
+      ],
+    );
   });
 
   it("fill a batch through a queue whose length limit is smaller than a request", async (t) => {
@@ -84,36 +101,49 @@ describe("workflows", { concurrency: 3 }, () => {
     const flow = jobs.workflow();
     const all = flow.batch("all", { results: true });
     const run = await flow.start();
-    const fill = () => run.fill(all, range(100).map((n) => echo.job(n)));
+    const fill = () =>
+      run.fill(
+        all,
+        range(100).map((n) => echo.job(n)),
+      );
     await assert.rejects(fill(), QueueFull);
     startWorker(t, jobs, [echo.handle((n) => n)]);
     await until(() => fill().catch((error) => (error instanceof QueueFull ? false : Promise.reject(error))));
     assert.deepEqual(await run.result(all, WAIT), range(100));
   });
 
-  it("can be started in Python, and run by workers in both languages", { skip: !existsSync(PYTHON) && "run worker/python/check first" }, async (t) => {
-    const site = await server(t);
-    const jobs = site.client();
-    const [charge, pack, ship, inspect] = ["shop/charge", "pack", "ship", "inspect"].map((kind) => jobs.define(kind));
-    const label = jobs.define("label", { queue: "python" });
-    startWorker(t, jobs, [
-      charge.handle(({ order }) => ({ id: `receipt-${order}` })),
-      pack.handle(({ item }) => item.length),
-      inspect.handle(() => new Dead("damaged")),
-      ship.handle(async ({ receipt, weights }, job) => {
-        const { by } = await job.waitFor("approved");
-        return job.runAll("labels", weights.map((weight) => label.job({ text: `${receipt.id} ${weight} kg ${by}` })));
-      }),
-    ]);
-    const python = launch(t, PYTHON, [join(import.meta.dirname, "programs/workflow.py")], { env: { WINDLASS_URL: site.url } });
-    assert.equal((await python.ended)[0], 0, python.errors.join("\n"));
-    const labels = ["RECEIPT-7 3 KG ADA", "RECEIPT-7 4 KG ADA"];
-    assert.deepEqual(JSON.parse(python.lines[0]), { labels, failure: ["inspect", "dead"] });
-    const run = jobs.getWorkflow("order-7");
-    assert.deepEqual(await run.result("ship"), labels);
-    // Both packages derive the same name from a kind.
-    assert.deepEqual(await run.result(jobs.workflow("order-7").add(charge)), { id: "receipt-7" });
-  });
+  it(
+    "can be started in Python, and run by workers in both languages",
+    { skip: !existsSync(PYTHON) && "run worker/python/check first" },
+    async (t) => {
+      const site = await server(t);
+      const jobs = site.client();
+      const [charge, pack, ship, inspect] = ["shop/charge", "pack", "ship", "inspect"].map((kind) => jobs.define(kind));
+      const label = jobs.define("label", { queue: "python" });
+      startWorker(t, jobs, [
+        charge.handle(({ order }) => ({ id: `receipt-${order}` })),
+        pack.handle(({ item }) => item.length),
+        inspect.handle(() => new Dead("damaged")),
+        ship.handle(async ({ receipt, weights }, job) => {
+          const { by } = await job.waitFor("approved");
+          return job.runAll(
+            "labels",
+            weights.map((weight) => label.job({ text: `${receipt.id} ${weight} kg ${by}` })),
+          );
+        }),
+      ]);
+      const python = launch(t, PYTHON, [join(import.meta.dirname, "programs/workflow.py")], {
+        env: { WINDLASS_URL: site.url },
+      });
+      assert.equal((await python.ended)[0], 0, python.errors.join("\n"));
+      const labels = ["RECEIPT-7 3 KG ADA", "RECEIPT-7 4 KG ADA"];
+      assert.deepEqual(JSON.parse(python.lines[0]), { labels, failure: ["inspect", "dead"] });
+      const run = jobs.getWorkflow("order-7");
+      assert.deepEqual(await run.result("ship"), labels);
+      // Both packages derive the same name from a kind.
+      assert.deepEqual(await run.result(jobs.workflow("order-7").add(charge)), { id: "receipt-7" });
+    },
+  );
 
   it("stay in the namespace of their name, and steps in that of their job", async (t) => {
     const sites = { a: await server(t), b: await server(t) };
@@ -126,7 +156,10 @@ describe("workflows", { concurrency: 3 }, () => {
       await (await flow.start()).signal("parent", "go", name);
     }
     for (const site of Object.values(sites)) assert.notEqual((await site.list()).length, 0);
-    startWorker(t, jobs, [echo.handle((text) => text), parent.handle(async (_, job) => job.runAll("all", [echo.job(await job.waitFor("go"))]))]);
+    startWorker(t, jobs, [
+      echo.handle((text) => text),
+      parent.handle(async (_, job) => job.runAll("all", [echo.job(await job.waitFor("go"))])),
+    ]);
     for (const name of names) assert.deepEqual(await jobs.getWorkflow(name).result("parent", WAIT), [name]);
   });
 });

@@ -1,4 +1,5 @@
-// Finds the steps that use a transaction which began before them. It knows `pg` and postgres.js 4, and so the libraries on top of them.
+// Finds the steps that use a transaction which began before them. It knows `pg` and postgres.js 4, and so the libraries
+// on top of them.
 //
 // `pg` has no events for statements, so its method `query` is wrapped once a handler runs. No driver is ever imported.
 // An open transaction alone proves nothing: limiters and pools run the callbacks of one job in the context of another.
@@ -30,7 +31,9 @@ interface Session {
   transaction?: Origin | undefined;
 }
 
-/** A transaction or query in the diagnostics channels of postgres.js. It gets the id of its connection after its start. */
+/**
+ * A transaction or query in the diagnostics channels of postgres.js. It gets the id of its connection after its start.
+ */
 interface Trace {
   connection?: number | null;
 }
@@ -77,7 +80,8 @@ function watchLoading(): void {
 function watchPostgresJs(): void {
   const transactions = new Map<Trace, Session>();
   const senders = new WeakMap<Trace, { call: CallContext | undefined; place: Place | undefined }>();
-  const on = (event: string, listener: (trace: Trace) => void): void => subscribe(`tracing:postgres:${event}`, (trace) => listener(trace as Trace));
+  const on = (event: string, listener: (trace: Trace) => void): void =>
+    subscribe(`tracing:postgres:${event}`, (trace) => listener(trace as Trace));
   on("transaction:start", (trace) => {
     const origin = { call: currentCall.getStore(), begunSteps };
     if (!origin.call) return;
@@ -98,7 +102,8 @@ function watchPostgresJs(): void {
   on("query:asyncEnd", (trace) => {
     const sender = senders.get(trace);
     if (!sender?.place || typeof trace.connection !== "number") return;
-    for (const [{ connection }, session] of transactions) if (connection === trace.connection) noteUse(session, sender.call, sender.place);
+    for (const [{ connection }, session] of transactions)
+      if (connection === trace.connection) noteUse(session, sender.call, sender.place);
   });
 }
 
@@ -148,8 +153,9 @@ function watch(client: Client, last: Origin): Session {
 }
 
 /**
- * Call this before the function of a step or turn. The result throws if that has used an older transaction, which is still open.
- * Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open for ever.
+ * Call this before the function of a step or turn. The result throws if that has used an older transaction, which is
+ * still open. Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open
+ * for ever.
  */
 export function watchStep(run: StepRun, operation: Operation, turn?: Turn): () => void {
   const [used, number] = [new Map<Session, Origin>(), ++begunSteps];
@@ -159,12 +165,18 @@ export function watchStep(run: StepRun, operation: Operation, turn?: Turn): () =
     if (left.length === 0) return;
     const cause = "a rollback would undo its work, but not the record that it is done";
     // A newer transaction may belong to another job, whose callback a limiter has run in this step.
-    if (left.every(([, transaction]) => transaction.begunSteps >= number)) return run.warn(`${operation.label} seems to leave its database transaction open, and ${cause}; commit inside it`);
-    throw new Dead(`${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each ${turn ? "turn" : "step"}`);
+    if (left.every(([, transaction]) => transaction.begunSteps >= number))
+      return run.warn(
+        `${operation.label} seems to leave its database transaction open, and ${cause}; commit inside it`,
+      );
+    throw new Dead(
+      `${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each ${turn ? "turn" : "step"}`,
+    );
   };
 }
 
 /** Warns if a transaction is open that has begun in the context of this run. It may belong to another job. */
 export function warnIfInTransaction(run: StepRun, { label }: Operation, consequence: string): void {
-  if ([...open].some(({ transaction }) => transaction?.call === run.job.context)) run.warn(`${label} seems to be inside a database transaction, ${consequence}`);
+  if ([...open].some(({ transaction }) => transaction?.call === run.job.context))
+    run.warn(`${label} seems to be inside a database transaction, ${consequence}`);
 }

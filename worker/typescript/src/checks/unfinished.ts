@@ -3,15 +3,22 @@
 import { UNSENT } from "../client/draft.js";
 import { isPlain, tagOf } from "../common.js";
 
-const LAZY_TAGS = ["Generator", "AsyncGenerator", "Iterator Helper", "ReadableStream", "WritableStream", "TransformStream"];
+const LAZY_TAGS = [
+  "Generator",
+  "AsyncGenerator",
+  "Iterator Helper",
+  "ReadableStream",
+  "WritableStream",
+  "TransformStream",
+];
 const COLLECTION_TAGS = ["Set", "Array Iterator", "Set Iterator", "Map Iterator"];
 /** Further down, a function is usually part of a library's response, such as the settings in that of axios. */
 const FUNCTION_DEPTH_MAX = 1;
 
 /**
- * Returns a `TypeError` that names the first unfinished work in `value`, if there is any. It searches only arrays, plain
- * objects, maps, sets, their iterators (which it uses up) and instances without methods, because the internals of other
- * classes say nothing about the job.
+ * Returns a `TypeError` that names the first unfinished work in `value`, if there is any. It searches only arrays,
+ * plain objects, maps, sets, their iterators (which it uses up) and instances without methods, because the internals of
+ * other classes say nothing about the job.
  */
 export function unfinishedIn(name: string, value: unknown): TypeError | undefined {
   if (Object(value) !== value) return undefined;
@@ -22,7 +29,8 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
   for (const [item, { path, depth }] of found) {
     try {
       const kind = kindOfWork(item as object, depth);
-      if (kind) first ??= `${path} is ${kind}, so the work may not be done; wait for its end before you return, for example with Promise.all`;
+      if (kind)
+        first ??= `${path} is ${kind}, so the work may not be done; wait for its end before you return, for example with Promise.all`;
       const unsent = kind ? undefined : (item as { [UNSENT]?: unknown })[UNSENT];
       if (typeof unsent === "string") first ??= `${path} is ${unsent}`;
       // The attempt fails anyway, and an unhandled rejection would end a test that uses the fake.
@@ -30,7 +38,8 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
       if (kind) continue;
       const inner = depthInside(item as object, depth);
       for (const [key, member] of membersOf(item as object)) {
-        if (Object(member) === member && key !== "toJSON" && !found.has(member)) found.set(member, { path: `${path}.${String(key)}`, depth: inner });
+        if (Object(member) === member && key !== "toJSON" && !found.has(member))
+          found.set(member, { path: `${path}.${String(key)}`, depth: inner });
       }
     } catch {
       // The encoding of the value reports a getter that throws.
@@ -70,12 +79,16 @@ function kindOfWork(value: object, depth: number): string | undefined {
   if (has("setSocketKeepAlive") && !members.res && !members.destroyed) return "an HTTP request without a response";
   if (has("pipe") && has("on")) return isOpenStream(members) ? "a stream that has not ended" : undefined;
   if (LAZY_TAGS.includes(tagOf(value)) || has(Symbol.asyncIterator)) return "a generator or stream";
-  if ("spawnfile" in value && has("kill")) return members.exitCode === null && members.signalCode === null ? "a running subprocess" : undefined;
+  if ("spawnfile" in value && has("kill"))
+    return members.exitCode === null && members.signalCode === null ? "a running subprocess" : undefined;
   if (has("hasRef") && isPendingTimer(members)) return "a timer that has not fired";
   return undefined;
 }
 
-/** An interval, or a timer after `unref()`, is meant to outlast the job. Node has no public property for a timer's state. */
+/**
+ * An interval, or a timer after `unref()`, is meant to outlast the job. Node has no public property for a timer's
+ * state.
+ */
 function isPendingTimer(timer: Record<string, unknown>): boolean {
   return timer._destroyed === false && !timer._repeat && (timer as { hasRef(): boolean }).hasRef();
 }

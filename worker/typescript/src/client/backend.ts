@@ -2,7 +2,19 @@
 
 import { canShareRequests, hasCode, ifCode, sharedValue, sum, withPayload } from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
-import { Connection, type Endpoint, fetchTransport, foreignResponse, lacksRoute, outlastOutage, Pool, type Request, segment, type Transport, waitsThroughProxy } from "../transport.js";
+import {
+  Connection,
+  type Endpoint,
+  fetchTransport,
+  foreignResponse,
+  lacksRoute,
+  outlastOutage,
+  Pool,
+  type Request,
+  segment,
+  type Transport,
+  waitsThroughProxy,
+} from "../transport.js";
 import { ServerWorkflows, type WorkflowBackend } from "../workflow/backend.js";
 import type { JobState } from "./handle.js";
 import { MergedEnqueues } from "./merged-enqueues.js";
@@ -76,7 +88,10 @@ interface Summary {
 /** The operations of one namespace. */
 export type Backend = Omit<ServerBackend, "call">;
 
-/** The backends that test helpers have installed. The last one replaces the server of every `Windlass`, in any copy of this package. */
+/**
+ * The backends that test helpers have installed. The last one replaces the server of every `Windlass`, in any copy of
+ * this package.
+ */
 export const redirects = sharedValue<Backend[]>("redirects", []);
 
 /** Redirects every `Windlass` of the process to `backend`, and returns a function that undoes this. */
@@ -97,13 +112,15 @@ function mayRace({ outgoing: { unique } }: Pick<EncodedJob, "outgoing">): boolea
 const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
 
 /** Encodes a message of `POST /publish`. */
-export const messageBodyOf = ({ id, fields, payload, outgoing }: EncodedJob): string => withPayload({ topic: outgoing.kind, id, ...fields }, payload);
+export const messageBodyOf = ({ id, fields, payload, outgoing }: EncodedJob): string =>
+  withPayload({ topic: outgoing.kind, id, ...fields }, payload);
 
 function routingQuery({ exchange, mustRoute }: OutgoingJob): URLSearchParams {
   return new URLSearchParams({ ...(exchange !== undefined && { exchange }), ...(mustRoute && { must_route: "true" }) });
 }
 
-const encode = ({ fields, payload }: Fields): string => (payload === undefined ? JSON.stringify(fields) : withPayload(fields, payload));
+const encode = ({ fields, payload }: Fields): string =>
+  payload === undefined ? JSON.stringify(fields) : withPayload(fields, payload);
 
 function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
   return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
@@ -119,8 +136,15 @@ function ifMissing<Value>(value: Value): (error: unknown) => Value {
 
 const sharedBackends = new Map<string, ServerBackend>();
 
-/** Clients with the same settings get the same backend, so that a client for each web request still needs few connections. */
-export function serverBackend(endpoint: Endpoint, giveUpMs: number, { fetch, failIfFull }: WindlassOptions): ServerBackend {
+/**
+ * Clients with the same settings get the same backend, so that a client for each web request still needs few
+ * connections.
+ */
+export function serverBackend(
+  endpoint: Endpoint,
+  giveUpMs: number,
+  { fetch, failIfFull }: WindlassOptions,
+): ServerBackend {
   if (fetch) return new ServerBackend(endpoint, giveUpMs, failIfFull, fetchTransport(fetch));
   const key = JSON.stringify([endpoint, giveUpMs, failIfFull]);
   const backend = sharedBackends.get(key) ?? new ServerBackend(endpoint, giveUpMs, failIfFull);
@@ -149,9 +173,16 @@ export class ServerBackend implements Backend {
     const pool = (this.#pool = new Pool(this.#connection, giveUpMs));
     this.#enqueues = new MergedEnqueues((jobs, leftMs) => this.#postJobs(jobs, leftMs), giveUpMs);
     this.#waits = new MergedWaits(pool, (id, queue, waitMs, signal) =>
-      pool.wait((ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }), waitMs, signal),
+      pool.wait(
+        (ms) => ({ method: "GET", path: jobPath(id, "/wait", queue, { timeout_ms: String(ms) }), expects: "state" }),
+        waitMs,
+        signal,
+      ),
     );
-    this.workflows = new ServerWorkflows((request) => this.#call(request), (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)));
+    this.workflows = new ServerWorkflows(
+      (request) => this.#call(request),
+      (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)),
+    );
   }
 
   call<Response>(method: string, path: string, expects?: string, more?: Partial<Request>): Promise<Response> {
@@ -168,31 +199,50 @@ export class ServerBackend implements Backend {
   /** Enqueues jobs of one queue atomically. */
   async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
     const encoded = jobs.map((job) => ({ id: job.id, outgoing: job.outgoing, body: bodyOf(job) }));
-    if (jobs.length > 1 || !canShareRequests) return outlastOutage(this.endpoint.urls, () => this.#postJobs(encoded, this.#giveUpMs));
-    return [await outlastOutage(this.endpoint.urls, () => this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0]))];
+    if (jobs.length > 1 || !canShareRequests)
+      return outlastOutage(this.endpoint.urls, () => this.#postJobs(encoded, this.#giveUpMs));
+    return [
+      await outlastOutage(this.endpoint.urls, () => this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0])),
+    ];
   }
 
   async #postJobs(jobs: JobBody[], giveUpMs: number): Promise<StoredJob[]> {
-    const [path, body] = jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
+    const [path, body] =
+      jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
     const reportsDuplicate = jobs.some(({ outgoing }) => outgoing.idempotencyKey);
-    const request = { method: "POST", path, body, failsIfFull: this.#failsIfFull, mayRace: jobs.every(mayRace), reportsDuplicate };
+    const request = {
+      method: "POST",
+      path,
+      body,
+      failsIfFull: this.#failsIfFull,
+      mayRace: jobs.every(mayRace),
+      reportsDuplicate,
+    };
     const response = await this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, giveUpMs);
     const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
     // Taking just any JSON for a confirmation would lose the jobs.
-    if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined)) throw foreignResponse(request);
+    if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined))
+      throw foreignResponse(request);
     return stored;
   }
 
   /** Publishes a message, and returns the number of queues that received it. */
   async publish(message: EncodedJob): Promise<number> {
     const path = `/messages/${segment(message.outgoing.kind)}?${routingQuery(message.outgoing)}`;
-    return (await this.call<{ queues: number }>("POST", path, "queues", { body: bodyOf(message), mayRace: mayRace(message) })).queues;
+    return (
+      await this.call<{ queues: number }>("POST", path, "queues", { body: bodyOf(message), mayRace: mayRace(message) })
+    ).queues;
   }
 
   /** Publishes messages of one exchange, all or none. Returns how many reached a queue or stream. */
   async publishMany(messages: EncodedJob[]): Promise<number> {
     const body = `{"messages":[${messages.map(messageBodyOf).join(",")}]}`;
-    return (await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, "routed", { body, mayRace: messages.every(mayRace) })).routed;
+    return (
+      await this.call<{ routed: number }>("POST", `/publish?${routingQuery(messages[0].outgoing)}`, "routed", {
+        body,
+        mayRace: messages.every(mayRace),
+      })
+    ).routed;
   }
 
   /** Sends a request about streams, which only a real server has. */
@@ -210,7 +260,10 @@ export class ServerBackend implements Backend {
     return this.call("GET", jobPath(id, "", queue), "state");
   }
 
-  /** Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
+  /**
+   * Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite,
+   * or earlier.
+   */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
     return this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal));
   }
@@ -224,7 +277,9 @@ export class ServerBackend implements Backend {
   }
 
   async retry(id: string, queue: string | undefined, resetAttempts: boolean): Promise<void> {
-    await this.call("POST", jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}), "state", { isOnceOnly: true });
+    await this.call("POST", jobPath(id, "/retry", queue, resetAttempts ? { reset_attempts: "true" } : {}), "state", {
+      isOnceOnly: true,
+    });
   }
 
   signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
@@ -232,8 +287,20 @@ export class ServerBackend implements Backend {
   }
 
   /** Appends a signal to a series, unless the job knows `key`. */
-  send(id: string, queue: string | undefined, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
-    return this.call("POST", jobPath(id, `/series/${segment(series)}`, queue), "duplicate", { body: json, idempotencyKey: key, feature: "send()", mayRace: true, reportsDuplicate: true });
+  send(
+    id: string,
+    queue: string | undefined,
+    series: string,
+    json: string,
+    key: string,
+  ): Promise<{ duplicate: boolean }> {
+    return this.call("POST", jobPath(id, `/series/${segment(series)}`, queue), "duplicate", {
+      body: json,
+      idempotencyKey: key,
+      feature: "send()",
+      mayRace: true,
+      reportsDuplicate: true,
+    });
   }
 
   async terminate(id: string, queue: string | undefined): Promise<void> {
@@ -242,22 +309,38 @@ export class ServerBackend implements Backend {
 
   /** Deletes a step, or a wait with its signal. */
   async reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void> {
-    await this.call("DELETE", jobPath(id, `/${table}/${segment(name)}`, queue), "count", { isOnceOnly: true, feature: "resetting a step or wait" });
+    await this.call("DELETE", jobPath(id, `/${table}/${segment(name)}`, queue), "count", {
+      isOnceOnly: true,
+      feature: "resetting a step or wait",
+    });
   }
 
   /** Returns the id of the job that holds a unique key. */
   find(job: Fields): Promise<string | undefined> {
-    return this.call<StoredJob>("POST", "/jobs/find", "id", { body: encode(job), mayRace: true }).then(({ id }) => id, ifCode("not_found"));
+    return this.call<StoredJob>("POST", "/jobs/find", "id", { body: encode(job), mayRace: true }).then(
+      ({ id }) => id,
+      ifCode("not_found"),
+    );
   }
 
   /** Returns the number of deleted jobs. */
   async purge(queue: string, all: boolean): Promise<number> {
-    return (await this.call<{ count: number }>("POST", `/queues/${segment(queue)}/purge`, "count", { body: JSON.stringify({ all }), waitMs: SLOW_REQUEST_MS_MAX, isOnceOnly: true })).count;
+    return (
+      await this.call<{ count: number }>("POST", `/queues/${segment(queue)}/purge`, "count", {
+        body: JSON.stringify({ all }),
+        waitMs: SLOW_REQUEST_MS_MAX,
+        isOnceOnly: true,
+      })
+    ).count;
   }
 
   /** For this and the next method, a queue that does not exist is empty. */
   list(search: Search, cursor: string | null): Promise<JobPage> {
-    const query = new URLSearchParams({ filter: filterOf(search), limit: String(PAGE_JOBS), ...(cursor !== null && { cursor }) });
+    const query = new URLSearchParams({
+      filter: filterOf(search),
+      limit: String(PAGE_JOBS),
+      ...(cursor !== null && { cursor }),
+    });
     return this.call<JobPage>("GET", `/jobs?${query}`, "jobs").catch(ifMissing({ jobs: [], next: null }));
   }
 
@@ -267,7 +350,11 @@ export class ServerBackend implements Backend {
 
   async #scan(search: Search): Promise<number> {
     const path = `/jobs/summary?${new URLSearchParams({ filter: filterOf(search), within_ms: String(COUNT_WAIT_MS) })}`;
-    const send = (): Promise<Summary> => this.#pool.call({ method: "GET", path, expects: "scan", mayRace: false }, this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length);
+    const send = (): Promise<Summary> =>
+      this.#pool.call(
+        { method: "GET", path, expects: "scan", mayRace: false },
+        this.#giveUpMs + COUNT_WAIT_MS * this.endpoint.urls.length,
+      );
     for (;;) {
       // Each request continues the scan of the one before.
       const { counts, scan } = await outlastOutage(this.endpoint.urls, send);
@@ -290,13 +377,17 @@ export class ServerBackend implements Backend {
 
   /** Returns whether the server reads any outbox. It asks only once, and briefly. */
   async hasOutbox(): Promise<boolean> {
-    const list = (path: string) => this.#connection.send<unknown[]>({ method: "GET", path, isList: true }, OUTBOX_QUESTION_MS);
+    const list = (path: string) =>
+      this.#connection.send<unknown[]>({ method: "GET", path, isList: true }, OUTBOX_QUESTION_MS);
     // Older servers have only the second route, which producers may not use.
     return (await list("/outboxes/databases").catch(() => list("/outboxes"))).body.length > 0;
   }
 
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {
-    return this.#connection.call({ method: "GET", isDownload: true, mayRace: false, path: "/backup", waitMs: SLOW_REQUEST_MS_MAX, signal }, this.#giveUpMs);
+    return this.#connection.call(
+      { method: "GET", isDownload: true, mayRace: false, path: "/backup", waitMs: SLOW_REQUEST_MS_MAX, signal },
+      this.#giveUpMs,
+    );
   }
 
   /** Reads or stores a setting. The fake has none, and returns undefined. */
@@ -308,5 +399,14 @@ export class ServerBackend implements Backend {
 /** Returns a member of the server's response about a setting, so that the JSON page of a proxy is not taken for it. */
 function memberOfSetting(path: string): string | undefined {
   const [, collection, , route = collection] = path.split("/");
-  return { schedules: "name", subscriptions: "count", queues: "queue", limits: "at_once", groups: "limits", kinds: "kinds", length: "max_length", retention: "dead_ms" }[route];
+  return {
+    schedules: "name",
+    subscriptions: "count",
+    queues: "queue",
+    limits: "at_once",
+    groups: "limits",
+    kinds: "kinds",
+    length: "max_length",
+    retention: "dead_ms",
+  }[route];
 }

@@ -8,7 +8,8 @@ import type { Backend } from "./backend.js";
 export async function saveBackup(backend: Backend, path: string, signal: AbortSignal | undefined): Promise<number> {
   const { open, rename, rm, stat } = nodeFiles().promises;
   const existing = await stat(path).catch(() => undefined);
-  if (existing?.isDirectory() || /[/\\]$/.test(path)) throw new TypeError(`${path} is a directory; name a file in it, such as windlass.backup`);
+  if (existing?.isDirectory() || /[/\\]$/.test(path))
+    throw new TypeError(`${path} is a directory; name a file in it, such as windlass.backup`);
   const partial = `${path}.${crypto.randomUUID().slice(0, 8)}.partial`;
   // Only the owner may read the file, because a backup holds all payloads.
   const file = await open(partial, "ax", 0o600);
@@ -29,12 +30,18 @@ export async function saveBackup(backend: Backend, path: string, signal: AbortSi
   }
 }
 
-async function copy(body: ReadableStream<Uint8Array>, write: (chunk: Uint8Array) => Promise<void>, signal: AbortSignal | undefined): Promise<void> {
+async function copy(
+  body: ReadableStream<Uint8Array>,
+  write: (chunk: Uint8Array) => Promise<void>,
+  signal: AbortSignal | undefined,
+): Promise<void> {
   try {
     await body.pipeTo(new WritableStream({ write }), { signal });
   } catch (error) {
     signal?.throwIfAborted();
     const isFileError = (error as NodeJS.ErrnoException).syscall !== undefined;
-    throw isFileError ? error : new Unreachable("the download ended before it was complete; see the server's log, and try again", error);
+    throw isFileError
+      ? error
+      : new Unreachable("the download ended before it was complete; see the server's log, and try again", error);
   }
 }

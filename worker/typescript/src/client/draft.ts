@@ -1,18 +1,33 @@
 // A job or message that has not been sent yet.
 
-import { brand, byteLength, type Eager, flag, parseValue, REDELIVER_HEADER, toJson, validateEagerly } from "../common.js";
+import {
+  brand,
+  byteLength,
+  type Eager,
+  flag,
+  parseValue,
+  REDELIVER_HEADER,
+  toJson,
+  validateEagerly,
+} from "../common.js";
 import type { HandleType } from "./handle.js";
 import { encodeOptions, type MergedOptions, withHeader } from "./options.js";
 import type { Producer } from "./producer.js";
 import type { WindlassOptions } from "./windlass.js";
 
-/** A request, workflow or node has this property. While it has not been sent, the value says what it is and what to call. */
+/**
+ * A request, workflow or node has this property. While it has not been sent, the value says what it is and what to
+ * call.
+ */
 export const UNSENT: unique symbol = Symbol.for("windlass-queue.unsent");
 
 /** The server's limit. It is checked here too, so that no larger payload reaches the outbox. */
 const PAYLOAD_BYTES_MAX = 4 * 1024 * 1024;
 
-/** A job that has not been sent yet, for `enqueueMany`, `schedule`, `row`, chains and batches. {@link JobType.job} returns it. */
+/**
+ * A job that has not been sent yet, for `enqueueMany`, `schedule`, `row`, chains and batches. {@link JobType.job}
+ * returns it.
+ */
 export interface JobRequest<Result = unknown, Payload = unknown, Returned = unknown> {
   /** The kind of the job. */
   readonly kind: string;
@@ -24,7 +39,9 @@ export interface JobRequest<Result = unknown, Payload = unknown, Returned = unkn
   readonly "~returned"?: Returned;
 }
 
-/** A message that has not been sent yet, for `publishMany`, `schedule` and `row`. {@link Windlass.message} returns it. */
+/**
+ * A message that has not been sent yet, for `publishMany`, `schedule` and `row`. {@link Windlass.message} returns it.
+ */
 export interface MessageRequest {
   /** The topic of the message. */
   readonly routingKey: string;
@@ -32,7 +49,9 @@ export interface MessageRequest {
 
 /** The contents of a `JobRequest` or `MessageRequest`. A message has no queue. */
 export class Draft {
-  static { brand(this, "Draft"); }
+  static {
+    brand(this, "Draft");
+  }
   readonly kind: string;
   readonly payload: unknown;
   /** The payload is encoded at once, so that later changes to the object do not affect the job. */
@@ -46,7 +65,14 @@ export class Draft {
   /** Whether the application has passed it to a method that takes requests. */
   isUsed = false;
 
-  constructor(kind: string, payload: unknown, options: MergedOptions, type: HandleType = { kinds: [kind] }, rules?: WindlassOptions, origin?: Producer) {
+  constructor(
+    kind: string,
+    payload: unknown,
+    options: MergedOptions,
+    type: HandleType = { kinds: [kind] },
+    rules?: WindlassOptions,
+    origin?: Producer,
+  ) {
     this.origin = origin;
     this.type = type;
     this.rules = rules;
@@ -56,7 +82,9 @@ export class Draft {
     this.payloadBytes = byteLength(this.json);
     this.options = options;
     if (this.payloadBytes > PAYLOAD_BYTES_MAX) {
-      throw new TypeError(`${kind}: the payload has ${this.payloadBytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
+      throw new TypeError(
+        `${kind}: the payload has ${this.payloadBytes} bytes, but the limit is 4 MiB; store the data elsewhere`,
+      );
     }
   }
 
@@ -66,7 +94,8 @@ export class Draft {
     fields.kind = this.kind;
     const redelivers = flag("redeliver", options.redeliver ?? (!!this.rules?.defaults && options.maxAttempts !== 1));
     // Only the option decides, so that a handler does not pass the header on with the others of its job.
-    if (redelivers || fields.headers) fields.headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+    if (redelivers || fields.headers)
+      fields.headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
     return fields;
   }
 
@@ -85,13 +114,19 @@ export class Draft {
 
 /** Returns the contents of a request, and marks it as used. */
 export function draftOf(request: JobRequest | MessageRequest): Draft {
-  if (!(request instanceof Draft)) throw new TypeError("expected a job as the method job(payload) of a job type returns it");
+  if (!(request instanceof Draft))
+    throw new TypeError("expected a job as the method job(payload) of a job type returns it");
   // An assignment would throw if the application has frozen the request.
   Reflect.set(request, "isUsed", true);
   return request;
 }
 
 /** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export function checkPayload({ type: { payloadSchema }, json, kind, rules }: Pick<Draft, "type" | "json" | "kind" | "rules">): Eager<unknown> {
+export function checkPayload({
+  type: { payloadSchema },
+  json,
+  kind,
+  rules,
+}: Pick<Draft, "type" | "json" | "kind" | "rules">): Eager<unknown> {
   return payloadSchema && validateEagerly(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
 }

@@ -1,6 +1,33 @@
 // The handle of an enqueued job.
 
-import { checkKeys, deadlineIn, derivedId, type Duration, flag, hasCode, ifCode, JobFailed, type JsonOptions, messageOf, milliseconds, optional, optionsLast, received, ResultGone, type Schema, seriesName, stepName, stepValue, TimeoutError, toJson, trimmedName, Unreachable, validate, WindlassError, withoutOptions } from "../common.js";
+import {
+  checkKeys,
+  deadlineIn,
+  derivedId,
+  type Duration,
+  flag,
+  hasCode,
+  ifCode,
+  JobFailed,
+  type JsonOptions,
+  messageOf,
+  milliseconds,
+  optional,
+  optionsLast,
+  received,
+  ResultGone,
+  type Schema,
+  seriesName,
+  stepName,
+  stepValue,
+  TimeoutError,
+  toJson,
+  trimmedName,
+  Unreachable,
+  validate,
+  WindlassError,
+  withoutOptions,
+} from "../common.js";
 import { classify, noteResultWait, retry } from "../transport.js";
 import type { Backend, JobJson } from "./backend.js";
 import { checkPayload } from "./draft.js";
@@ -13,11 +40,12 @@ const NOT_ARRIVED =
   "it has not arrived from the outbox; was the transaction committed? `windlass outbox list` shows waiting and refused rows";
 
 /**
- * The state of a job. A `scheduled` job waits for its start time, is snoozed or is suspended. A `ready` job waits for a worker,
- * and a `retrying` one for its next attempt. A `dead` job has no attempts left or has failed permanently. `held` is reserved, and
- * no job has it.
+ * The state of a job. A `scheduled` job waits for its start time, is snoozed or is suspended. A `ready` job waits for a
+ * worker, and a `retrying` one for its next attempt. A `dead` job has no attempts left or has failed permanently.
+ * `held` is reserved, and no job has it.
  */
-export type JobState = "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
+export type JobState =
+  "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
 /** The state of a job at one moment, as {@link JobHandle.status} returns it. */
 export interface JobStatus {
@@ -34,8 +62,8 @@ export interface JobStatus {
 /** The options of a wait for a job or a workflow. */
 export interface ResultOptions {
   /**
-   * The time after which the wait throws {@link TimeoutError}. By default there is no limit, and the wait also outlasts an outage
-   * of the server.
+   * The time after which the wait throws {@link TimeoutError}. By default there is no limit, and the wait also outlasts
+   * an outage of the server.
    */
   timeout?: Duration | undefined;
   /** Ends the wait, which then throws the signal's reason. The job continues. */
@@ -76,7 +104,10 @@ export interface HandleSource {
   rules?: JsonOptions;
   /** How long `result()` waits for the job to arrive from the outbox. It is 0 if the job is not a row. */
   arrivalMs: number;
-  /** Set for a row with an idempotency key, whose id may belong to a job of another kind. The server then refuses the row. */
+  /**
+   * Set for a row with an idempotency key, whose id may belong to a job of another kind. The server then refuses the
+   * row.
+   */
   otherKindError?: ((kind: string) => Error) | undefined;
   /** Whether the queue of the handle is only the most likely one. */
   searchesAllQueues?: boolean;
@@ -88,10 +119,12 @@ export function statusOf({ state, attempt, reason, progress }: JobJson): JobStat
 }
 
 /**
- * Refers to an enqueued job. {@link JobType.enqueue} returns it. To keep it, store its `id` and call {@link JobType.byId} later.
+ * Refers to an enqueued job. {@link JobType.enqueue} returns it. To keep it, store its `id` and call
+ * {@link JobType.byId} later.
  *
- * A job that was enqueued with `tx` reaches the server only after the commit. `result()` waits until it arrives. The other
- * methods wait about 3 s for it, and then throw an error with the code `not_found`; the job may still arrive later.
+ * A job that was enqueued with `tx` reaches the server only after the commit. `result()` waits until it arrives. The
+ * other methods wait about 3 s for it, and then throw an error with the code `not_found`; the job may still arrive
+ * later.
  */
 export class JobHandle<Result = unknown, Payload = unknown> {
   /** The job's id, a UUID. */
@@ -111,8 +144,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   /**
-   * Waits until the job has ended and returns its result. By default it waits without a limit, and through outages of the server.
-   * After `tx`, give it a `timeout` if the transaction may roll back or a unique key may skip the job.
+   * Waits until the job has ended and returns its result. By default it waits without a limit, and through outages of
+   * the server. After `tx`, give it a `timeout` if the transaction may roll back or a unique key may skip the job.
    *
    * @throws {@link JobFailed} if the job is dead, cancelled or expired.
    * @throws {@link TimeoutError} if the job has not ended in time. The job continues.
@@ -125,7 +158,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     this.#checkKind(kind);
     if (state !== "succeeded") throw new JobFailed(this.id, state, reason);
     // A job has no kind once the server keeps only its final state.
-    if (kind === "") throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
+    if (kind === "")
+      throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
     // A job that has succeeded has a reason only if its result could not be stored.
     if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
     const schema = this.#source.type.resultSchema;
@@ -155,26 +189,27 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   /**
-   * Changes a waiting or dead job, which keeps its steps and its other options. A producer's token may change only jobs that
-   * never ran.
+   * Changes a waiting or dead job, which keeps its steps and its other options. A producer's token may change only jobs
+   * that never ran.
    *
-   * The error has the code `conflict` if the job is in another state or if the change is not allowed, such as a payload with
-   * another unique key. It is `other_kind` if you give a payload to a job of another kind. After {@link Unreachable}, the change
-   * may or may not have taken effect.
+   * The error has the code `conflict` if the job is in another state or if the change is not allowed, such as a payload
+   * with another unique key. It is `other_kind` if you give a payload to a job of another kind. After
+   * {@link Unreachable}, the change may or may not have taken effect.
    */
   @withoutOptions(1)
   async update(changes: JobChanges<Payload>): Promise<void> {
     checkKeys("update()", changes, CHANGE_KEYS);
-    if (Object.values(changes).every((value) => value === undefined)) throw new TypeError(`update() needs one of ${CHANGE_KEYS.join(", ")}`);
+    if (Object.values(changes).every((value) => value === undefined))
+      throw new TypeError(`update() needs one of ${CHANGE_KEYS.join(", ")}`);
     const fields = encodeOptions(changes);
     const payload = changes.payload === undefined ? undefined : await this.#checkedPayload(changes.payload);
     await this.#onceArrived((backend, queue) => backend.update(this.id, queue, { fields, payload }));
   }
 
   /**
-   * Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of its
-   * attempts; by default a job without attempts left gets one more. It needs an operator's token. After {@link Unreachable}, the
-   * retry may or may not have taken effect.
+   * Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of
+   * its attempts; by default a job without attempts left gets one more. It needs an operator's token. After
+   * {@link Unreachable}, the retry may or may not have taken effect.
    */
   async retry(options: { resetAttempts?: boolean | undefined } = {}): Promise<void> {
     checkKeys("retry()", options, ["resetAttempts"]);
@@ -183,9 +218,9 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   /**
-   * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further one
-   * is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A signal
-   * that is late for `waitForFirst` is kept for a later wait.
+   * Sends the signal that the handler awaits with `waitFor(name)`, now or later. The first value stays, and a further
+   * one is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A
+   * signal that is late for `waitForFirst` is kept for a later wait.
    */
   @withoutOptions(2)
   async signal(name: string, value?: unknown): Promise<{ duplicate: boolean }> {
@@ -198,17 +233,24 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    * `idempotencyKey` is a `duplicate`. Throws an error with the code `conflict` if the job cannot run again.
    */
   @optionsLast(3)
-  async send(series: string, value?: unknown, options: { idempotencyKey?: string | undefined } = {}): Promise<{ duplicate: boolean }> {
+  async send(
+    series: string,
+    value?: unknown,
+    options: { idempotencyKey?: string | undefined } = {},
+  ): Promise<{ duplicate: boolean }> {
     checkKeys("send()", options, ["idempotencyKey"]);
     const json = stepValue(seriesName(series), value, this.#source.rules);
     // A header cannot carry every text.
-    const key = options.idempotencyKey === undefined ? crypto.randomUUID() : await derivedId(trimmedName("idempotencyKey", options.idempotencyKey));
+    const key =
+      options.idempotencyKey === undefined
+        ? crypto.randomUUID()
+        : await derivedId(trimmedName("idempotencyKey", options.idempotencyKey));
     return this.#onceArrived((backend, queue) => backend.send(this.id, queue, series, json, key));
   }
 
   /**
-   * Deletes a step of a dead or waiting job, so that it runs again. It needs an operator's token, and throws an error with the
-   * code `conflict` in any other state. After {@link Unreachable}, the step may or may not have been deleted.
+   * Deletes a step of a dead or waiting job, so that it runs again. It needs an operator's token, and throws an error
+   * with the code `conflict` in any other state. After {@link Unreachable}, the step may or may not have been deleted.
    */
   @withoutOptions(1)
   async resetStep(name: string): Promise<void> {
@@ -216,8 +258,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   /**
-   * Like {@link resetStep}, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal it also
-   * deletes the `waitForFirst` that has taken it. A signal of a series is refused with the code `conflict`.
+   * Like {@link resetStep}, for a wait or a signal. For the name of a `runAll`, all children run again. With a signal
+   * it also deletes the `waitForFirst` that has taken it. A signal of a series is refused with the code `conflict`.
    */
   @withoutOptions(1)
   async resetWait(name: string): Promise<void> {
@@ -231,7 +273,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     await checkPayload({ kind: kinds[0], type, json, rules });
     // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
     const { kind } = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
-    if (kind !== "" && !kinds.includes(kind)) throw new WindlassError("other_kind", `job ${this.id} has the kind ${kind}, not ${kinds[0]}`);
+    if (kind !== "" && !kinds.includes(kind))
+      throw new WindlassError("other_kind", `job ${this.id} has the kind ${kind}, not ${kinds[0]}`);
     return json;
   }
 
@@ -242,7 +285,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /** Sends a request about the job to its queue, and then to all queues if it may be in another. */
   async #find<Response>(request: JobCall<Response>): Promise<Response> {
-    const search = (queue?: string): Promise<Response> => this.#source.backends.searchById(this.id, (backend) => request(backend, queue));
+    const search = (queue?: string): Promise<Response> =>
+      this.#source.backends.searchById(this.id, (backend) => request(backend, queue));
     try {
       return await search(this.queue);
     } catch (error) {
@@ -266,7 +310,9 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   async #ended(options: ResultOptions): Promise<JobJson> {
     const arrivalLeftMs = deadlineIn(this.#source.arrivalMs);
     const wait = async (ms: number): Promise<JobJson> => {
-      const job = await this.#find((backend, queue) => backend.wait(this.id, queue, ms, options.signal)).catch(ifCode("not_found"));
+      const job = await this.#find((backend, queue) => backend.wait(this.id, queue, ms, options.signal)).catch(
+        ifCode("not_found"),
+      );
       if (job) return job;
       if (arrivalLeftMs() > 0) throw new Unreachable(NOT_ARRIVED);
       throw new ResultGone(
@@ -279,7 +325,12 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 }
 
 /** Repeats a long poll until the timeout of `options`. `problem` begins the message of the `TimeoutError`. */
-export function awaitEnd<Value>(method: string, options: ResultOptions, wait: (ms: number) => Promise<Value>, problem: string): Promise<Value> {
+export function awaitEnd<Value>(
+  method: string,
+  options: ResultOptions,
+  wait: (ms: number) => Promise<Value>,
+  problem: string,
+): Promise<Value> {
   checkKeys(method, options, ["timeout", "signal"]);
   const timeoutMs = optional(milliseconds, "timeout", options.timeout) ?? Infinity;
   const leftMs = deadlineIn(timeoutMs);
@@ -288,6 +339,9 @@ export function awaitEnd<Value>(method: string, options: ResultOptions, wait: (m
     signal: options.signal,
     when: (error) => classify(error).retry !== "never",
     // The server's message begins with the id and the time of its own wait.
-    giveUp: (error) => new TimeoutError(`${problem} after ${timeoutMs} ms: ${messageOf(error).replace(/^job \S+ has not ended within \d+ ms; /, "")}`),
+    giveUp: (error) =>
+      new TimeoutError(
+        `${problem} after ${timeoutMs} ms: ${messageOf(error).replace(/^job \S+ has not ended within \d+ ms; /, "")}`,
+      ),
   });
 }

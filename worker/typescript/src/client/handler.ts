@@ -1,14 +1,25 @@
 // Defines handlers, and the running job that they receive.
 
-import { brand, checkKeys, type Duration, errorIn, flag, type Logger, milliseconds, optional, type Schema, wholeNumber } from "../common.js";
+import {
+  brand,
+  checkKeys,
+  type Duration,
+  errorIn,
+  flag,
+  type Logger,
+  milliseconds,
+  optional,
+  type Schema,
+  wholeNumber,
+} from "../common.js";
 import { checks } from "../development.js";
 import type { RunningJob } from "../worker/running-job.js";
 import type { Producer } from "./producer.js";
 import type { FlowMethods, StepMethods } from "./steps.js";
 
 /**
- * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the {@link FlowMethods}.
- * This interface gains no new members, so that mocks of it keep compiling.
+ * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the
+ * {@link FlowMethods}. This interface gains no new members, so that mocks of it keep compiling.
  */
 export interface Job extends StepMethods {
   /** The job's id, which is the same in every attempt. */
@@ -30,38 +41,45 @@ export interface Job extends StepMethods {
   /** The job's headers, including those of Windlass, whose names begin with `windlass-`. */
   readonly headers: Readonly<Record<string, string>>;
   /**
-   * The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt. Compare `epoch`
-   * first, and then `delivery`.
+   * The fencing token. It increases with every delivery, so another system can refuse writes of an older attempt.
+   * Compare `epoch` first, and then `delivery`.
    */
   readonly token: { readonly epoch: number; readonly delivery: number };
   /**
-   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is released or
-   * interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded. It is also aborted
-   * after the handler has failed, so that the other branches of a `Promise.all` do not run beside the retry.
+   * Aborted when the job is cancelled, times out, causes an uncaught error, loses its lease, is suspended, or is
+   * released or interrupted by a stopping worker. A handler that has used it and returns after that has not succeeded.
+   * It is also aborted after the handler has failed, so that the other branches of a `Promise.all` do not run beside
+   * the retry.
    */
   readonly signal: AbortSignal;
   /**
-   * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`. Rejects only if
-   * the worker has lost the job's lease. You need not await it: while one value is being sent, only the latest further one is kept.
+   * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`.
+   * Rejects only if the worker has lost the job's lease. You need not await it: while one value is being sent, only the
+   * latest further one is kept.
    */
   progress(percent: number, message?: string): Promise<void>;
   /**
-   * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt fails,
-   * the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
+   * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt
+   * fails, the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
    */
   log(message: string, level?: keyof Logger): void;
 }
 
-/** A running job, as handlers and hooks get it. {@link StepMethods} has the rules that apply to all its steps and waits. */
+/**
+ * A running job, as handlers and hooks get it. {@link StepMethods} has the rules that apply to all its steps and waits.
+ */
 export interface JobContext extends Job, FlowMethods {
-  /** Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to another worker. */
+  /**
+   * Aborted as soon as the worker begins to stop. The job may still finish; throw a `Snooze` to leave the rest to
+   * another worker.
+   */
   readonly stopping: AbortSignal;
   /** How often the job has ended a run with {@link Throttle}. It stays 0 with a server before 0.1.3. */
   readonly throttles: number;
   /**
-   * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change during a
-   * run. Once it has been true, it stays true: later steps of the run, such as a refund, no longer restore the attempts. That needs
-   * a server of version 0.1.3 or later.
+   * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change
+   * during a run. Once it has been true, it stays true: later steps of the run, such as a refund, no longer restore the
+   * attempts. That needs a server of version 0.1.3 or later.
    */
   isLastAttempt(): boolean;
 }
@@ -75,8 +93,9 @@ export interface HandlerOptions {
 /** The options of {@link JobType.handle}. */
 export interface SingleOptions extends HandlerOptions {
   /**
-   * Makes steps and waits reject with {@link RunEnded} when the run ends before the handler, as at a suspension. `finally` blocks
-   * and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run too.
+   * Makes steps and waits reject with {@link RunEnded} when the run ends before the handler, as at a suspension.
+   * `finally` blocks and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run
+   * too.
    *
    * Otherwise those promises never settle. Defaults to `false`, and with `defaults: 2027` to `true`.
    */
@@ -89,7 +108,10 @@ export interface ManyOptions extends HandlerOptions {
   maxJobs?: number | undefined;
   /** How long the worker waits for more jobs, counted from the first. Defaults to 100 ms. */
   maxWait?: Duration | undefined;
-  /** The number of calls that may run at once, up to 1,000. They do not count towards the worker's `concurrency`. Defaults to 1. */
+  /**
+   * The number of calls that may run at once, up to 1,000. They do not count towards the worker's `concurrency`.
+   * Defaults to 1.
+   */
   concurrency?: number | undefined;
 }
 
@@ -114,7 +136,9 @@ export interface ManyLimits {
 
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
 export class Handler {
-  static { brand(this, "Handler"); }
+  static {
+    brand(this, "Handler");
+  }
   /** @internal */
   readonly source: Source;
   /** @internal Undefined for a handler of single jobs. */
@@ -126,10 +150,19 @@ export class Handler {
   readonly #unwinds: boolean;
 
   /** @internal */
-  constructor(source: Source, run: (payload: never, job: never) => unknown, method: "handle" | "handleMany", options: ManyOptions & SingleOptions) {
+  constructor(
+    source: Source,
+    run: (payload: never, job: never) => unknown,
+    method: "handle" | "handleMany",
+    options: ManyOptions & SingleOptions,
+  ) {
     if (typeof run !== "function") throw new TypeError(`the handler of ${source.kinds[0]} must be a function`);
     this.source = source;
-    checkKeys(`${method}()`, options, method === "handle" ? ["isolate", "unwind"] : ["maxJobs", "maxWait", "concurrency", "isolate"]);
+    checkKeys(
+      `${method}()`,
+      options,
+      method === "handle" ? ["isolate", "unwind"] : ["maxJobs", "maxWait", "concurrency", "isolate"],
+    );
     this.many = method === "handle" ? undefined : manyLimits(options);
     this.isolate = optional(flag, "isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
@@ -155,21 +188,30 @@ export class Handler {
       let returned = await run(ownPayloads, ownJobs);
       if (Array.isArray(returned) && returned.some(isThenable)) returned = await settleEach(returned, jobs);
       // The order does not matter if all jobs have the same outcome.
-      if (Array.isArray(returned) && returned.some((entry) => entry !== returned[0]) && (isReordered(ownPayloads, payloads) || isReordered(ownJobs, jobs))) {
-        throw new TypeError("the handler has reordered its payloads or jobs, so its outcomes could reach the wrong jobs; sort a copy, and return the outcomes in the original order");
+      if (
+        Array.isArray(returned) &&
+        returned.some((entry) => entry !== returned[0]) &&
+        (isReordered(ownPayloads, payloads) || isReordered(ownJobs, jobs))
+      ) {
+        throw new TypeError(
+          "the handler has reordered its payloads or jobs, so its outcomes could reach the wrong jobs; sort a copy, and return the outcomes in the original order",
+        );
       }
       return returned;
     };
     if (this.many) return wrap(aroundMany, [...jobs], runMany);
     // An absent payload arrives as null, to which a default value would not apply.
-    const payload = payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
-    return wrap(around, jobs[0], () => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#unwinds));
+    const payload =
+      payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
+    return wrap(around, jobs[0], () =>
+      jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#unwinds),
+    );
   }
 }
 
 /**
- * @internal Returns whether a job of `handleMany` gets a call of its own. The jobs of a failed call are retried at the same time,
- * so one bad job would otherwise make all of them dead.
+ * @internal Returns whether a job of `handleMany` gets a call of its own. The jobs of a failed call are retried at the
+ * same time, so one bad job would otherwise make all of them dead.
  */
 export function runsAlone({ attempt, maxAttempts }: { attempt: number; maxAttempts: number }): boolean {
   return attempt > 1 && attempt >= maxAttempts;
@@ -179,7 +221,10 @@ function isThenable(value: unknown): boolean {
   return typeof (value as Partial<PromiseLike<unknown>> | undefined)?.then === "function";
 }
 
-/** Awaits the promise of each job. The outcomes are reported together, because the hook `aroundMany` may still replace them. */
+/**
+ * Awaits the promise of each job. The outcomes are reported together, because the hook `aroundMany` may still replace
+ * them.
+ */
 function settleEach(entries: unknown[], jobs: RunningJob[]): Promise<unknown[]> {
   const settle = async (entry: unknown, index: number): Promise<unknown> => {
     try {
@@ -195,7 +240,8 @@ function settleEach(entries: unknown[], jobs: RunningJob[]): Promise<unknown[]> 
 
 /** A handler may also take elements out of its array or replace them, which changes no order. */
 function isReordered(changed: unknown[], original: unknown[]): boolean {
-  if (changed.length !== original.length || changed.every((element, index) => element === original[index])) return false;
+  if (changed.length !== original.length || changed.every((element, index) => element === original[index]))
+    return false;
   const surplus = new Map<unknown, number>();
   for (const element of changed) surplus.set(element, (surplus.get(element) ?? 0) + 1);
   for (const element of original) surplus.set(element, (surplus.get(element) ?? 0) - 1);
@@ -203,7 +249,11 @@ function isReordered(changed: unknown[], original: unknown[]): boolean {
 }
 
 /** The handler's outcome counts even if the hook does not return it. The hook can replace it only by throwing. */
-function wrap<Jobs>(hook: ((jobs: Jobs, next: () => Promise<unknown>) => unknown) | undefined, jobs: Jobs, run: () => unknown): unknown {
+function wrap<Jobs>(
+  hook: ((jobs: Jobs, next: () => Promise<unknown>) => unknown) | undefined,
+  jobs: Jobs,
+  run: () => unknown,
+): unknown {
   if (!hook) return run();
   let running: Promise<unknown> | undefined;
   const next = (): Promise<unknown> => {

@@ -4,7 +4,14 @@ import { brand, checkKeys, checkUniquePaths, flag, optionsLast, text, trimmedNam
 import { checkPayload, Draft, type JobRequest } from "./draft.js";
 import { ARRIVAL_MS_MAX, JobHandle } from "./handle.js";
 import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
-import { droppedUniqueMembers, encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, mergeOptions } from "./options.js";
+import {
+  droppedUniqueMembers,
+  encodeOptions,
+  JOB_KEYS,
+  type JobDefaults,
+  type JobOptions,
+  mergeOptions,
+} from "./options.js";
 import type { TransactionOption } from "./outbox.js";
 import type { Producer } from "./producer.js";
 import type { Delivered } from "./steps.js";
@@ -18,7 +25,9 @@ type ManyOutcome<Returned> = Returned | Error | PromiseSettledResult<Returned | 
 
 /** The messages that a queue receives. {@link Windlass.subscribe} returns it. */
 export class Subscription<Payload = unknown, Returned = unknown> {
-  static { brand(this, "Subscription"); }
+  static {
+    brand(this, "Subscription");
+  }
   /** @internal */
   readonly source: Source;
 
@@ -33,33 +42,37 @@ export class Subscription<Payload = unknown, Returned = unknown> {
   }
 
   /**
-   * Creates a handler for `work`. The return value of `run` is the job's result. An error fails the attempt, also a returned one;
-   * {@link Retry}, {@link Dead}, {@link Snooze} and {@link Throttle} choose another outcome.
+   * Creates a handler for `work`. The return value of `run` is the job's result. An error fails the attempt, also a
+   * returned one; {@link Retry}, {@link Dead}, {@link Snooze} and {@link Throttle} choose another outcome.
    *
-   * With the development checks, returning unfinished work also fails the attempt. This is a promise, generator, open stream, running subprocess, pending
-   * timer, function, workflow that was not started, or job or message that was not sent, also inside an array, plain object,
-   * `Map`, `Set` or instance of a class without methods. A promise that is the whole return value is awaited.
+   * With the development checks, returning unfinished work also fails the attempt. This is a promise, generator, open
+   * stream, running subprocess, pending timer, function, workflow that was not started, or job or message that was not
+   * sent, also inside an array, plain object, `Map`, `Set` or instance of a class without methods. A promise that is
+   * the whole return value is awaited.
    */
   @optionsLast(2)
-  handle(run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>, options: SingleOptions = {}): Handler {
+  handle(
+    run: (payload: Payload, job: JobContext) => Awaitable<Returned | Error>,
+    options: SingleOptions = {},
+  ): Handler {
     return new Handler(this.source, run, "handle", options);
   }
 
   /**
-   * Creates a handler that gets the payloads and the jobs as two arrays. It returns a result or an `Error` for each job, in
-   * order, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
+   * Creates a handler that gets the payloads and the jobs as two arrays. It returns a result or an `Error` for each
+   * job, in order, or nothing if all have succeeded. If it throws, that is the outcome of all jobs.
    *
-   * - It may return an array with a promise for each job. A job whose promise settles in time keeps its outcome, even if another
-   *   job delays the end of the call beyond a timeout.
+   * - It may return an array with a promise for each job. A job whose promise settles in time keeps its outcome, even
+   *   if another job delays the end of the call beyond a timeout.
    * - The last retry of a job gets a call of its own, so that one bad payload does not make the other jobs dead.
-   * - It may return `Promise.allSettled(…)`. An entry of exactly the form `{ status: "rejected", reason }` is the job's error,
-   *   and `{ status: "fulfilled", value }` its result.
-   * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a copy, and
-   *   return the outcomes in the original order.
-   * - A call starts at `maxJobs`, at about 16 MiB of payloads, or `maxWait` after the first job. It starts earlier if a job would
-   *   wait for more than half of its `timeout`.
-   * - A job whose payload does not fit, or that is cancelled before the call, is left out. During the call each job has its own
-   *   `signal`.
+   * - It may return `Promise.allSettled(…)`. An entry of exactly the form `{ status: "rejected", reason }` is the job's
+   *   error, and `{ status: "fulfilled", value }` its result.
+   * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a
+   *   copy, and return the outcomes in the original order.
+   * - A call starts at `maxJobs`, at about 16 MiB of payloads, or `maxWait` after the first job. It starts earlier if a
+   *   job would wait for more than half of its `timeout`.
+   * - A job whose payload does not fit, or that is cancelled before the call, is left out. During the call each job has
+   *   its own `signal`.
    * - The methods for steps and waits, and `addToBatch`, throw a `TypeError`.
    * - Each such handler appears as a worker of its own in `windlass worker list`.
    *
@@ -81,7 +94,10 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * ```
    */
   @optionsLast(2)
-  handleMany(run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly Awaitable<ManyOutcome<Returned>>[] | void>, options: ManyOptions = {}): Handler {
+  handleMany(
+    run: (payloads: Payload[], jobs: JobContext[]) => Awaitable<readonly Awaitable<ManyOutcome<Returned>>[] | void>,
+    options: ManyOptions = {},
+  ): Handler {
     return new Handler(this.source, run, "handleMany", options);
   }
 }
@@ -92,10 +108,16 @@ export class Subscription<Payload = unknown, Returned = unknown> {
  * @typeParam Payload The argument of `enqueue`.
  * @typeParam Result The value of `result()`.
  * @typeParam Parsed The payload that the handler gets. It differs from `Payload` only if a schema transforms its input.
- * @typeParam Returned The value that the handler returns. It differs from `Result` only if a schema transforms its input.
+ * @typeParam Returned The value that the handler returns. It differs from `Result` only if a schema transforms its
+ * input.
  */
-export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<Parsed, Returned> {
-  static { brand(this, "JobType"); }
+export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returned = Result> extends Subscription<
+  Parsed,
+  Returned
+> {
+  static {
+    brand(this, "JobType");
+  }
   /** The name that was passed to `define`. */
   readonly kind: string;
   readonly #producer: Producer;
@@ -120,8 +142,8 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   /**
    * Enqueues a job, and resolves once it is on the server's disk. With `tx`, it resolves once the row is inserted.
    *
-   * @throws `TypeError` for an invalid name or option, or a payload that is not JSON or is over 4 MiB. This also holds with `tx`
-   * and in the fake.
+   * @throws `TypeError` for an invalid name or option, or a payload that is not JSON or is over 4 MiB. This also holds
+   * with `tx` and in the fake.
    * @throws {@link SchemaError} if the payload does not fit its schema.
    * @throws {@link QueueFull} at a length limit of the queue.
    * @throws {@link StoreFull} at a quota or on a low disk.
@@ -130,7 +152,10 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * `too_large`.
    */
   @optionsLast(2)
-  async enqueue(payload: Payload, options: JobOptions<Payload> & TransactionOption = {}): Promise<JobHandle<Result, Payload>> {
+  async enqueue(
+    payload: Payload,
+    options: JobOptions<Payload> & TransactionOption = {},
+  ): Promise<JobHandle<Result, Payload>> {
     checkKeys("enqueue()", options, ENQUEUE_KEYS);
     const { tx, ...rest } = options;
     return (await this.#producer.send(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
@@ -144,11 +169,11 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /**
-   * Returns the handle of a job that was enqueued earlier, without sending a request. Without `queue`, the handle looks for the
-   * job in the queue of this type, and then in all queues.
+   * Returns the handle of a job that was enqueued earlier, without sending a request. Without `queue`, the handle looks
+   * for the job in the queue of this type, and then in all queues.
    *
-   * With `outbox`, its methods wait about 3 s for an unknown job, which may be a committed row that the server has not read yet.
-   * It defaults to `false`, and with `defaults: 2027` to whether the id can be that of a row.
+   * With `outbox`, its methods wait about 3 s for an unknown job, which may be a committed row that the server has not
+   * read yet. It defaults to `false`, and with `defaults: 2027` to whether the id can be that of a row.
    */
   @optionsLast(2)
   byId(id: string, options: { queue?: string; outbox?: boolean } = {}): JobHandle<Result, Payload> {
@@ -156,16 +181,25 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     const { backends, options: rules } = this.#producer;
     // A row never has an id of version 7.
     const mayBeRow = flag("outbox", options.outbox ?? (!!rules.defaults && id?.[14] !== "7"));
-    const source = { backends, type: this.source, rules, arrivalMs: mayBeRow ? ARRIVAL_MS_MAX : 0, searchesAllQueues: options.queue === undefined };
+    const source = {
+      backends,
+      type: this.source,
+      rules,
+      arrivalMs: mayBeRow ? ARRIVAL_MS_MAX : 0,
+      searchesAllQueues: options.queue === undefined,
+    };
     return new JobHandle(source, trimmedName("the id", id), options.queue ?? this.queue);
   }
 
   /**
-   * Returns the handle of the job that now holds the unique key that this payload would have, or undefined. It uses the `queue`
-   * and `unique` of this type unless you pass them, and throws a `TypeError` if there is no `unique`. The enqueue hooks do not
-   * run, so if a hook changes the unique key, pass the final one.
+   * Returns the handle of the job that now holds the unique key that this payload would have, or undefined. It uses the
+   * `queue` and `unique` of this type unless you pass them, and throws a `TypeError` if there is no `unique`. The
+   * enqueue hooks do not run, so if a hook changes the unique key, pass the final one.
    */
-  async find(payload: Payload, options: Pick<JobOptions<Payload>, "queue" | "unique"> = {}): Promise<JobHandle<Result, Payload> | undefined> {
+  async find(
+    payload: Payload,
+    options: Pick<JobOptions<Payload>, "queue" | "unique"> = {},
+  ): Promise<JobHandle<Result, Payload> | undefined> {
     checkKeys("find()", options, ["queue", "unique"]);
     const draft = this.#draft(payload, options);
     const { unique } = draft.options;
@@ -176,9 +210,9 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
 
   /**
-   * Returns the handle of the job that was enqueued with `unique: { key }` and still holds that key, or undefined. `queue` and
-   * `per` default to those of this type; pass `per: "queue"` if only the job had that scope. The enqueue hooks do not run, so if
-   * a hook changes the unique key, pass the final one.
+   * Returns the handle of the job that was enqueued with `unique: { key }` and still holds that key, or undefined.
+   * `queue` and `per` default to those of this type; pass `per: "queue"` if only the job had that scope. The enqueue
+   * hooks do not run, so if a hook changes the unique key, pass the final one.
    *
    * @example
    * ```ts
@@ -191,15 +225,34 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * await job?.update({ payload: { order: 10 }, delay: "2h" }); // or job?.cancel()
    * ```
    */
-  async findByKey(key: string, options: { queue?: string | undefined; per?: "kind" | "queue" | undefined } = {}): Promise<JobHandle<Result, Payload> | undefined> {
+  async findByKey(
+    key: string,
+    options: { queue?: string | undefined; per?: "kind" | "queue" | undefined } = {},
+  ): Promise<JobHandle<Result, Payload> | undefined> {
     checkKeys("findByKey()", options, ["queue", "per"]);
     const { unique } = this.#defaults;
-    return this.#find(options.queue, { ...(typeof unique === "object" && unique), ...(options.per && { per: options.per }), by: [], key: text("the unique key", key) }, "null");
+    return this.#find(
+      options.queue,
+      {
+        ...(typeof unique === "object" && unique),
+        ...(options.per && { per: options.per }),
+        by: [],
+        key: text("the unique key", key),
+      },
+      "null",
+    );
   }
 
-  async #find(givenQueue: string | undefined, unique: JobOptions["unique"], payload: string): Promise<JobHandle<Result, Payload> | undefined> {
+  async #find(
+    givenQueue: string | undefined,
+    unique: JobOptions["unique"],
+    payload: string,
+  ): Promise<JobHandle<Result, Payload> | undefined> {
     const queue = trimmedName("queue", givenQueue ?? this.queue);
-    const id = await this.#producer.backends.find({ fields: { kind: this.kind, ...encodeOptions({ queue, unique }) }, payload });
+    const id = await this.#producer.backends.find({
+      fields: { kind: this.kind, ...encodeOptions({ queue, unique }) },
+      payload,
+    });
     return id === undefined ? undefined : this.byId(id, { queue });
   }
 
@@ -207,8 +260,17 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     const queue = trimmedName("queue", options.queue ?? this.queue);
     const dropped = droppedUniqueMembers(this.#defaults, options as JobOptions);
     if (dropped.length > 0) {
-      this.#producer.warnOnce(`${this.kind}: the option unique of a job replaces that of its type; repeat ${dropped.join(", ")} in it, or set them to undefined`);
+      this.#producer.warnOnce(
+        `${this.kind}: the option unique of a job replaces that of its type; repeat ${dropped.join(", ")} in it, or set them to undefined`,
+      );
     }
-    return new Draft(this.kind, payload, mergeOptions(this.#defaults, Object.assign({}, options as JobOptions, { queue })), this.source, this.#producer.options, this.#producer);
+    return new Draft(
+      this.kind,
+      payload,
+      mergeOptions(this.#defaults, Object.assign({}, options as JobOptions, { queue })),
+      this.source,
+      this.#producer.options,
+      this.#producer,
+    );
   }
 }

@@ -1,4 +1,5 @@
-// Merges concurrent enqueues. A single job is sent at once; jobs gather only while requests for their queue are in flight.
+// Merges concurrent enqueues. A single job is sent at once; jobs gather only while requests for their queue are in
+// flight.
 
 import { byteLength, hasCode, inNextTurn, StoreFull, Unreachable } from "../common.js";
 import { isForeign, Outage, unconfirmed } from "../transport.js";
@@ -71,12 +72,18 @@ export class MergedEnqueues {
     const leftMs = entries.map(({ since }) => this.#outage.leftMs(since, this.#giveUpMs));
     try {
       if (leftMs[0] === 0 && this.#outage.error && this.#giveUpMs > 0) throw this.#outage.error;
-      const stored = await this.#outage.watch(this.#post(entries.map(({ job }) => job), leftMs[0]));
+      const stored = await this.#outage.watch(
+        this.#post(
+          entries.map(({ job }) => job),
+          leftMs[0],
+        ),
+      );
       entries.forEach((entry, index) => entry.resolve(stored[index]));
     } catch (error) {
       if (error instanceof Unreachable) {
         if (!(error instanceof StoreFull)) for (const entry of entries) entry.doubt = error;
-        for (const [index, entry] of entries.entries()) if (leftMs[index] <= leftMs[0]) entry.reject(entry.doubt ?? error);
+        for (const [index, entry] of entries.entries())
+          if (leftMs[index] <= leftMs[0]) entry.reject(entry.doubt ?? error);
         const younger = entries.filter((_, index) => leftMs[index] > leftMs[0]);
         if (younger.length > 0) await this.#send(younger);
       } else if (entries.length === 1 || hasCode(error, "unauthenticated")) {

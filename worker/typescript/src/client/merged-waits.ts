@@ -1,6 +1,15 @@
 // Waits for many jobs with few requests.
 
-import { canShareRequests, copyOf, deadlineIn, hasCode, inNextTurn, onTimeOrAbort, Unreachable, WindlassError } from "../common.js";
+import {
+  canShareRequests,
+  copyOf,
+  deadlineIn,
+  hasCode,
+  inNextTurn,
+  onTimeOrAbort,
+  Unreachable,
+  WindlassError,
+} from "../common.js";
 import { isTransient, type Pool } from "../transport.js";
 import type { JobJson } from "./backend.js";
 
@@ -41,7 +50,12 @@ interface Group {
   stop: AbortController;
 }
 
-export type WaitForJob = (id: string, queue: string | undefined, waitMs: number, signal: AbortSignal | undefined) => Promise<JobJson>;
+export type WaitForJob = (
+  id: string,
+  queue: string | undefined,
+  waitMs: number,
+  signal: AbortSignal | undefined,
+) => Promise<JobJson>;
 
 export class MergedWaits {
   readonly #pool: Pool;
@@ -64,7 +78,8 @@ export class MergedWaits {
   async wait(id: string, queue: string | undefined, waitMs: number, signal: AbortSignal | undefined): Promise<JobJson> {
     signal?.throwIfAborted();
     const leftMs = deadlineIn(waitMs);
-    if (!canShareRequests || waitMs === 0 || performance.now() < this.#fallbackUntil || !CANONICAL_ID.test(id)) return this.#waitAlone(id, queue, waitMs, signal);
+    if (!canShareRequests || waitMs === 0 || performance.now() < this.#fallbackUntil || !CANONICAL_ID.test(id))
+      return this.#waitAlone(id, queue, waitMs, signal);
     const outcome = await this.#join({ id, queue }, waitMs, signal);
     if (outcome === "alone") return this.#waitAlone(id, queue, leftMs(), signal);
     if (outcome !== "late") return "job" in outcome ? outcome.job : Promise.reject(outcome.error);
@@ -147,10 +162,19 @@ export class MergedWaits {
     const keys = new Set(Array.from(group.waiters, ({ id, queue }) => JSON.stringify({ id, queue })));
     const body = (waitMs: number): string => `{"jobs":[${[...keys].join(",")}],"timeout_ms":${waitMs}}`;
     try {
-      const request = (waitMs: number) => ({ method: "POST", path: "/jobs/wait", body: body(waitMs), expects: "jobs", mayRace: true });
+      const request = (waitMs: number) => ({
+        method: "POST",
+        path: "/jobs/wait",
+        body: body(waitMs),
+        expects: "jobs",
+        mayRace: true,
+      });
       const send = (): Promise<Reply> => this.#pool.wait(request, Infinity, group.stop.signal);
       // The first failure may be only an idle connection that was closed, which need not break up the group.
-      distribute(await send().catch((error) => (error instanceof Unreachable ? send() : Promise.reject(error))), group.waiters);
+      distribute(
+        await send().catch((error) => (error instanceof Unreachable ? send() : Promise.reject(error))),
+        group.waiters,
+      );
     } catch (error) {
       const outcome = isTransient(error) ? { error } : "alone";
       if (outcome === "alone" && hasCode(error, "not_found", "method_not_allowed", "http")) {
@@ -178,10 +202,15 @@ function distribute({ jobs, errors = [] }: Reply, waiters: Set<Waiter>): void {
   };
   for (const { id, queue, code, detail } of errors) {
     // The entry has no status, on which the handling of the other errors depends.
-    const outcome = (): Outcome => (code === "not_found" ? { error: new WindlassError(code, detail, { status: 404 }) } : "alone");
+    const outcome = (): Outcome =>
+      code === "not_found" ? { error: new WindlassError(code, detail, { status: 404 }) } : "alone";
     settle(id, (own) => own === (queue ?? undefined), outcome);
   }
   for (const job of jobs) {
-    settle(job.id, (own) => own === undefined || own === job.queue, (index) => ({ job: index === 0 ? job : (copyOf(job) as JobJson) }));
+    settle(
+      job.id,
+      (own) => own === undefined || own === job.queue,
+      (index) => ({ job: index === 0 ? job : (copyOf(job) as JobJson) }),
+    );
   }
 }

@@ -1,63 +1,100 @@
 // Defines the options of jobs and converts them to the keys of the HTTP API.
 
-import { backoff, boundedDuration, checkHeaders, checkKeys, copyOf, DELAY_MS_MAX, type Duration, flag, groupName, labelNames, milliseconds, optional, sizedText, tagNames, tagOf, texts, trimmedName, UNIQUE_KEY_BYTES_MAX, wholeNumber } from "../common.js";
+import {
+  backoff,
+  boundedDuration,
+  checkHeaders,
+  checkKeys,
+  copyOf,
+  DELAY_MS_MAX,
+  type Duration,
+  flag,
+  groupName,
+  labelNames,
+  milliseconds,
+  optional,
+  sizedText,
+  tagNames,
+  tagOf,
+  texts,
+  trimmedName,
+  UNIQUE_KEY_BYTES_MAX,
+  wholeNumber,
+} from "../common.js";
 
 /** The options that a job type can set for all of its jobs. */
 export interface JobDefaults<Payload = unknown> {
-  /** Up to 128 ASCII letters, digits and `_.:/@-`, or a name in the client's `declaredQueues`. Defaults to `"default"`. */
+  /**
+   * Up to 128 ASCII letters, digits and `_.:/@-`, or a name in the client's `declaredQueues`. Defaults to `"default"`.
+   */
   queue?: string | undefined;
   /** From -128 to 127; higher runs first, unlike in BullMQ. Defaults to 0. */
   priority?: number | undefined;
   /** The number of attempts, including the first, from 1 to 10,000. Defaults to 20. */
   maxAttempts?: number | undefined;
   /**
-   * Whether a run uses no attempt if its worker is lost or is stopped. Even a job with one attempt can then start twice. Three lost
-   * workers still make it dead. Defaults to `false`, and with `defaults: 2027` to whether the job has several attempts.
+   * Whether a run uses no attempt if its worker is lost or is stopped. Even a job with one attempt can then start
+   * twice. Three lost workers still make it dead. Defaults to `false`, and with `defaults: 2027` to whether the job has
+   * several attempts.
    */
   redeliver?: boolean | undefined;
   /**
-   * The wait between attempts: `"fixed:5s"`, `"list:1s,5s,1m"`, or `"exp:1s:2:1h~20"` with the first wait, the factor, the
-   * longest wait and the jitter in percent. Defaults to 2 s, doubling up to 2 days, with up to 20 % of jitter.
+   * The wait between attempts: `"fixed:5s"`, `"list:1s,5s,1m"`, or `"exp:1s:2:1h~20"` with the first wait, the factor,
+   * the longest wait and the jitter in percent. Defaults to 2 s, doubling up to 2 days, with up to 20 % of jitter.
    */
   backoff?: string | undefined;
-  /** The time limit of one attempt, counted from the start of the handler. It aborts `job.signal`. By default there is none. */
+  /**
+   * The time limit of one attempt, counted from the start of the handler. It aborts `job.signal`. By default there is
+   * none.
+   */
   timeout?: Duration | undefined;
-  /** The job does not start before this time has passed. It may be up to ten years, and must be shorter than `expiresIn`. */
+  /**
+   * The job does not start before this time has passed. It may be up to ten years, and must be shorter than
+   * `expiresIn`.
+   */
   delay?: Duration | undefined;
   /** The job expires if it has not started within this time. By default it never expires. */
   expiresIn?: Duration | undefined;
   /**
-   * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue; without one, only
-   * recent jobs are kept, in memory.
+   * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue; without
+   * one, only recent jobs are kept, in memory.
    */
   retention?: Duration | undefined;
-  /** The job's group, such as a customer, of up to 128 bytes. The groups of a queue take turns and can have their own limits. */
+  /**
+   * The job's group, such as a customer, of up to 128 bytes. The groups of a queue take turns and can have their own
+   * limits.
+   */
   group?: string | undefined;
   /** Up to 8 labels of 64 bytes each. Only workers with all of them get the job. */
   needs?: readonly string[] | undefined;
   /** Up to 32 tags of 128 bytes each, for searching. Those of a job are added to those of its type. */
   tags?: readonly string[] | undefined;
   /**
-   * Up to 32 headers with 8 KiB in total, which the handler gets. Those of a job are added to those of its type. The header
-   * `windlass-unique` is left out if the job has the option `unique`, or if a handler passes on that of its job to another kind.
+   * Up to 32 headers with 8 KiB in total, which the handler gets. Those of a job are added to those of its type. The
+   * header `windlass-unique` is left out if the job has the option `unique`, or if a handler passes on that of its job
+   * to another kind.
    */
   headers?: Readonly<Record<string, string>> | undefined;
   /**
-   * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. The option of one job
-   * replaces that of its type as a whole; an object that leaves out a member such as `until` causes a warning.
+   * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. The option
+   * of one job replaces that of its type as a whole; an object that leaves out a member such as `until` causes a
+   * warning.
    */
   unique?: Unique<Payload> | boolean | undefined;
 }
 
 /** The options of one job. They replace those of its type, and an undefined one keeps the value of the type. */
 export interface JobOptions<Payload = unknown> extends JobDefaults<Payload> {
-  /** The job does not start before this time. It may be up to ten years ahead, must be before `expiresAt`, and excludes `delay`. */
+  /**
+   * The job does not start before this time. It may be up to ten years ahead, must be before `expiresAt`, and excludes
+   * `delay`.
+   */
   runAt?: Date | undefined;
   /** The job expires if it has not started by this time. It excludes `expiresIn`. */
   expiresAt?: Date | undefined;
   /**
-   * Any text. A second job with the same idempotency key in the same queue is not created, and its handle has `duplicate`. If a
-   * job of another kind has used the key, the error has the code `idempotency_key_reused`.
+   * Any text. A second job with the same idempotency key in the same queue is not created, and its handle has
+   * `duplicate`. If a job of another kind has used the key, the error has the code `idempotency_key_reused`.
    */
   idempotencyKey?: string | undefined;
 }
@@ -67,34 +104,42 @@ export interface MessageOptions extends Omit<JobOptions, "queue"> {
   /** Defaults to `"amq.topic"`, the exchange of subscriptions. */
   exchange?: string | undefined;
   /**
-   * Makes it an error with the code `not_found` if no queue or stream receives the message. By default such a message is dropped.
-   * It cannot be combined with `tx`.
+   * Makes it an error with the code `not_found` if no queue or stream receives the message. By default such a message
+   * is dropped. It cannot be combined with `tx`.
    */
   mustRoute?: boolean | undefined;
 }
 
-/** Defines a job's unique key, and what happens if another job has it. Without `key` and `by`, the key is the whole payload. */
+/**
+ * Defines a job's unique key, and what happens if another job has it. Without `key` and `by`, the key is the whole
+ * payload.
+ */
 export interface Unique<Payload = unknown> {
   /** The unique key as text of 1 to 1,024 bytes. It excludes `by`. */
   key?: string;
-  /** The paths in the payload whose values form the unique key, such as `"customer.id"`. A payload with none of them is a `TypeError`. */
+  /**
+   * The paths in the payload whose values form the unique key, such as `"customer.id"`. A payload with none of them is
+   * a `TypeError`.
+   */
   by?: readonly Path<Payload>[];
   /** With `"queue"`, jobs of other kinds in the queue also conflict. Defaults to `"kind"`. */
   per?: "kind" | "queue";
   /**
-   * How long a job holds its unique key: until it starts, until it ends (the default), also while it is dead (`"success"`), or
-   * for the time in `for`.
+   * How long a job holds its unique key: until it starts, until it ends (the default), also while it is dead
+   * (`"success"`), or for the time in `for`.
    */
   until?: "start" | "end" | "success" | "time";
   /** The time for `until: "time"`, and otherwise an upper limit. */
   for?: Duration;
   /**
-   * The effect of an enqueue while another job holds the key. `"skip"`, the default, returns the handle of that job. `"refuse"`
-   * throws an error with the code `conflict`. If that job is waiting, `"replace"` gives it the new payload, `"reschedule"` the
-   * new start time, and `"debounce"` both.
+   * The effect of an enqueue while another job holds the key. `"skip"`, the default, returns the handle of that job.
+   * `"refuse"` throws an error with the code `conflict`. If that job is waiting, `"replace"` gives it the new payload,
+   * `"reschedule"` the new start time, and `"debounce"` both.
    */
   onConflict?: "skip" | "refuse" | "replace" | "reschedule" | "debounce";
-  /** Whether a request during a run creates one waiting job, which starts when that run has ended. Defaults to `false`. */
+  /**
+   * Whether a request during a run creates one waiting job, which starts when that run has ended. Defaults to `false`.
+   */
   rerun?: boolean;
 }
 
@@ -105,7 +150,19 @@ type Path<Payload> = Payload extends readonly unknown[]
     : string;
 
 const COMMON = [
-  "priority", "maxAttempts", "redeliver", "backoff", "timeout", "delay", "expiresIn", "retention", "group", "needs", "tags", "headers", "unique",
+  "priority",
+  "maxAttempts",
+  "redeliver",
+  "backoff",
+  "timeout",
+  "delay",
+  "expiresIn",
+  "retention",
+  "group",
+  "needs",
+  "tags",
+  "headers",
+  "unique",
 ];
 const PER_JOB = ["runAt", "expiresAt", "idempotencyKey"];
 export const DEFAULT_KEYS = ["queue", ...COMMON];
@@ -113,9 +170,13 @@ export const JOB_KEYS = [...DEFAULT_KEYS, ...PER_JOB];
 export const MESSAGE_KEYS = [...COMMON, ...PER_JOB, "exchange", "mustRoute"];
 
 /** Options whose `tags` and `headers` are copies that may be changed. */
-export type MergedOptions = MessageOptions & Pick<JobOptions, "queue"> & { tags: string[]; headers: Record<string, string> };
+export type MergedOptions = MessageOptions &
+  Pick<JobOptions, "queue"> & { tags: string[]; headers: Record<string, string> };
 
-/** Applies the options of one job to the defaults of its type. An undefined option keeps the default. Only `options` is copied deeply. */
+/**
+ * Applies the options of one job to the defaults of its type. An undefined option keeps the default. Only `options` is
+ * copied deeply.
+ */
 export function mergeOptions(defaults: JobDefaults, options: JobOptions & MessageOptions): MergedOptions {
   // V8 adds properties to the result of a spread much more slowly.
   const merged: JobOptions = Object.assign({}, defaults);
@@ -124,16 +185,26 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   for (const [key, value] of Object.entries(options)) {
     if (value !== undefined) (merged as Record<string, unknown>)[key] = copyOf(value);
   }
-  merged.tags = options.tags ? [...new Set([...(defaults.tags ?? []), ...texts("tags", options.tags)])] : (defaults.tags ?? []);
-  merged.headers = options.headers === undefined ? (defaults.headers ?? {}) : { ...defaults.headers, ...plainHeaders(options.headers) };
+  merged.tags = options.tags
+    ? [...new Set([...(defaults.tags ?? []), ...texts("tags", options.tags)])]
+    : (defaults.tags ?? []);
+  merged.headers =
+    options.headers === undefined
+      ? (defaults.headers ?? {})
+      : { ...defaults.headers, ...plainHeaders(options.headers) };
   return merged as MergedOptions;
 }
 
-/** Returns the members of a type's option `unique` that a job's object does not mention, although they do not define the key. */
+/**
+ * Returns the members of a type's option `unique` that a job's object does not mention, although they do not define the
+ * key.
+ */
 export function droppedUniqueMembers({ unique: ofType }: JobDefaults, { unique: own }: JobDefaults): string[] {
   if (typeof ofType !== "object" || typeof own !== "object" || !ofType || !own) return [];
   const lifetime = ["until", "for", "rerun"] as const;
-  const names = lifetime.some((name) => name in own) ? (["per", "onConflict"] as const) : (["per", "onConflict", ...lifetime] as const);
+  const names = lifetime.some((name) => name in own)
+    ? (["per", "onConflict"] as const)
+    : (["per", "onConflict", ...lifetime] as const);
   return names.filter((name) => ofType[name] !== undefined && !(name in own));
 }
 
@@ -146,13 +217,22 @@ function plainHeaders(headers: JobDefaults["headers"] = {}): Readonly<Record<str
 /** Checks options and converts them to keys of the HTTP API; absent ones are undefined. */
 export function encodeOptions(options: JobOptions): Record<string, unknown> {
   if (options.delay !== undefined && options.runAt !== undefined) throw new TypeError("give delay or runAt, not both");
-  if (options.expiresIn !== undefined && options.expiresAt !== undefined) throw new TypeError("give expiresIn or expiresAt, not both");
+  if (options.expiresIn !== undefined && options.expiresAt !== undefined)
+    throw new TypeError("give expiresIn or expiresAt, not both");
   const fields = {
     queue: optional(trimmedName, "queue", options.queue),
     priority: optional((name, value: number) => wholeNumber(name, value, -128, 127), "priority", options.priority),
-    max_attempts: optional((name, value: number) => wholeNumber(name, value, 1, 10_000), "maxAttempts", options.maxAttempts),
+    max_attempts: optional(
+      (name, value: number) => wholeNumber(name, value, 1, 10_000),
+      "maxAttempts",
+      options.maxAttempts,
+    ),
     backoff: optional(backoff, "backoff", options.backoff),
-    timeout_ms: optional((name, value: Duration) => wholeNumber(`${name} in milliseconds`, milliseconds(name, value), 1), "timeout", options.timeout),
+    timeout_ms: optional(
+      (name, value: Duration) => wholeNumber(`${name} in milliseconds`, milliseconds(name, value), 1),
+      "timeout",
+      options.timeout,
+    ),
     delay_ms: optional(boundedDuration, "delay", options.delay),
     run_at: optional(instant, "runAt", options.runAt),
     expires_in_ms: optional(milliseconds, "expiresIn", options.expiresIn),
@@ -165,21 +245,29 @@ export function encodeOptions(options: JobOptions): Record<string, unknown> {
     unique: optional(unique, "unique", options.unique),
   };
   const { runAt, expiresAt } = options;
-  if (runAt && runAt.getTime() - Date.now() > DELAY_MS_MAX) throw new TypeError("runAt must be at most ten years ahead");
+  if (runAt && runAt.getTime() - Date.now() > DELAY_MS_MAX)
+    throw new TypeError("runAt must be at most ten years ahead");
   const now = Date.now();
-  const [startMs, expiryMs] = [runAt ? runAt.getTime() - now : fields.delay_ms, expiresAt ? expiresAt.getTime() - now : fields.expires_in_ms];
+  const [startMs, expiryMs] = [
+    runAt ? runAt.getTime() - now : fields.delay_ms,
+    expiresAt ? expiresAt.getTime() - now : fields.expires_in_ms,
+  ];
   if ((startMs ?? -Infinity) >= (expiryMs ?? Infinity)) {
     const order = runAt || expiresAt ? "must be before" : "must be shorter than";
-    throw new TypeError(`the job could never run; ${runAt ? "runAt" : "delay"} ${order} ${expiresAt ? "expiresAt" : "expiresIn"}`);
+    throw new TypeError(
+      `the job could never run; ${runAt ? "runAt" : "delay"} ${order} ${expiresAt ? "expiresAt" : "expiresIn"}`,
+    );
   }
   const uniqueText = fields.unique && JSON.stringify({ key: fields.unique.key, by: fields.unique.by });
-  if (fields.headers || uniqueText) checkHeaders(fields.headers ?? {}, { group: fields.group, needs: fields.needs?.join(","), unique: uniqueText });
+  if (fields.headers || uniqueText)
+    checkHeaders(fields.headers ?? {}, { group: fields.group, needs: fields.needs?.join(","), unique: uniqueText });
   return fields;
 }
 
 /** Converts a date to the form of the HTTP API. `name` is the option's name for the error message. */
 export function instant(name: string, date: Date): string {
-  if (typeof date?.getTime !== "function" || Number.isNaN(date.getTime())) throw new TypeError(`${name} must be a valid Date`);
+  if (typeof date?.getTime !== "function" || Number.isNaN(date.getTime()))
+    throw new TypeError(`${name} must be a valid Date`);
   return date.toISOString();
 }
 
@@ -198,7 +286,8 @@ function unique(name: string, value: Unique | boolean): Record<string, unknown> 
   checkKeys(name, value, ["key", "by", "for", "rerun", ...Object.keys(UNIQUE_CHOICES)]);
   for (const [option, choices] of Object.entries(UNIQUE_CHOICES)) {
     const given = value[option as keyof typeof UNIQUE_CHOICES];
-    if (given !== undefined && !choices.includes(given)) throw new TypeError(`unique.${option} must be one of ${choices.join(", ")}`);
+    if (given !== undefined && !choices.includes(given))
+      throw new TypeError(`unique.${option} must be one of ${choices.join(", ")}`);
   }
   const { key, per, until, for: time, onConflict } = value;
   const by = value.by === undefined ? [] : texts("unique.by", value.by);
@@ -209,7 +298,15 @@ function unique(name: string, value: Unique | boolean): Record<string, unknown> 
   if (until === "time" && time === undefined) throw new TypeError('unique.until is "time", which needs unique.for');
   const forMs = time === undefined ? undefined : boundedDuration("unique.for", time, 1);
   const rerun = flag("unique.rerun", value.rerun ?? false) || undefined;
-  return { key: key ?? undefined, by: by.length > 0 ? by : undefined, per, until, for_ms: forMs, on_conflict: onConflict, rerun };
+  return {
+    key: key ?? undefined,
+    by: by.length > 0 ? by : undefined,
+    per,
+    until,
+    for_ms: forMs,
+    on_conflict: onConflict,
+    rerun,
+  };
 }
 
 /** Returns a copy of the headers in which `name` has this value, or is absent. */

@@ -1,6 +1,28 @@
 // The one path of every job and message: validation, the hook `beforeEnqueue`, sending, and the hook `afterEnqueue`.
 
-import { andThen, byteLength, checkQueue, checkUniquePaths, copyOf, derivedId, type Eager, type Log, logTo, messageOf, milliseconds, optional, parseValue, PartlyEnqueued, text, timeOrderedId, toJson, trimmedName, variable, warningsOnce, WindlassError } from "../common.js";
+import {
+  andThen,
+  byteLength,
+  checkQueue,
+  checkUniquePaths,
+  copyOf,
+  derivedId,
+  type Eager,
+  type Log,
+  logTo,
+  messageOf,
+  milliseconds,
+  optional,
+  parseValue,
+  PartlyEnqueued,
+  text,
+  timeOrderedId,
+  toJson,
+  trimmedName,
+  variable,
+  warningsOnce,
+  WindlassError,
+} from "../common.js";
 import { type Span, Spans } from "../telemetry/spans.js";
 import { callingJobs, type Endpoint, findEndpoint, inNamespace, isTooLarge, namespaceOf } from "../transport.js";
 import type { RunningJob } from "../worker/running-job.js";
@@ -15,7 +37,9 @@ import { namespaceNames, Namespaces } from "./spread.js";
 import { inTransaction } from "./transaction.js";
 import type { WindlassOptions } from "./windlass.js";
 
-/** The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request. */
+/**
+ * The limits of the jobs that `enqueueMany` holds in memory. With one more payload of 4 MiB they fit into a request.
+ */
 export const BATCH_JOBS_MAX = 1_000;
 export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
 /** The server's limits for one `POST /publish`. */
@@ -39,7 +63,10 @@ export interface OutgoingJob extends MergedOptions {
 export interface Published {
   /** The id of the message, which is also that of its job in each queue. */
   id: string;
-  /** The number of queues that received it. Undefined with `tx`, because the server routes it later, and in `publishMany`. */
+  /**
+   * The number of queues that received it. Undefined with `tx`, because the server routes it later, and in
+   * `publishMany`.
+   */
   queues: number | undefined;
 }
 
@@ -54,10 +81,11 @@ export interface PublishedMany {
 }
 
 /**
- * How an enqueue has ended: with the `handle` of the job or message, or with an `error`. For a job of a workflow, `handle` has
- * only the workflow's name or id as its `id`.
+ * How an enqueue has ended: with the `handle` of the job or message, or with an `error`. For a job of a workflow,
+ * `handle` has only the workflow's name or id as its `id`.
  */
-export type EnqueueOutcome = { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
+export type EnqueueOutcome =
+  { handle: JobHandle | Published; error?: undefined } | { handle?: undefined; error: unknown };
 
 /** The texts that a template literal makes of a value that is missing or has no text. */
 const MISSING_VALUE = /(?<![A-Za-z\d])(?:undefined|null|NaN|Invalid Date|\[object \w+\])(?![A-Za-z\d])/;
@@ -92,12 +120,15 @@ export class Producer {
     this.name = optional(trimmedName, "name", options.name);
     this.log = logTo(options.logger);
     this.warnOnce = warningsOnce(this.log);
-    this.spans = options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry, () => this.#serverUrl);
+    this.spans =
+      options.opentelemetry === undefined ? undefined : new Spans(options.opentelemetry, () => this.#serverUrl);
     this.#giveUpMs = milliseconds("giveUpAfter", options.giveUpAfter ?? "5s");
     this.#spread = options.spread === undefined ? undefined : namespaceNames(options.spread);
   }
 
-  /** Is equal for clients that were given the same namespaces. Unlike `namespaces`, it does not read the environment. */
+  /**
+   * Is equal for clients that were given the same namespaces. Unlike `namespaces`, it does not read the environment.
+   */
   get destination(): string {
     return JSON.stringify([this.options.url, this.#spread, this.#token]);
   }
@@ -110,7 +141,10 @@ export class Producer {
   #open(): Namespaces {
     const endpoint = this.#findEndpoint();
     const endpoints = this.#spread?.map((name) => inNamespace(endpoint, name)) ?? [endpoint];
-    return new Namespaces(endpoints.map((own) => serverBackend(own, this.#giveUpMs, this.options)), this.#spread);
+    return new Namespaces(
+      endpoints.map((own) => serverBackend(own, this.#giveUpMs, this.options)),
+      this.#spread,
+    );
   }
 
   #findEndpoint(): Endpoint {
@@ -122,7 +156,9 @@ export class Producer {
     return this.backends.members;
   }
 
-  /** It is undefined with the fake, and with invalid settings, which a client that only writes to the outbox may have. */
+  /**
+   * It is undefined with the fake, and with invalid settings, which a client that only writes to the outbox may have.
+   */
   get #serverUrl(): string | undefined {
     try {
       return this.members[0].endpoint.urls[0];
@@ -133,13 +169,19 @@ export class Producer {
 
   /** The name of the client's only namespace, if its settings give one. */
   get #namespace(): string | undefined {
-    return this.#serverUrl !== undefined && this.members.length === 1 ? namespaceOf(this.members[0].endpoint) : undefined;
+    return this.#serverUrl !== undefined && this.members.length === 1
+      ? namespaceOf(this.members[0].endpoint)
+      : undefined;
   }
 
-  /** The namespaces that the settings select, even if a test has replaced the server. It is empty if they are invalid. */
+  /**
+   * The namespaces that the settings select, even if a test has replaced the server. It is empty if they are invalid.
+   */
   get namespaces(): readonly string[] {
     try {
-      return (this.#namespaces ??= this.#spread ? [...this.#spread].sort() : [namespaceOf(this.#findEndpoint()) ?? "default"]);
+      return (this.#namespaces ??= this.#spread
+        ? [...this.#spread].sort()
+        : [namespaceOf(this.#findEndpoint()) ?? "default"]);
     } catch {
       return (this.#namespaces = []);
     }
@@ -149,17 +191,21 @@ export class Producer {
   onlyMember(what: string): Backend {
     const [backend, ...others] = this.members;
     if (others.length === 0) return backend;
-    throw new TypeError(`${what} concerns one namespace, but the jobs are spread over several; use url: "${backend.endpoint.urls[0]}" and so on`);
+    throw new TypeError(
+      `${what} concerns one namespace, but the jobs are spread over several; use url: "${backend.endpoint.urls[0]}" and so on`,
+    );
   }
 
   /** Enqueues a job, or publishes a message. */
   send(draft: Draft, tx: Transaction | undefined): Promise<JobHandle | Published> {
-    return this.#withQuery(tx, async (query) => andThen(this.#prepare(draft, query), (job: Prepared) => this.#sendOne(job, query)));
+    return this.#withQuery(tx, async (query) =>
+      andThen(this.#prepare(draft, query), (job: Prepared) => this.#sendOne(job, query)),
+    );
   }
 
   /**
-   * With `tx`, `run` must not await anything needlessly before its INSERT. Otherwise a ROLLBACK of the caller could overtake the
-   * INSERT, which the guard cannot see for every driver.
+   * With `tx`, `run` must not await anything needlessly before its INSERT. Otherwise a ROLLBACK of the caller could
+   * overtake the INSERT, which the guard cannot see for every driver.
    */
   #withQuery<Value>(tx: Transaction | undefined, run: (query: Query | undefined) => Promise<Value>): Promise<Value> {
     return tx === undefined ? run(undefined) : inTransaction(tx, this.warnOnce, run);
@@ -185,7 +231,10 @@ export class Producer {
         const message = await this.#prepare(draftOf(request), undefined);
         messages.push(message);
         const [own, first] = [message.outgoing, messages[0].outgoing];
-        if ((own.exchange ?? DEFAULT_EXCHANGE) !== (first.exchange ?? DEFAULT_EXCHANGE) || !own.mustRoute !== !first.mustRoute) {
+        if (
+          (own.exchange ?? DEFAULT_EXCHANGE) !== (first.exchange ?? DEFAULT_EXCHANGE) ||
+          !own.mustRoute !== !first.mustRoute
+        ) {
           throw new TypeError("all messages of publishMany must have the same exchange and mustRoute");
         }
         bytes += byteLength(messageBodyOf(message)) + ",".length;
@@ -198,7 +247,10 @@ export class Producer {
       for (const { outgoing } of messages) await this.#afterEnqueue(outgoing, { error });
       throw error;
     }
-    await this.#confirm(messages, messages.map(({ id }) => ({ handle: { id, queues: undefined } })));
+    await this.#confirm(
+      messages,
+      messages.map(({ id }) => ({ handle: { id, queues: undefined } })),
+    );
     return { ids: messages.map(({ id }) => id), routed, unrouted: messages.length - routed };
   }
 
@@ -210,11 +262,17 @@ export class Producer {
     return rowOf(job);
   }
 
-  enqueueMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, tx: Transaction | undefined): Promise<JobHandle[]> {
+  enqueueMany(
+    requests: Iterable<JobRequest> | AsyncIterable<JobRequest>,
+    tx: Transaction | undefined,
+  ): Promise<JobHandle[]> {
     return this.#withQuery(tx, (query) => this.#sendMany(requests, query));
   }
 
-  async #sendMany(requests: Iterable<JobRequest> | AsyncIterable<JobRequest>, query: Query | undefined): Promise<JobHandle[]> {
+  async #sendMany(
+    requests: Iterable<JobRequest> | AsyncIterable<JobRequest>,
+    query: Query | undefined,
+  ): Promise<JobHandle[]> {
     const handles: (JobHandle | undefined)[] = [];
     const batches = new Map<string, { jobs: Prepared[]; positions: number[] }>();
     let [count, bytes] = [0, 0];
@@ -222,7 +280,9 @@ export class Producer {
       for (const { jobs, positions } of batches.values()) {
         while (jobs.length > 0) {
           const stored = await this.#deliverFirst(jobs, query);
-          positions.splice(0, stored.length).forEach((position, index) => (handles[position] = stored[index].handle as JobHandle | undefined));
+          positions
+            .splice(0, stored.length)
+            .forEach((position, index) => (handles[position] = stored[index].handle as JobHandle | undefined));
           await this.#confirm(jobs.splice(0, stored.length), stored);
         }
       }
@@ -231,7 +291,8 @@ export class Producer {
     };
     const add = (request: JobRequest): Eager<void> => {
       const draft = draftOf(request);
-      if (draft.options.queue === undefined) throw new TypeError("enqueueMany takes jobs; send a message with publish()");
+      if (draft.options.queue === undefined)
+        throw new TypeError("enqueueMany takes jobs; send a message with publish()");
       return andThen(this.#prepare(draft, query), (job: Prepared) => {
         // One INSERT takes the rows of all queues.
         const destination = query ? "outbox" : `${this.members.indexOf(job.backend)} ${job.outgoing.queue}`;
@@ -254,14 +315,22 @@ export class Producer {
       }
       await flush();
     } catch (error) {
-      for (const { jobs } of batches.values()) for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
+      for (const { jobs } of batches.values())
+        for (const job of jobs) await this.#afterEnqueue(job.outgoing, { error });
       throw handles.some(Boolean) ? new PartlyEnqueued(handles, error) : error;
     }
     return handles as JobHandle[];
   }
 
-  /** Runs the hooks and spans of jobs around the request `send`, which stores them in a workflow. The caller checks their payloads. */
-  async sendToWorkflow<Response>(workflow: string, drafts: Draft[], send: (jobs: NodeJob[]) => Promise<Response>): Promise<Response> {
+  /**
+   * Runs the hooks and spans of jobs around the request `send`, which stores them in a workflow. The caller checks
+   * their payloads.
+   */
+  async sendToWorkflow<Response>(
+    workflow: string,
+    drafts: Draft[],
+    send: (jobs: NodeJob[]) => Promise<Response>,
+  ): Promise<Response> {
     const started: OutgoingJob[] = [];
     let outcome: EnqueueOutcome = { handle: { id: workflow, queues: undefined } };
     try {
@@ -271,7 +340,11 @@ export class Producer {
         started.push(outgoing);
         checkNodeOptions(draft.kind, outgoing);
         checkQueue(outgoing.queue as string, this.options.declaredQueues);
-        jobs.push({ fields: { ...draft.fieldsWith(outgoing), ...this.#trace(draft, outgoing) }, payload: draft.json, outgoing });
+        jobs.push({
+          fields: { ...draft.fieldsWith(outgoing), ...this.#trace(draft, outgoing) },
+          payload: draft.json,
+          outgoing,
+        });
       }
       return await send(jobs);
     } catch (error) {
@@ -293,20 +366,33 @@ export class Producer {
     const outgoing = outgoingOf(draft, { get, set: refuseNewPayload });
     return andThen(this.options.beforeEnqueue?.(outgoing), (returned) => {
       // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
-      const isReturned = (key: string): boolean => (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
-      if (typeof returned === "object" && returned !== null && returned !== outgoing && !Object.keys(outgoing).some(isReturned)) {
-        throw new TypeError("beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing");
+      const isReturned = (key: string): boolean =>
+        (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
+      if (
+        typeof returned === "object" &&
+        returned !== null &&
+        returned !== outgoing &&
+        !Object.keys(outgoing).some(isReturned)
+      ) {
+        throw new TypeError(
+          "beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing",
+        );
       }
-      if (Reflect.get(outgoing, "tx") !== undefined) throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
+      if (Reflect.get(outgoing, "tx") !== undefined)
+        throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
       if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing, read?.payload);
       return dropForwardedUnique(outgoing);
     });
   }
 
   #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob, readPayload: unknown): void {
-    if (readPayload !== undefined && !isPayloadOf(draft, readPayload)) this.warnOnce("a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call");
+    if (readPayload !== undefined && !isPayloadOf(draft, readPayload))
+      this.warnOnce(
+        "a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call",
+      );
     for (const key of Object.keys(job)) {
-      if (!OUTGOING_KEYS.has(key)) this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
+      if (!OUTGOING_KEYS.has(key))
+        this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
     }
   }
 
@@ -314,12 +400,21 @@ export class Producer {
   #warnOfMissingValues({ kind, idempotencyKey, unique, group }: OutgoingJob): void {
     const check = (name: string, given: string | undefined): void => {
       const missing = typeof given === "string" ? MISSING_VALUE.exec(given)?.[0] : undefined;
-      if (missing) this.warnOnce(`${kind}: ${name} contains "${missing}"; if a value is missing there, unrelated jobs share this text`);
+      if (missing)
+        this.warnOnce(
+          `${kind}: ${name} contains "${missing}"; if a value is missing there, unrelated jobs share this text`,
+        );
     };
     check("idempotencyKey", idempotencyKey);
     check("unique.key", typeof unique === "object" ? unique?.key : undefined);
     check("group", group);
-    if (typeof unique === "object" && unique && "key" in unique && (unique.key ?? undefined) === undefined && !unique.by) {
+    if (
+      typeof unique === "object" &&
+      unique &&
+      "key" in unique &&
+      (unique.key ?? undefined) === undefined &&
+      !unique.by
+    ) {
       this.warnOnce(`${kind}: unique.key is ${unique.key}, so the whole payload is the unique key`);
     }
   }
@@ -341,7 +436,8 @@ export class Producer {
   }
 
   #encode(draft: Draft, outgoing: OutgoingJob, query: Query | undefined): Eager<Prepared> {
-    if (query && outgoing.mustRoute) throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
+    if (query && outgoing.mustRoute)
+      throw new TypeError("mustRoute cannot be used in the outbox, because the message is routed later");
     const fields = draft.fieldsWith(outgoing);
     this.#warnOfMissingValues(outgoing);
     if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
@@ -376,13 +472,17 @@ export class Producer {
 
   /** Runs `afterEnqueue` for the jobs of a request, and then throws the error of the first that was not stored. */
   async #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Promise<void> {
-    if (this.options.afterEnqueue || this.spans) for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
-    for (const caller of callingJobs()) outcomes.forEach(({ handle }, index) => handle && noteEnqueue(caller, jobs[index].outgoing, handle));
+    if (this.options.afterEnqueue || this.spans)
+      for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
+    for (const caller of callingJobs())
+      outcomes.forEach(({ handle }, index) => handle && noteEnqueue(caller, jobs[index].outgoing, handle));
     const refused = outcomes.find(({ handle }) => !handle);
     if (refused) throw refused.error;
   }
 
-  /** Delivers all jobs, or only the first ones if the batch is too large for a proxy or for its queue's length limit. */
+  /**
+   * Delivers all jobs, or only the first ones if the batch is too large for a proxy or for its queue's length limit.
+   */
   async #deliverFirst(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
     try {
       return await this.#deliver(jobs, query);
@@ -399,24 +499,37 @@ export class Producer {
       await backend.insert(jobs, query);
       this.#warnAboutRows(jobs);
     }
-    if (jobs[0].outgoing.queue === undefined) return [{ handle: { id: jobs[0].id, queues: query ? undefined : await backend.publish(jobs[0]) } }];
+    if (jobs[0].outgoing.queue === undefined)
+      return [{ handle: { id: jobs[0].id, queues: query ? undefined : await backend.publish(jobs[0]) } }];
     const entries: StoredJob[] = query ? jobs : await backend.enqueue(jobs);
     return jobs.map((job, index) => {
       const { id, duplicate_of, other_kind } = entries[index];
-      if (other_kind !== undefined && !job.type.kinds.includes(other_kind)) return { error: keyReused(job.outgoing, other_kind) };
+      if (other_kind !== undefined && !job.type.kinds.includes(other_kind))
+        return { error: keyReused(job.outgoing, other_kind) };
       // If the server already knows an id that was generated for this call, only a response was lost.
       const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
       const { idempotencyKey, kind, queue } = job.outgoing;
-      const otherKindError = query && idempotencyKey !== undefined ? keyReused.bind(undefined, { idempotencyKey, queue, kind }) : undefined;
-      return { handle: new JobHandle({ backends, type: job.type, rules: this.options, arrivalMs: query ? Infinity : 0, otherKindError }, id, queue as string, duplicate) };
+      const otherKindError =
+        query && idempotencyKey !== undefined ? keyReused.bind(undefined, { idempotencyKey, queue, kind }) : undefined;
+      return {
+        handle: new JobHandle(
+          { backends, type: job.type, rules: this.options, arrivalMs: query ? Infinity : 0, otherKindError },
+          id,
+          queue as string,
+          duplicate,
+        ),
+      };
     });
   }
 
   #warnAboutRows(jobs: Prepared[]): void {
     // A program that only writes rows may have no server configured, and the one at the default URL would be another's.
-    if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL")) void warnIfUnread(this.members, this.log);
+    if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL"))
+      void warnIfUnread(this.members, this.log);
     if (jobs.some(({ outgoing: { unique } }) => typeof unique === "object" && unique.onConflict === "refuse")) {
-      this.warnOnce('in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit');
+      this.warnOnce(
+        'in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit',
+      );
     }
   }
 
@@ -432,18 +545,30 @@ export class Producer {
   }
 }
 
-function keyReused({ idempotencyKey, queue, kind }: Pick<OutgoingJob, "idempotencyKey" | "queue" | "kind">, otherKind: string): WindlassError {
+function keyReused(
+  { idempotencyKey, queue, kind }: Pick<OutgoingJob, "idempotencyKey" | "queue" | "kind">,
+  otherKind: string,
+): WindlassError {
   const message = `the idempotency key ${JSON.stringify(idempotencyKey)} belongs to a job of the kind ${otherKind} in the queue ${queue}`;
-  return new WindlassError("idempotency_key_reused", `${message}, so ${kind} was not enqueued; make the kind part of the key`, { status: 422 });
+  return new WindlassError(
+    "idempotency_key_reused",
+    `${message}, so ${kind} was not enqueued; make the kind part of the key`,
+    { status: 422 },
+  );
 }
 
 /** Refuses the options with which a queue may not take a job. Its node would then never end. */
 export function checkNodeOptions(kind: string, { unique, idempotencyKey }: MergedOptions): void {
-  if (unique) throw new TypeError(`${kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
-  if (idempotencyKey !== undefined) throw new TypeError(`${kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
+  if (unique)
+    throw new TypeError(`${kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
+  if (idempotencyKey !== undefined)
+    throw new TypeError(`${kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
 }
 
-/** A handler that passes on `job.headers` would give its own unique option to jobs of another kind, and the server would skip some of them. */
+/**
+ * A handler that passes on `job.headers` would give its own unique option to jobs of another kind, and the server would
+ * skip some of them.
+ */
 function dropForwardedUnique(job: OutgoingJob): OutgoingJob {
   const value = job.headers?.[UNIQUE_HEADER];
   if (value === undefined) return job;
@@ -465,7 +590,9 @@ function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
 
 /** The caller may have reused the payload's object for its next job, or may do so while a hook waits. */
 function sentPayload(draft: Draft): unknown {
-  return isPayloadOf(draft, draft.payload) ? copyOf(draft.payload) : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
+  return isPayloadOf(draft, draft.payload)
+    ? copyOf(draft.payload)
+    : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
 }
 
 function refuseNewPayload(): never {
@@ -476,20 +603,33 @@ function outgoingOf({ kind, options }: Draft, payload: PropertyDescriptor): Outg
   // A request may be sent twice, and must not keep the changes of a hook.
   const job = mergeOptions({}, options);
   const fixed = (value: unknown): PropertyDescriptor => ({ value, enumerable: true, writable: false });
-  return Object.defineProperties(job, { kind: fixed(kind), payload: { ...payload, enumerable: true }, queue: fixed(options.queue) }) as OutgoingJob;
+  return Object.defineProperties(job, {
+    kind: fixed(kind),
+    payload: { ...payload, enumerable: true },
+    queue: fixed(options.queue),
+  }) as OutgoingJob;
 }
 
-function idFromKey({ idempotencyKey: key, queue, exchange = DEFAULT_EXCHANGE, kind }: OutgoingJob): Eager<string> | undefined {
+function idFromKey({
+  idempotencyKey: key,
+  queue,
+  exchange = DEFAULT_EXCHANGE,
+  kind,
+}: OutgoingJob): Eager<string> | undefined {
   if (key === undefined) return undefined;
   if (text("idempotencyKey", key) === "") throw new TypeError("idempotencyKey must not be empty");
   return derivedId(queue === undefined ? `key of ${exchange} ${kind} ${key}` : `key ${queue} 0 ${key}`);
 }
 
 /**
- * Notes in the calling job whether another run would repeat this enqueue. An idempotency key may be random, so it counts as a
- * protection only after a duplicate of the same kind has shown that the handler repeats its keys.
+ * Notes in the calling job whether another run would repeat this enqueue. An idempotency key may be random, so it
+ * counts as a protection only after a duplicate of the same kind has shown that the handler repeats its keys.
  */
-function noteEnqueue(caller: RunningJob, { kind, idempotencyKey, unique }: OutgoingJob, handle: JobHandle | Published): void {
+function noteEnqueue(
+  caller: RunningJob,
+  { kind, idempotencyKey, unique }: OutgoingJob,
+  handle: JobHandle | Published,
+): void {
   // With a unique key, a duplicate says nothing about the idempotency key.
   const hasKey = idempotencyKey !== undefined && !unique;
   if (!("duplicate" in handle && handle.duplicate)) caller.hasEnqueued ||= !(hasKey && caller.repeatedKinds?.has(kind));

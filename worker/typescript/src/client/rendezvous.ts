@@ -22,7 +22,9 @@ export class Rendezvous {
 
   constructor(names: readonly string[]) {
     // The name breaks ties, so that the order of the list never matters.
-    this.#namespaces = names.map((name, index) => ({ name, index, seed: hash(utf8(name)) })).sort((a, b) => (a.name < b.name ? -1 : 1));
+    this.#namespaces = names
+      .map((name, index) => ({ name, index, seed: hash(utf8(name)) }))
+      .sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
   /** Returns the index of the namespace with the highest score. */
@@ -45,7 +47,11 @@ export async function jobBytes({ fields, payload = "null" }: Fields, id: string)
 }
 
 /** Computes the key as `Unique::key_of` of the server does, so that conflicting jobs always meet. */
-async function uniqueKey(kind: string, { key, by, per }: NonNullable<Deciding["unique"]>, payload: string): Promise<Uint8Array> {
+async function uniqueKey(
+  kind: string,
+  { key, by, per }: NonNullable<Deciding["unique"]>,
+  payload: string,
+): Promise<Uint8Array> {
   const texts = [per === "queue" ? "" : kind];
   if (key !== undefined) texts.push("key", key);
   else if (!by) texts.push("payload", payload);

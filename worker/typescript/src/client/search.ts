@@ -4,7 +4,17 @@ import { checkKeys, type JsonOptions, received, text, trimmedName } from "../com
 import type { Backend, JobJson } from "./backend.js";
 import { type JobState, type JobStatus, statusOf } from "./handle.js";
 
-const STATES: readonly JobState[] = ["scheduled", "ready", "running", "retrying", "succeeded", "dead", "cancelled", "expired", "held"];
+const STATES: readonly JobState[] = [
+  "scheduled",
+  "ready",
+  "running",
+  "retrying",
+  "succeeded",
+  "dead",
+  "cancelled",
+  "expired",
+  "held",
+];
 
 /** How many jobs a list remembers in order to yield each once. They take about 100 MB. */
 const REMEMBERED_JOBS_MAX = 1_000_000;
@@ -62,19 +72,33 @@ export interface ListedJson extends JobJson, Pick<ListedJob, "id" | "queue" | "p
 
 export function searchOf(method: string, query: JobQuery): Search {
   checkKeys(method, query, ["queue", "kind", "state", "filter"]);
-  const [queue, kind] = (["queue", "kind"] as const).map((key) => (query[key] === undefined ? undefined : trimmedName(key, query[key])));
+  const [queue, kind] = (["queue", "kind"] as const).map((key) =>
+    query[key] === undefined ? undefined : trimmedName(key, query[key]),
+  );
   const states = query.state === undefined ? undefined : [query.state].flat();
-  if (states?.length === 0 || states?.some((state) => !STATES.includes(state))) throw new TypeError(`state must be one or more of ${STATES.join(", ")}`);
+  if (states?.length === 0 || states?.some((state) => !STATES.includes(state)))
+    throw new TypeError(`state must be one or more of ${STATES.join(", ")}`);
   return { queue, kind, states, filter: text("filter", query.filter ?? "") };
 }
 
 /** Returns a search in the server's filter language, in which quoted text is literal. */
 export function filterOf({ queue, kind, states, filter }: Search): string {
   const quoted = (name: string): string => `"${name.replace(/["\\]/g, "\\$&")}"`;
-  return [queue && `queue:${quoted(queue)}`, kind && `kind:${quoted(kind)}`, states && `state:${states.join(",")}`, filter].filter(Boolean).join(" ");
+  return [
+    queue && `queue:${quoted(queue)}`,
+    kind && `kind:${quoted(kind)}`,
+    states && `state:${states.join(",")}`,
+    filter,
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
 
-export async function* listJobs(members: readonly Backend[], search: Search, rules: JsonOptions): AsyncGenerator<ListedJob, void, undefined> {
+export async function* listJobs(
+  members: readonly Backend[],
+  search: Search,
+  rules: JsonOptions,
+): AsyncGenerator<ListedJob, void, undefined> {
   for (const member of members) {
     // A job that the caller retries or postpones moves to a later page, and the list would never end.
     const seen = new Set<string>();
@@ -95,7 +119,17 @@ export async function* listJobs(members: readonly Backend[], search: Search, rul
 function listedOf(job: ListedJson, rules: JsonOptions): ListedJob {
   const { id, queue, kind, priority, tags } = job;
   return {
-    ...{ id, queue, kind, ...statusOf(job), priority, maxAttempts: job.max_attempts, group: job.group ?? undefined, tags, enqueuedAt: new Date(job.enqueued_at) },
+    ...{
+      id,
+      queue,
+      kind,
+      ...statusOf(job),
+      priority,
+      maxAttempts: job.max_attempts,
+      group: job.group ?? undefined,
+      tags,
+      enqueuedAt: new Date(job.enqueued_at),
+    },
     // One job with a large integer must not end the whole list.
     get payload() {
       return received(`${kind}: payload`, job.payload, rules);

@@ -11,7 +11,8 @@ const HOLDER_CODES = ["conflict", "timeout", "queue_full"];
 /** Validates the option `spread`. */
 export function namespaceNames(spread: string | readonly string[]): string[] {
   const names = nameList("spread", nameList("spread", spread).join(","));
-  if (names.length < 1 || names.length > NAMESPACES_MAX) throw new TypeError(`spread must name 1 to ${NAMESPACES_MAX} namespaces`);
+  if (names.length < 1 || names.length > NAMESPACES_MAX)
+    throw new TypeError(`spread must name 1 to ${NAMESPACES_MAX} namespaces`);
   for (const [index, name] of names.entries()) {
     if (!/^[a-z\d][\w.-]{0,62}$/i.test(name)) {
       const rule = "up to 63 ASCII letters, digits and _.- and begins with a letter or digit";
@@ -35,7 +36,9 @@ export class Namespaces {
 
   /** Returns the backend that stores a job or publishes a message. */
   memberFor(job: Fields, id: string): Eager<Backend> {
-    return this.members.length === 1 ? this.members[0] : jobBytes(job, id).then((bytes) => this.members[this.#rendezvous.choose(bytes)]);
+    return this.members.length === 1
+      ? this.members[0]
+      : jobBytes(job, id).then((bytes) => this.members[this.#rendezvous.choose(bytes)]);
   }
 
   /** Returns the backend that has a workflow and all of its jobs. */
@@ -45,7 +48,8 @@ export class Namespaces {
 
   /** The holder of the key may have a group, and so be in any namespace. */
   async find(job: Fields): Promise<string | undefined> {
-    const find = async (member: Backend): Promise<string> => (await member.find(job)) ?? Promise.reject(new WindlassError("not_found", ""));
+    const find = async (member: Backend): Promise<string> =>
+      (await member.find(job)) ?? Promise.reject(new WindlassError("not_found", ""));
     return this.#search(await this.memberFor(job, ""), find).catch(ifCode("not_found"));
   }
 
@@ -54,7 +58,8 @@ export class Namespaces {
     const results = await Promise.allSettled(this.members.map(request));
     const errors = results.flatMap((result) => (result.status === "rejected" ? [result.reason] : []));
     // A queue exists only in the namespaces that have had one of its jobs or settings.
-    if (errors.length === results.length || errors.some((error) => !hasCode(error, "not_found"))) throw errorToThrow(errors);
+    if (errors.length === results.length || errors.some((error) => !hasCode(error, "not_found")))
+      throw errorToThrow(errors);
     return results.flatMap((result) => (result.status === "fulfilled" ? [result.value] : []));
   }
 

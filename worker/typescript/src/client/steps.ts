@@ -5,8 +5,8 @@ import type { JobSource } from "../workflow/additions.js";
 import type { JobRequest } from "./draft.js";
 
 /**
- * The type of a step's value after it has passed through JSON. For example, a `Date` becomes a `string`, and `undefined` becomes
- * `null`.
+ * The type of a step's value after it has passed through JSON. For example, a `Date` becomes a `string`, and
+ * `undefined` becomes `null`.
  */
 export type Stored<Value> = 0 extends 1 & Value ? Value : Value extends void ? null : Encoded<Value>;
 
@@ -15,22 +15,40 @@ type Encoded<Value> = Value extends { toJSON(): infer Json }
   : Value extends string | number | boolean
     ? Value
     : IsList<Value> extends true
-      ? Value extends unknown[] ? Encoded<Value[number]>[] : readonly Encoded<ItemOf<Value>>[]
+      ? Value extends unknown[]
+        ? Encoded<Value[number]>[]
+        : readonly Encoded<ItemOf<Value>>[]
       : Value extends object
         ? { [Key in keyof Value]: Encoded<Value[Key]> }
         : Value;
 
-/** An array that is no tuple. tsc expands a mapped array at once, which never ends for a recursive type such as that of JSON. */
-type IsList<Value> = Value extends readonly unknown[] ? (Value[number][] extends Value ? ("0" extends keyof Value ? false : true) : false) : false;
+/**
+ * An array that is no tuple. tsc expands a mapped array at once, which never ends for a recursive type such as that of
+ * JSON.
+ */
+type IsList<Value> = Value extends readonly unknown[]
+  ? Value[number][] extends Value
+    ? "0" extends keyof Value
+      ? false
+      : true
+    : false
+  : false;
 type ItemOf<Value> = Value extends readonly (infer Item)[] ? Item : never;
 
 /**
- * The type with which a value arrives. Unlike `Stored`, it has no methods, and is `never` where the value would be refused.
- * A `bigint` needs the option `bigint`, and arrives as a `number` if it is small.
+ * The type with which a value arrives. Unlike `Stored`, it has no methods, and is `never` where the value would be
+ * refused. A `bigint` needs the option `bigint`, and arrives as a `number` if it is small.
  */
 export type Delivered<Value> = unknown extends Value ? Value : Value extends void ? null : Json<Value>;
 
-type NotJson = ((...args: never) => unknown) | symbol | ReadonlyMap<unknown, unknown> | ReadonlySet<unknown> | PromiseLike<unknown> | ArrayBufferView | RegExp;
+type NotJson =
+  | ((...args: never) => unknown)
+  | symbol
+  | ReadonlyMap<unknown, unknown>
+  | ReadonlySet<unknown>
+  | PromiseLike<unknown>
+  | ArrayBufferView
+  | RegExp;
 
 type Json<Value> = Value extends NotJson
   ? never
@@ -42,10 +60,16 @@ type Json<Value> = Value extends NotJson
         ? number | bigint
         : Value extends readonly unknown[]
           ? IsList<Value> extends true
-            ? Value extends unknown[] ? Json<Value[number]>[] : readonly Json<Value[number]>[]
+            ? Value extends unknown[]
+              ? Json<Value[number]>[]
+              : readonly Json<Value[number]>[]
             : { [Index in keyof Value]: Json<Value[Index]> }
           : Value extends object
-            ? { [Key in keyof Value as Key extends symbol ? never : IsMethod<Value[Key]> extends true ? never : Key]: Json<Value[Key]> }
+            ? {
+                [
+                  Key in keyof Value as Key extends symbol ? never : IsMethod<Value[Key]> extends true ? never : Key
+                ]: Json<Value[Key]>;
+              }
             : Value;
 
 type IsMethod<Member> = 0 extends 1 & Member ? false : [Member] extends [(...args: never) => unknown] ? true : false;
@@ -54,7 +78,9 @@ type IsMethod<Member> = 0 extends 1 & Member ? false : [Member] extends [(...arg
 export interface WaitOptions<Value = unknown> {
   /** Counts from the first call for this name, in any run of the job. By default there is no limit. */
   timeout?: Duration | undefined;
-  /** Checks the signal's value. The wait throws a {@link SchemaError} if it does not fit. By default nothing is checked. */
+  /**
+   * Checks the signal's value. The wait throws a {@link SchemaError} if it does not fit. By default nothing is checked.
+   */
   schema?: Schema<unknown, Value> | undefined;
 }
 
@@ -62,7 +88,10 @@ export interface WaitOptions<Value = unknown> {
 export interface TryStepOptions {
   /** How often the function is called before `tryStep` throws. Defaults to 1. */
   attempts?: number | undefined;
-  /** How long the job is suspended after the first failure. It doubles after each further one, up to an hour; a longer backoff stays the same. Defaults to 1 s. */
+  /**
+   * How long the job is suspended after the first failure. It doubles after each further one, up to an hour; a longer
+   * backoff stays the same. Defaults to 1 s.
+   */
   backoff?: Duration | undefined;
 }
 
@@ -79,28 +108,34 @@ type NextState<State> = State | Stored<State> | null | undefined | void;
 /** `never` unless the type is known, and stays the same when it passes through JSON. */
 type Unchanged<State> = unknown extends State ? never : [Stored<State>] extends [State] ? State : never;
 
-type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] extends JobRequest<infer Result> ? Result | Failed : never };
+type Results<Jobs, Failed> = {
+  -readonly [Index in keyof Jobs]: Jobs[Index] extends JobRequest<infer Result> ? Result | Failed : never;
+};
 
 /**
- * The methods with which a handler saves its progress, and waits without holding a slot. After a wait or a crash the handler
- * begins again from the top, and the steps that have finished return their saved values. A name has 1 to 128 bytes.
+ * The methods with which a handler saves its progress, and waits without holding a slot. After a wait or a crash the
+ * handler begins again from the top, and the steps that have finished return their saved values. A name has 1 to 128
+ * bytes.
  *
- * - **A suspension ends the run.** With the option `unwind` of `handle`, the wait rejects with {@link RunEnded}. Without it, the
- *   promise never settles, so `catch` and `finally` blocks around it do not run. `job.signal` is aborted, and the slot is free.
+ * - **A suspension ends the run.** With the option `unwind` of `handle`, the wait rejects with {@link RunEnded}.
+ *   Without it, the promise never settles, so `catch` and `finally` blocks around it do not run. `job.signal` is
+ *   aborted, and the slot is free.
  * - **Do not race a wait against a timer.** The job is suspended, while the code after the race still runs.
- * - **Steps may run concurrently,** as with `Promise.all`. A wait lets the running steps finish first, and so does a failure.
- *   `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler catches the error.
+ * - **Steps may run concurrently,** as with `Promise.all`. A wait lets the running steps finish first, and so does a
+ *   failure. `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler catches
+ *   the error.
  * - **After a cancellation or a timeout,** the next step or wait throws the reason of `job.signal`. If the handler uses
  *   `job.signal`, the step that was running throws it too and is not saved, because it may have stopped early.
- * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them, and releases
- *   the job without using an attempt. The run ends as at a suspension.
- * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its record, so
- *   the next attempt skips the work. With the development checks, a step that has used an older, still open transaction of `pg` or of `sql.begin` in
- *   postgres.js 4, also through a library, throws a {@link Dead} error instead of being saved. A wait beside an open transaction
- *   logs a warning. Other drivers, and a `pg` inside a bundle, cannot be observed.
+ * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them,
+ *   and releases the job without using an attempt. The run ends as at a suspension.
+ * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its
+ *   record, so the next attempt skips the work. With the development checks, a step that has used an older, still open
+ *   transaction of `pg` or of `sql.begin` in postgres.js 4, also through a library, throws a {@link Dead} error instead
+ *   of being saved. A wait beside an open transaction logs a warning. Other drivers, and a `pg` inside a bundle, cannot
+ *   be observed.
  *
- * The following mistakes make the job dead at once, with an error that explains them, because further attempts would only repeat
- * its side effects. Correct the handler and retry the job; its steps are kept.
+ * The following mistakes make the job dead at once, with an error that explains them, because further attempts would
+ * only repeat its side effects. Correct the handler and retry the job; its steps are kept.
  *
  * | mistake | instead |
  * |---|---|
@@ -141,72 +176,90 @@ type Results<Jobs, Failed> = { -readonly [Index in keyof Jobs]: Jobs[Index] exte
  */
 export interface StepMethods {
   /**
-   * Returns the value that is saved under `name`, or calls `run` and saves its value durably. The value always passes through
-   * JSON, so a `Date` becomes a string. An error is not saved; see {@link FlowMethods.tryStep}.
+   * Returns the value that is saved under `name`, or calls `run` and saves its value durably. The value always passes
+   * through JSON, so a `Date` becomes a string. An error is not saved; see {@link FlowMethods.tryStep}.
    */
   step<Value>(name: string, run: () => Value): Promise<Stored<Awaited<Value>>>;
-  /** Saves a value, such as a cursor, durably, and replaces an earlier one. Unlike a step, it may be repeated in a run. */
+  /**
+   * Saves a value, such as a cursor, durably, and replaces an earlier one. Unlike a step, it may be repeated in a run.
+   */
   save(name: string, value: unknown): Promise<void>;
   /** Returns the value that is saved under `name`, or undefined. */
   saved<Value = unknown>(name: string): Promise<Value | undefined>;
   /** Suspends the job for this time, counted from the first call for this name. A negative number counts as 0. */
   sleep(name: string, duration: Duration): Promise<void>;
   /**
-   * Suspends the job until it has the signal `name`, which {@link JobHandle.signal} sends. Returns the signal's value, or
-   * undefined after the timeout. A signal without a value gives `null`.
+   * Suspends the job until it has the signal `name`, which {@link JobHandle.signal} sends. Returns the signal's value,
+   * or undefined after the timeout. A signal without a value gives `null`.
    */
-  waitFor<Value = unknown>(name: string, options: WaitOptions<Value> & { timeout: Duration }): Promise<Value | undefined>;
+  waitFor<Value = unknown>(
+    name: string,
+    options: WaitOptions<Value> & { timeout: Duration },
+  ): Promise<Value | undefined>;
   /** Without a timeout, the job waits until the signal arrives, so the result is never undefined. */
   waitFor<Value = unknown>(name: string, options?: WaitOptions<Value> & { timeout?: undefined }): Promise<Value>;
   /** The form for options that may or may not have a timeout. */
   waitFor<Value = unknown>(name: string, options: WaitOptions<Value>): Promise<Value | undefined>;
   /**
-   * Runs jobs as a batch, suspends this job, and returns their results in order, as in
-   * `job.runAll("thumbnails", [shrink.job(a), shrink.job(b)])`. A dead job keeps it waiting. Throws an error with the code
-   * `batch_failed` if there will be no results, as after a cancellation of the batch.
+   * Runs jobs as a batch, suspends this job, and returns their results in order, as in `job.runAll("thumbnails",
+   * [shrink.job(a), shrink.job(b)])`. A dead job keeps it waiting. Throws an error with the code `batch_failed` if
+   * there will be no results, as after a cancellation of the batch.
    *
-   * Pass the same jobs in the same order in every run, or the attempt fails. If they depend on data that may change, read that
-   * data in a step. A deployment may add or remove a member of the payloads, rename a kind, or change a queue, but must not
-   * change the values that the jobs get.
+   * Pass the same jobs in the same order in every run, or the attempt fails. If they depend on data that may change,
+   * read that data in a step. A deployment may add or remove a member of the payloads, rename a kind, or change a
+   * queue, but must not change the values that the jobs get.
    */
-  runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options?: { on?: "success" | undefined }): Promise<Results<Jobs, never>>;
+  runAll<const Jobs extends readonly JobRequest[]>(
+    name: string,
+    jobs: Jobs,
+    options?: { on?: "success" | undefined },
+  ): Promise<Results<Jobs, never>>;
   /**
-   * With `results: false`, it only waits for the jobs. Their results are neither collected nor checked, so one that is too large,
-   * is not JSON or does not fit its schema does not fail this job.
+   * With `results: false`, it only waits for the jobs. Their results are neither collected nor checked, so one that is
+   * too large, is not JSON or does not fit its schema does not fail this job.
    */
-  runAll(name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end" | undefined; results: false }): Promise<void>;
+  runAll(
+    name: string,
+    jobs: readonly JobRequest[],
+    options: { on?: "success" | "end" | undefined; results: false },
+  ): Promise<void>;
   /** With `on: "end"`, a job that has not succeeded gives `null`, and does not keep this job waiting. */
-  runAll<const Jobs extends readonly JobRequest[]>(name: string, jobs: Jobs, options: { on: "success" | "end" }): Promise<Results<Jobs, null>>;
+  runAll<const Jobs extends readonly JobRequest[]>(
+    name: string,
+    jobs: Jobs,
+    options: { on: "success" | "end" },
+  ): Promise<Results<Jobs, null>>;
   /**
-   * Adds jobs to the batch of which this job is a member, even if it is closed, and returns their number. The same call in a
-   * later attempt adds only the jobs that are missing, as {@link WorkflowHandle.fill} does.
+   * Adds jobs to the batch of which this job is a member, even if it is closed, and returns their number. The same call
+   * in a later attempt adds only the jobs that are missing, as {@link WorkflowHandle.fill} does.
    */
   addToBatch(jobs: JobSource): Promise<number>;
 }
 
 /**
- * The methods of a running job for retries, compensation, loops and several signals. The rules of {@link StepMethods} apply to
- * them too.
+ * The methods of a running job for retries, compensation, loops and several signals. The rules of {@link StepMethods}
+ * apply to them too.
  */
 export interface FlowMethods {
   /**
-   * Like `step`, but retries the function without using the job's attempts, and saves its last error. This run and every later
-   * one then throw {@link StepFailed}, which makes the job dead unless it is caught.
+   * Like `step`, but retries the function without using the job's attempts, and saves its last error. This run and
+   * every later one then throw {@link StepFailed}, which makes the job dead unless it is caught.
    *
-   * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff.
-   * A {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
-   * that snoozes the job. The job snoozes even if the handler catches such an error, and later steps and waits throw it again.
-   * A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when they have ended.
+   * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff. A
+   * {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
+   * that snoozes the job. The job snoozes even if the handler catches such an error, and later steps and waits throw it
+   * again. A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when they have
+   * ended.
    */
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
   /**
-   * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the run after a
-   * cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails with the error of
-   * `undo`. The run ends as at a suspension.
+   * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the
+   * run after a cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails
+   * with the error of `undo`. The run ends as at a suspension.
    *
-   * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A list of
-   * compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step whose name the
-   * handler has already saved does not run again, so give the steps of `undo` names of their own.
+   * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A
+   * list of compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step
+   * whose name the handler has already saved does not run again, so give the steps of `undo` names of their own.
    *
    * @example
    * ```ts
@@ -239,37 +292,54 @@ export interface FlowMethods {
    */
   onCancel(undo: () => unknown): Promise<void>;
   /**
-   * Suspends the job until it has one of up to 16 signals, and returns the name and value of the one that came first. `name` is
-   * the name of the wait itself.
+   * Suspends the job until it has one of up to 16 signals, and returns the name and value of the one that came first.
+   * `name` is the name of the wait itself.
    */
   waitForFirst<Name extends string, Value = unknown>(
     name: string,
     signals: readonly Name[],
     options?: WaitOptions<Value> & { timeout?: undefined },
   ): Promise<FirstSignal<Name, Value>>;
-  /** With a timeout, it returns undefined if no signal has come in time. A signal that arrives after that is kept for a later wait. */
-  waitForFirst<Name extends string, Value = unknown>(name: string, signals: readonly Name[], options: WaitOptions<Value>): Promise<FirstSignal<Name, Value> | undefined>;
   /**
-   * Returns the oldest unread value that {@link JobHandle.send} has appended to a series, and suspends the job until there is one.
-   * This also holds after a deployment has renamed a loop or added a call, and after the reset of a loop.
+   * With a timeout, it returns undefined if no signal has come in time. A signal that arrives after that is kept for a
+   * later wait.
+   */
+  waitForFirst<Name extends string, Value = unknown>(
+    name: string,
+    signals: readonly Name[],
+    options: WaitOptions<Value>,
+  ): Promise<FirstSignal<Name, Value> | undefined>;
+  /**
+   * Returns the oldest unread value that {@link JobHandle.send} has appended to a series, and suspends the job until
+   * there is one. This also holds after a deployment has renamed a loop or added a call, and after the reset of a loop.
    */
   receive<Value = unknown>(series: string, options?: WaitOptions<Value> & { timeout?: undefined }): Promise<Value>;
   /** With a timeout, it returns undefined if no value has come in time. Each call has its own timeout. */
   receive<Value = unknown>(series: string, options: WaitOptions<Value>): Promise<Value | undefined>;
   /**
-   * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves the
-   * new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
+   * Calls `turn` with a state until it returns undefined or null, and returns the last state. After each turn it saves
+   * the new state and deletes the turn's steps, waits and signals, up to 1,000. The next turn can use the same names.
    *
-   * `start` is saved before the first turn. A turn ignores a step that was saved before it began, and runs it again.
-   * A loop in the function of `onCancel` therefore does not inherit the steps of the interrupted turn. If it has the name of the
-   * interrupted loop, it continues that loop and its turn.
+   * `start` is saved before the first turn. A turn ignores a step that was saved before it began, and runs it again. A
+   * loop in the function of `onCancel` therefore does not inherit the steps of the interrupted turn. If it has the name
+   * of the interrupted loop, it continues that loop and its turn.
    *
-   * A turn may call its steps through a limiter such as p-queue or Bottleneck, which runs them in the async context of an earlier
-   * call. They then count as part of the running turn. If the handler also uses the limiter outside of the loop, or has other
-   * branches beside the loop, wrap each callback in `AsyncResource.bind`. Otherwise a step may be taken for one of another branch;
-   * where the worker notices the doubt, it logs a warning or makes the job dead.
+   * A turn may call its steps through a limiter such as p-queue or Bottleneck, which runs them in the async context of
+   * an earlier call. They then count as part of the running turn. If the handler also uses the limiter outside of the
+   * loop, or has other branches beside the loop, wrap each callback in `AsyncResource.bind`. Otherwise a step may be
+   * taken for one of another branch; where the worker notices the doubt, it logs a warning or makes the job dead.
    */
-  loop<State>(name: string, turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: State): Promise<Stored<State>>;
-  /** Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON. */
-  loop<State>(name: string, turn: (state: State) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>, start: NoInfer<Unchanged<State>>): Promise<State>;
+  loop<State>(
+    name: string,
+    turn: (state: Stored<State>) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>,
+    start: State,
+  ): Promise<Stored<State>>;
+  /**
+   * Takes the type of the state from the parameter of `turn`, for a `start` such as `[]`. That type must be plain JSON.
+   */
+  loop<State>(
+    name: string,
+    turn: (state: State) => NoInfer<NextState<State> | PromiseLike<NextState<State>>>,
+    start: NoInfer<Unchanged<State>>,
+  ): Promise<State>;
 }

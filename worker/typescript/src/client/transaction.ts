@@ -23,10 +23,14 @@ interface Call {
 const callsOn = new WeakMap<Messages, Set<Call>>();
 
 /**
- * Calls `run` with the function that inserts rows into the transaction. With `pg`, that function throws if the transaction has
- * ended since this call. postgres.js 4 and Prisma refuse late statements themselves.
+ * Calls `run` with the function that inserts rows into the transaction. With `pg`, that function throws if the
+ * transaction has ended since this call. postgres.js 4 and Prisma refuse late statements themselves.
  */
-export async function inTransaction<Value>(given: Transaction, warn: (message: string) => void, run: (query: Query) => Promise<Value>): Promise<Value> {
+export async function inTransaction<Value>(
+  given: Transaction,
+  warn: (message: string) => void,
+  run: (query: Query) => Promise<Value>,
+): Promise<Value> {
   // A transaction of Drizzle holds that of its driver.
   const tx = Object(given)._?.session?.client ?? given;
   const query = queryOf(tx);
@@ -42,8 +46,14 @@ export async function inTransaction<Value>(given: Transaction, warn: (message: s
     // The driver converts this value when it sends the statement, after any ROLLBACK that waits in its queue.
     let isOpen = true;
     const condition = { toPostgres: () => String((isOpen = !hasEnded)) };
-    await query(`${sql} LIMIT CASE WHEN $${values.length + 1}::boolean THEN NULL ELSE 0 END`, [...values, condition as unknown as string]);
-    if (!isOpen) throw new TypeError("the transaction ended or was rolled back during the call, so the job was not inserted; await the call before COMMIT or ROLLBACK");
+    await query(`${sql} LIMIT CASE WHEN $${values.length + 1}::boolean THEN NULL ELSE 0 END`, [
+      ...values,
+      condition as unknown as string,
+    ]);
+    if (!isOpen)
+      throw new TypeError(
+        "the transaction ended or was rolled back during the call, so the job was not inserted; await the call before COMMIT or ROLLBACK",
+      );
   };
   try {
     // No statement of the caller can overtake an INSERT that is issued before the call returns.
@@ -51,7 +61,10 @@ export async function inTransaction<Value>(given: Transaction, warn: (message: s
     const running = run(Object.assign<Query, object>((sql, values) => insert(sql, values), { connection }));
     insert = insertIfOpen;
     const value = await running;
-    if (call.isIdle && !hasEnded) warn("tx has no open transaction, so a rollback will not remove its jobs; run BEGIN first, and await each call before the transaction ends");
+    if (call.isIdle && !hasEnded)
+      warn(
+        "tx has no open transaction, so a rollback will not remove its jobs; run BEGIN first, and await each call before the transaction ends",
+      );
     return value;
   } finally {
     calls.delete(call);

@@ -1,8 +1,35 @@
 // The client, on which an application defines its jobs.
 
-import { checkKeys, checkQueue, checkSchema, type Duration, flag, isPlain, type JsonOptions, kindName, type Logger, optionsLast, type Schema, shown, sum, tagOf, text, texts, trimmedName, withoutOptions } from "../common.js";
+import {
+  checkKeys,
+  checkQueue,
+  checkSchema,
+  type Duration,
+  flag,
+  isPlain,
+  type JsonOptions,
+  kindName,
+  type Logger,
+  optionsLast,
+  type Schema,
+  shown,
+  sum,
+  tagOf,
+  text,
+  texts,
+  trimmedName,
+  withoutOptions,
+} from "../common.js";
 import { applyDeclarations, noteSchedule } from "../declarations/apply.js";
-import { Declarations, type LengthOptions, type LimitOptions, limitRequest, type RetentionOptions, type ScheduleOptions, scheduleRequest } from "../declarations/declarations.js";
+import {
+  Declarations,
+  type LengthOptions,
+  type LimitOptions,
+  limitRequest,
+  type RetentionOptions,
+  type ScheduleOptions,
+  scheduleRequest,
+} from "../declarations/declarations.js";
 import { StoredSettings } from "../declarations/stored-settings.js";
 import { listStreams, Stream, type StreamStatus } from "../streams/stream.js";
 import type { Sentry } from "../telemetry/sentry.js";
@@ -15,7 +42,14 @@ import { Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js
 import type { JobHandle } from "./handle.js";
 import type { JobContext } from "./handler.js";
 import { JobType, Subscription } from "./job-type.js";
-import { DEFAULT_KEYS, encodeOptions, type JobDefaults, mergeOptions, MESSAGE_KEYS, type MessageOptions } from "./options.js";
+import {
+  DEFAULT_KEYS,
+  encodeOptions,
+  type JobDefaults,
+  mergeOptions,
+  MESSAGE_KEYS,
+  type MessageOptions,
+} from "./options.js";
 import type { OutboxRow, TransactionOption } from "./outbox.js";
 import { type EnqueueOutcome, type OutgoingJob, Producer, type Published, type PublishedMany } from "./producer.js";
 import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
@@ -23,12 +57,15 @@ import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 /** The options of `new Windlass(…)`. The client reads the environment variables at its first use. */
 export interface WindlassOptions extends JsonOptions {
   /**
-   * Selects the defaults that are recommended for new applications. `2027` turns on `strictJson` and `failIfFull`, `unwind` of
-   * handlers, `redeliver` of jobs with several attempts, `inherit` of limits and `outbox` of `byId`, and a starting worker then keeps
-   * the limits that an operator has set for a queue. An explicit option takes precedence.
+   * Selects the defaults that are recommended for new applications. `2027` turns on `strictJson` and `failIfFull`,
+   * `unwind` of handlers, `redeliver` of jobs with several attempts, `inherit` of limits and `outbox` of `byId`, and a
+   * starting worker then keeps the limits that an operator has set for a queue. An explicit option takes precedence.
    */
   defaults?: 2027 | undefined;
-  /** Throws {@link StoreFull} at once at a quota or on a low disk, instead of retrying for `giveUpAfter`. Defaults to `false`. */
+  /**
+   * Throws {@link StoreFull} at once at a quota or on a low disk, instead of retrying for `giveUpAfter`. Defaults to
+   * `false`.
+   */
   failIfFull?: boolean | undefined;
   /**
    * The application's name. The jobs of its schedules get it in the header `windlass-declared-by`, so that
@@ -37,33 +74,37 @@ export interface WindlassOptions extends JsonOptions {
   name?: string | undefined;
   /**
    * The URL of the server's HTTP port, or those of several nodes as an array or with commas between them.
-   * `http://host:7420/n/shop` selects the namespace `shop`. Defaults to `WINDLASS_URL`, then to `http://127.0.0.1:7420`.
+   * `http://host:7420/n/shop` selects the namespace `shop`. Defaults to `WINDLASS_URL`, then to
+   * `http://127.0.0.1:7420`.
    */
   url?: string | readonly string[] | undefined;
   /**
-   * The namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all of them. `token`
-   * is then a cluster token, or a token of each namespace with commas between them. For one namespace, end `url` with `/n/NAME`.
+   * The namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves all of them.
+   * `token` is then a cluster token, or a token of each namespace with commas between them. For one namespace, end
+   * `url` with `/n/NAME`.
    */
   spread?: string | readonly string[] | undefined;
   /**
-   * The access token. Defaults to the contents of the file that `WINDLASS_ACCESS_TOKEN_FILE` names, then to `WINDLASS_ACCESS_TOKEN`.
-   * After status 401, the file is read again, and the request is repeated once if it has another token of the same namespace. A
-   * worker then continues, but loses the jobs that it fetched with the old token.
+   * The access token. Defaults to the contents of the file that `WINDLASS_ACCESS_TOKEN_FILE` names, then to
+   * `WINDLASS_ACCESS_TOKEN`. After status 401, the file is read again, and the request is repeated once if it has
+   * another token of the same namespace. A worker then continues, but loses the jobs that it fetched with the old
+   * token.
    */
   token?: string | undefined;
   /**
-   * How long a request is retried before it throws {@link Unreachable}. Defaults to 5 s. Time in which the event loop is blocked
-   * does not count. A wait for a free connection counts only while the server does not respond.
+   * How long a request is retried before it throws {@link Unreachable}. Defaults to 5 s. Time in which the event loop
+   * is blocked does not count. A wait for a free connection counts only while the server does not respond.
    *
-   * Inside a handler, a call to the job's own server waits beyond this time for the end of an outage of the server or its
-   * database, and only its first second counts towards the job's timeout. It also waits for up to 5 minutes while a proxy
-   * responds in place of the server, as with status 404, but not 413. The reader of a stream and `backup` do not wait longer than
-   * elsewhere, and a request that is never resent throws after a try that may have taken effect.
+   * Inside a handler, a call to the job's own server waits beyond this time for the end of an outage of the server or
+   * its database, and only its first second counts towards the job's timeout. It also waits for up to 5 minutes while a
+   * proxy responds in place of the server, as with status 404, but not 413. The reader of a stream and `backup` do not
+   * wait longer than elsewhere, and a request that is never resent throws after a try that may have taken effect.
    */
   giveUpAfter?: Duration | undefined;
   /**
-   * Sends the client's requests, for example with a client certificate. The worker does not use it for its jobs. Defaults to
-   * the package's own connections, and in edge runtimes to the global `fetch`. A client with this option shares no connections with other clients.
+   * Sends the client's requests, for example with a client certificate. The worker does not use it for its jobs.
+   * Defaults to the package's own connections, and in edge runtimes to the global `fetch`. A client with this option
+   * shares no connections with other clients.
    */
   fetch?: Fetch | undefined;
   /** Receives the log of the client and its worker. By default, the log goes to stderr. */
@@ -72,30 +113,34 @@ export interface WindlassOptions extends JsonOptions {
    * The module `@opentelemetry/api`. With it, enqueues and attempts get spans. By default there are none.
    */
   opentelemetry?: OpenTelemetry | undefined;
-  /** The module `@sentry/node`. With it, each attempt has its own scope, and a failed one is an event. By default there are none. */
+  /**
+   * The module `@sentry/node`. With it, each attempt has its own scope, and a failed one is an event. By default there
+   * are none.
+   */
   sentry?: Sentry | undefined;
   /**
-   * The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. The client refuses other
-   * such names. By default there are none.
+   * The queues that AMQP clients have declared with names that are not plain, such as `"send mail"`. The client refuses
+   * other such names. By default there are none.
    */
   declaredQueues?: readonly string[] | undefined;
   /**
-   * Runs once for each job and message, in the caller's context, and may be asynchronous. It may change all options except
-   * `queue`, in place; returning another object is a `TypeError`. An error aborts the enqueue.
+   * Runs once for each job and message, in the caller's context, and may be asynchronous. It may change all options
+   * except `queue`, in place; returning another object is a `TypeError`. An error aborts the enqueue.
    *
-   * It also runs for `enqueueMany`, `publish`, `tx`, `row` and the fake, but not for the jobs of schedules. For the jobs of a
-   * workflow it runs when the workflow is started or a batch is filled, and `job.payload` lacks the results of other nodes.
+   * It also runs for `enqueueMany`, `publish`, `tx`, `row` and the fake, but not for the jobs of schedules. For the
+   * jobs of a workflow it runs when the workflow is started or a batch is filled, and `job.payload` lacks the results
+   * of other nodes.
    */
   beforeEnqueue?: ((job: OutgoingJob) => unknown) | undefined;
   /**
-   * Runs once for each job and message that has passed `beforeEnqueue`, after the enqueue has succeeded or failed. It may be
-   * asynchronous. An error in it is only logged.
+   * Runs once for each job and message that has passed `beforeEnqueue`, after the enqueue has succeeded or failed. It
+   * may be asynchronous. An error in it is only logged.
    */
   afterEnqueue?: ((job: OutgoingJob, outcome: EnqueueOutcome) => unknown) | undefined;
   /**
-   * Wraps each call of a `handle` function, and must call `next` to run it. The hook can replace the handler's outcome only by
-   * throwing. `next()` rejects with a {@link Snooze} when the job is suspended, and resolves when the function of `onCancel` has
-   * succeeded.
+   * Wraps each call of a `handle` function, and must call `next` to run it. The hook can replace the handler's outcome
+   * only by throwing. `next()` rejects with a {@link Snooze} when the job is suspended, and resolves when the function
+   * of `onCancel` has succeeded.
    */
   around?: ((job: JobContext, next: () => Promise<unknown>) => unknown) | undefined;
   /** Like `around`, for each call of a `handleMany` function. */
@@ -105,17 +150,22 @@ export interface WindlassOptions extends JsonOptions {
 /** The schemas and aliases of a job type, and the default options of its jobs. */
 export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDefaults<NoInfer<Payload>> {
   /**
-   * The schema of the payload. `enqueue` throws a {@link SchemaError} if the payload does not fit. The worker checks it again;
-   * there a mismatch is a failed attempt, because a newer worker may be able to read the payload. The payload is stored as you
-   * passed it, including keys that the schema removes, and the handler gets the schema's output. By default nothing is checked.
+   * The schema of the payload. `enqueue` throws a {@link SchemaError} if the payload does not fit. The worker checks it
+   * again; there a mismatch is a failed attempt, because a newer worker may be able to read the payload. The payload is
+   * stored as you passed it, including keys that the schema removes, and the handler gets the schema's output. By
+   * default nothing is checked.
    */
   payload?: Schema<Payload, Parsed>;
   /**
-   * The schema of the result. If a result does not fit, the worker logs a warning, and `result()` throws a {@link SchemaError}.
-   * With `strictJson`, the worker does not store the keys that the schema removes. By default nothing is checked.
+   * The schema of the result. If a result does not fit, the worker logs a warning, and `result()` throws a
+   * {@link SchemaError}. With `strictJson`, the worker does not store the keys that the schema removes. By default
+   * nothing is checked.
    */
   result?: Schema<Returned, Result>;
-  /** Earlier names of the kind, whose jobs the handler also runs. After a rename, keep the old name here until its jobs have ended. */
+  /**
+   * Earlier names of the kind, whose jobs the handler also runs. After a rename, keep the old name here until its jobs
+   * have ended.
+   */
   aliases?: readonly string[];
 }
 
@@ -123,9 +173,14 @@ export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDef
 export interface SubscribeOptions<Payload> {
   /** The queue that receives the messages. Each program that needs all messages has its own queue. */
   queue: string;
-  /** The schema of the payload. The worker checks it, and a mismatch is a failed attempt. By default nothing is checked. */
+  /**
+   * The schema of the payload. The worker checks it, and a mismatch is a failed attempt. By default nothing is checked.
+   */
   payload?: Schema<unknown, Payload>;
-  /** A filter that messages must also match, such as `"args.total>100"`. All subscriptions of a queue must have the same one. */
+  /**
+   * A filter that messages must also match, such as `"args.total>100"`. All subscriptions of a queue must have the same
+   * one.
+   */
   filter?: string;
 }
 
@@ -138,15 +193,15 @@ const FUNCTIONS = ["fetch", "beforeEnqueue", "afterEnqueue", "around", "aroundMa
 /**
  * The client. It connects at first use, and does not need to be closed.
  *
- * In Node, a client has at most 56 requests in flight for each namespace, however many calls you make. Clients with the same URL,
- * token and `giveUpAfter` share these connections. Only a reader of a stream, a purge and a backup take one of their own. In an
- * edge runtime each call is a request.
+ * In Node, a client has at most 56 requests in flight for each namespace, however many calls you make. Clients with the
+ * same URL, token and `giveUpAfter` share these connections. Only a reader of a stream, a purge and a backup take one
+ * of their own. In an edge runtime each call is a request.
  *
- * - **Concurrent enqueues are merged.** A single job is sent at once. While two requests for a queue are in flight, further jobs
- *   gather and are sent together, and a refused job fails only its own call. Their order is not defined; use {@link enqueueMany}
- *   if it matters.
- * - **Results are awaited together,** up to 1,000 with one request. If more than 24 calls wait for workflows, they take turns,
- *   and notice an end later.
+ * - **Concurrent enqueues are merged.** A single job is sent at once. While two requests for a queue are in flight,
+ *   further jobs gather and are sent together, and a refused job fails only its own call. Their order is not defined;
+ *   use {@link enqueueMany} if it matters.
+ * - **Results are awaited together,** up to 1,000 with one request. If more than 24 calls wait for workflows, they take
+ *   turns, and notice an end later.
  * - **Other calls wait for a free connection.**
  */
 export class Windlass {
@@ -157,8 +212,22 @@ export class Windlass {
 
   /** Creates a client without sending a request. Throws a `TypeError` for an unknown or invalid option. */
   constructor(options: WindlassOptions = {}) {
-    checkKeys("Windlass", options, ["defaults", "name", "url", "spread", "token", "giveUpAfter", "logger", "opentelemetry", "sentry", "declaredQueues", ...FLAGS, ...FUNCTIONS]);
-    if (![undefined, 2027].includes(options.defaults)) throw new TypeError(`defaults must be 2027, not ${shown(options.defaults)}`);
+    checkKeys("Windlass", options, [
+      "defaults",
+      "name",
+      "url",
+      "spread",
+      "token",
+      "giveUpAfter",
+      "logger",
+      "opentelemetry",
+      "sentry",
+      "declaredQueues",
+      ...FLAGS,
+      ...FUNCTIONS,
+    ]);
+    if (![undefined, 2027].includes(options.defaults))
+      throw new TypeError(`defaults must be 2027, not ${shown(options.defaults)}`);
     for (const name of FLAGS) flag(name, options[name] ?? false);
     texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = FUNCTIONS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
@@ -168,8 +237,8 @@ export class Windlass {
 
   /**
    * Defines a kind of job. Its types come from the schemas `payload` and `result`. Without schemas, write
-   * `define<Payload, Result>(kind)`; the types are then not checked at run time. Throws a `TypeError` for an invalid name or
-   * option.
+   * `define<Payload, Result>(kind)`; the types are then not checked at run time. Throws a `TypeError` for an invalid
+   * name or option.
    *
    * @param kind The name that selects the handler. It has 1 to 255 bytes, and must not be a topic pattern.
    * @param options The schemas, and the default options of all jobs of this kind.
@@ -177,7 +246,8 @@ export class Windlass {
   @optionsLast(2)
   define<Payload = void, Result = unknown, Parsed = Payload, Returned = Result>(
     kind: string,
-    options: DefineOptions<Payload, Result, Parsed, Returned> = {}): JobType<Payload, Result, Parsed, Returned> {
+    options: DefineOptions<Payload, Result, Parsed, Returned> = {},
+  ): JobType<Payload, Result, Parsed, Returned> {
     checkKeys("define()", options, ["payload", "result", "aliases", ...DEFAULT_KEYS]);
     const { payload, result, aliases = [], ...rest } = options;
     checkSchema("payload", payload);
@@ -188,20 +258,28 @@ export class Windlass {
     const kinds = [...new Set([kind, ...texts("aliases", aliases)].map((name) => exactName("the kind", name)))];
     const queue = trimmedName("queue", defaults.queue ?? "default");
     checkQueue(queue, this.producer.options.declaredQueues);
-    const source = { kinds, queue, isSubscription: false, payloadSchema: payload, resultSchema: result, producer: this.producer };
+    const source = {
+      kinds,
+      queue,
+      isSubscription: false,
+      payloadSchema: payload,
+      resultSchema: result,
+      producer: this.producer,
+    };
     return new JobType(source, defaults);
   }
 
   /**
-   * Enqueues jobs of any types, and returns their handles in order. It reads any iterable, also an asynchronous one, and sends up
-   * to 1,000 jobs at a time. It uses the server and hooks of this client, also for a job type that another client has defined.
+   * Enqueues jobs of any types, and returns their handles in order. It reads any iterable, also an asynchronous one,
+   * and sends up to 1,000 jobs at a time. It uses the server and hooks of this client, also for a job type that another
+   * client has defined.
    *
-   * The call is not atomic. It throws the errors of {@link JobType.enqueue}, or {@link PartlyEnqueued} if some jobs were already
-   * stored.
+   * The call is not atomic. It throws the errors of {@link JobType.enqueue}, or {@link PartlyEnqueued} if some jobs
+   * were already stored.
    *
-   * A request is accepted or refused as a whole, so a queue with a length limit can refuse one before it is completely full. A
-   * request is halved if a proxy refuses its size, or if it would not even fit into the empty queue, so that a later call with
-   * the remaining jobs makes progress.
+   * A request is accepted or refused as a whole, so a queue with a length limit can refuse one before it is completely
+   * full. A request is halved if a proxy refuses its size, or if it would not even fit into the empty queue, so that a
+   * later call with the remaining jobs makes progress.
    *
    * @example
    * ```ts
@@ -213,7 +291,10 @@ export class Windlass {
    * ```
    */
   @optionsLast(2)
-  async enqueueMany<Request extends JobRequest>(jobs: Iterable<Request> | AsyncIterable<Request>, options: TransactionOption = {}): Promise<HandleOf<Request>[]> {
+  async enqueueMany<Request extends JobRequest>(
+    jobs: Iterable<Request> | AsyncIterable<Request>,
+    options: TransactionOption = {},
+  ): Promise<HandleOf<Request>[]> {
     checkKeys("enqueueMany()", options, ["tx"]);
     return (await this.producer.enqueueMany(jobs, options.tx)) as HandleOf<Request>[];
   }
@@ -227,8 +308,8 @@ export class Windlass {
   }
 
   /**
-   * Returns a workflow in which each job gets the result of the one before. Its `result()` needs no node, and returns the result
-   * of the last job. To name the workflow, use `workflow(name).chain(…)`.
+   * Returns a workflow in which each job gets the result of the one before. Its `result()` needs no node, and returns
+   * the result of the last job. To name the workflow, use `workflow(name).chain(…)`.
    *
    * @example
    * The example of {@link Workflow} has the file `shop.ts`.
@@ -252,7 +333,10 @@ export class Windlass {
     return flow;
   }
 
-  /** Returns the handle of a workflow that was started earlier. It sends no request, and so does not check that the workflow exists. */
+  /**
+   * Returns the handle of a workflow that was started earlier. It sends no request, and so does not check that the
+   * workflow exists.
+   */
   @withoutOptions(1)
   getWorkflow(name: string): WorkflowHandle {
     const exact = trimmedName("the name of a workflow", name);
@@ -260,8 +344,8 @@ export class Windlass {
   }
 
   /**
-   * Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. It checks the
-   * job and runs the enqueue hooks, as `enqueue` does.
+   * Returns a job or message as a row for your own `INSERT` into the outbox, for drivers that `tx` does not fit. It
+   * checks the job and runs the enqueue hooks, as `enqueue` does.
    */
   @withoutOptions(1)
   async row(request: JobRequest | MessageRequest): Promise<OutboxRow> {
@@ -269,30 +353,41 @@ export class Windlass {
   }
 
   /**
-   * Publishes a message to every queue with a matching subscription and every stream with a matching topic, and resolves once it
-   * is on the server's disk. It throws the errors of {@link JobType.enqueue}.
+   * Publishes a message to every queue with a matching subscription and every stream with a matching topic, and
+   * resolves once it is on the server's disk. It throws the errors of {@link JobType.enqueue}.
    */
   @optionsLast(3)
-  async publish(routingKey: string, payload?: unknown, options: MessageOptions & TransactionOption = {}): Promise<Published> {
+  async publish(
+    routingKey: string,
+    payload?: unknown,
+    options: MessageOptions & TransactionOption = {},
+  ): Promise<Published> {
     checkKeys("publish()", options, [...MESSAGE_KEYS, "tx"]);
     const { tx, ...rest } = options;
     return this.producer.send(draftOf(this.message(routingKey, payload, rest)), tx) as Promise<Published>;
   }
 
   /**
-   * Publishes up to 10,000 messages and 16 MiB in one request, all or none. Create them with {@link message}. A stream recognises
-   * a message by its `idempotencyKey`, also in another call.
+   * Publishes up to 10,000 messages and 16 MiB in one request, all or none. Create them with {@link message}. A stream
+   * recognises a message by its `idempotencyKey`, also in another call.
    *
-   * Throws a `TypeError` beyond these limits, if the messages differ in `exchange` or `mustRoute`, or if the client has `spread`.
-   * There are no options, and so there is no `tx`.
+   * Throws a `TypeError` beyond these limits, if the messages differ in `exchange` or `mustRoute`, or if the client has
+   * `spread`. There are no options, and so there is no `tx`.
    */
-  async publishMany(messages: Iterable<MessageRequest> | AsyncIterable<MessageRequest>, options: Record<string, never> = {}): Promise<PublishedMany> {
+  async publishMany(
+    messages: Iterable<MessageRequest> | AsyncIterable<MessageRequest>,
+    options: Record<string, never> = {},
+  ): Promise<PublishedMany> {
     // Ignoring an option such as `tx` would publish the messages of a transaction that is rolled back.
-    if (Object.keys(options).length > 0) throw new TypeError("publishMany() has no options; pass them to message(), or use publish() for tx");
+    if (Object.keys(options).length > 0)
+      throw new TypeError("publishMany() has no options; pass them to message(), or use publish() for tx");
     return this.producer.publishMany(messages);
   }
 
-  /** Returns the handle of a stream, which need not exist yet. It sends no request. The type `Payload` is not checked at run time. */
+  /**
+   * Returns the handle of a stream, which need not exist yet. It sends no request. The type `Payload` is not checked at
+   * run time.
+   */
   @withoutOptions(1)
   stream<Payload = unknown>(name: string): Stream<Payload> {
     return new Stream(this.producer, name);
@@ -308,16 +403,23 @@ export class Windlass {
   @optionsLast(3)
   message(routingKey: string, payload?: unknown, options: MessageOptions = {}): MessageRequest {
     checkKeys("message()", options, MESSAGE_KEYS);
-    return new Draft(exactName("the routing key", routingKey), payload, mergeOptions({}, options), undefined, this.producer.options);
+    return new Draft(
+      exactName("the routing key", routingKey),
+      payload,
+      mergeOptions({}, options),
+      undefined,
+      this.producer.options,
+    );
   }
 
   /**
-   * Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. A starting
-   * worker adds the topics to those of the queue, so that a worker of an older release removes none. {@link apply} replaces the
-   * topics of the queue with the declared ones.
+   * Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. A
+   * starting worker adds the topics to those of the queue, so that a worker of an older release removes none.
+   * {@link apply} replaces the topics of the queue with the declared ones.
    *
-   * If a message matches several topics of a queue, only one handler runs: that with the exact name, or else that with the longest
-   * topic. A starting worker warns about such handlers. Give each its own queue if all of them need the message.
+   * If a message matches several topics of a queue, only one handler runs: that with the exact name, or else that with
+   * the longest topic. A starting worker warns about such handlers. Give each its own queue if all of them need the
+   * message.
    *
    * @example
    * ```ts
@@ -333,22 +435,32 @@ export class Windlass {
    * await work(jobs, [created.handle((order, job) => console.log(job.kind, order.total))]);
    * ```
    */
-  subscribe<Payload = unknown>(topics: string | readonly string[], options: SubscribeOptions<Payload>): Subscription<Payload> {
+  subscribe<Payload = unknown>(
+    topics: string | readonly string[],
+    options: SubscribeOptions<Payload>,
+  ): Subscription<Payload> {
     checkKeys("subscribe()", options, ["queue", "payload", "filter"]);
     checkSchema("payload", options.payload);
     const kinds = [...new Set([topics].flat().map((topic) => trimmedName("a topic", topic)))];
     if (kinds.length === 0) throw new TypeError("a subscription needs at least one topic");
     const queue = trimmedName("queue", options.queue);
     this.declarations.subscribe(queue, kinds, text("filter", options.filter ?? ""));
-    return new Subscription({ kinds, queue, isSubscription: true, payloadSchema: options.payload, producer: this.producer });
+    return new Subscription({
+      kinds,
+      queue,
+      isSubscription: true,
+      payloadSchema: options.payload,
+      producer: this.producer,
+    });
   }
 
   /**
-   * Declares a schedule, which enqueues the job, publishes the message or starts the workflow each time it fires. A starting
-   * worker or {@link apply} stores the declaration. For a schedule that is created at run time, use {@link putSchedule}.
+   * Declares a schedule, which enqueues the job, publishes the message or starts the workflow each time it fires. A
+   * starting worker or {@link apply} stores the declaration. For a schedule that is created at run time, use
+   * {@link putSchedule}.
    *
-   * Throws a `TypeError` if the workflow has a name, if the schedule is already declared differently, or if the job or message
-   * has `delay`, `runAt`, `expiresIn`, `expiresAt`, `idempotencyKey` or `mustRoute`.
+   * Throws a `TypeError` if the workflow has a name, if the schedule is already declared differently, or if the job or
+   * message has `delay`, `runAt`, `expiresIn`, `expiresAt`, `idempotencyKey` or `mustRoute`.
    *
    * @example
    * ```ts
@@ -373,22 +485,30 @@ export class Windlass {
   }
 
   /**
-   * Creates or replaces one schedule at once, such as that of a customer. It needs an operator's token. The schedule is not
-   * declared, so {@link apply} neither stores it again nor prunes it. It throws the errors of {@link schedule}, a `TypeError` if
-   * this client declares the name, and a {@link WindlassError} if the server refuses it. The fake stores no schedules.
+   * Creates or replaces one schedule at once, such as that of a customer. It needs an operator's token. The schedule is
+   * not declared, so {@link apply} neither stores it again nor prunes it. It throws the errors of {@link schedule}, a
+   * `TypeError` if this client declares the name, and a {@link WindlassError} if the server refuses it. The fake stores
+   * no schedules.
    */
   @optionsLast(3)
-  async putSchedule(name: string, request: JobRequest | MessageRequest | Workflow, options: ScheduleOptions): Promise<void> {
+  async putSchedule(
+    name: string,
+    request: JobRequest | MessageRequest | Workflow,
+    options: ScheduleOptions,
+  ): Promise<void> {
     const exact = trimmedName("the name of a schedule", name);
-    if (this.declarations.hasSchedule(exact)) throw new TypeError(`the schedule ${exact} is declared, so a starting worker would replace it again; use another name`);
+    if (this.declarations.hasSchedule(exact))
+      throw new TypeError(
+        `the schedule ${exact} is declared, so a starting worker would replace it again; use another name`,
+      );
     const work = request instanceof Workflow ? request : draftOf(request);
     await new StoredSettings(this, this.producer.members[0]).put(scheduleRequest(exact, work, options));
   }
 
   /**
-   * Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. It also removes this
-   * client's declaration of the name, even if the request fails, so that the schedule can be declared anew. A worker or `apply()`
-   * of another client that still declares it stores it again.
+   * Deletes a schedule from the server, and returns whether it existed. It needs an operator's token. It also removes
+   * this client's declaration of the name, even if the request fails, so that the schedule can be declared anew. A
+   * worker or `apply()` of another client that still declares it stores it again.
    */
   @withoutOptions(1)
   async deleteSchedule(name: string): Promise<boolean> {
@@ -398,34 +518,39 @@ export class Windlass {
   }
 
   /**
-   * Declares the concurrency and rate limits of a queue, or of a kind or of groups in it. A starting worker or {@link apply}
-   * stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are already declared differently.
+   * Declares the concurrency and rate limits of a queue, or of a kind or of groups in it. A starting worker or
+   * {@link apply} stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are
+   * already declared differently.
    *
-   * Only `apply()` ends the pause of a kind or group whose stored `atOnce` is 0, or turns off a stored `inOrder` or `deadBlocks`;
-   * a starting worker logs a warning instead. This includes a new group pattern whose groups are paused or ordered by a wider one.
-   * A starting worker also skips the unchanged limits of a group, because storing them ends a throttle. It logs a warning if it
-   * removes a stored limit that the declaration lacks, such as a rate.
+   * Only `apply()` ends the pause of a kind or group whose stored `atOnce` is 0, or turns off a stored `inOrder` or
+   * `deadBlocks`; a starting worker logs a warning instead. This includes a new group pattern whose groups are paused
+   * or ordered by a wider one. A starting worker also skips the unchanged limits of a group, because storing them ends
+   * a throttle. It logs a warning if it removes a stored limit that the declaration lacks, such as a rate.
    */
   limit(queue: string, options: LimitOptions): void {
     this.declarations.limit(trimmedName("the queue", queue), options);
   }
 
   /**
-   * Replaces the limits of a queue, a kind or groups at once, as when a customer changes plans. It needs an operator's token. An
-   * absent limit is removed, unless a group has the option `inherit`. Throws a `TypeError` if this
-   * client declares the same limits with {@link limit}. The fake stores no limits.
+   * Replaces the limits of a queue, a kind or groups at once, as when a customer changes plans. It needs an operator's
+   * token. An absent limit is removed, unless a group has the option `inherit`. Throws a `TypeError` if this client
+   * declares the same limits with {@link limit}. The fake stores no limits.
    */
   @optionsLast(2)
   async putLimit(queue: string, options: LimitOptions): Promise<void> {
     const request = limitRequest(trimmedName("the queue", queue), options, "putLimit()");
-    if (this.declarations.has(request)) throw new TypeError(`${request.name} is declared, so a starting worker would replace it again; remove the call of limit()`);
+    if (this.declarations.has(request))
+      throw new TypeError(
+        `${request.name} is declared, so a starting worker would replace it again; remove the call of limit()`,
+      );
     for (const backend of this.producer.members) await new StoredSettings(this, backend).replace(request);
   }
 
   /**
-   * Declares how many jobs, and how many bytes, may wait in a queue. A starting worker or {@link apply} stores the declaration.
-   * It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws {@link QueueFull}. Only `apply()`
-   * raises or removes a stored `maxLength` of 0, which drains the queue; a starting worker logs a warning instead.
+   * Declares how many jobs, and how many bytes, may wait in a queue. A starting worker or {@link apply} stores the
+   * declaration. It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws
+   * {@link QueueFull}. Only `apply()` raises or removes a stored `maxLength` of 0, which drains the queue; a starting
+   * worker logs a warning instead.
    *
    * @example
    * ```ts
@@ -450,26 +575,28 @@ export class Windlass {
   }
 
   /**
-   * Declares how long a queue keeps the jobs that have ended, and how many bytes of them. A starting worker or {@link apply}
-   * stores the declaration. Only `apply()` lowers a stored value, because that deletes jobs; a starting worker logs a warning
-   * instead. That includes the first `dead` of a queue that has dead jobs, and the first `maxBytes` of one that has stored jobs.
+   * Declares how long a queue keeps the jobs that have ended, and how many bytes of them. A starting worker or
+   * {@link apply} stores the declaration. Only `apply()` lowers a stored value, because that deletes jobs; a starting
+   * worker logs a warning instead. That includes the first `dead` of a queue that has dead jobs, and the first
+   * `maxBytes` of one that has stored jobs.
    */
   retain(queue: string, options: RetentionOptions): void {
     this.declarations.retain(trimmedName("the queue", queue), options);
   }
 
   /**
-   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it starts. If the
-   * server has tokens, all except subscriptions need an operator's token, and a worker only warns; call this with such a token
-   * when you deploy. It deletes nothing whose declaration was removed. Unlike a worker, it also removes the other topics of
-   * a subscribed queue, lowers a stored retention, and ends the pause of a kind or group, the order of a group, and the drain of
-   * a queue.
+   * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it
+   * starts. If the server has tokens, all except subscriptions need an operator's token, and a worker only warns; call
+   * this with such a token when you deploy. It deletes nothing whose declaration was removed. Unlike a worker, it also
+   * removes the other topics of a subscribed queue, lowers a stored retention, and ends the pause of a kind or group,
+   * the order of a group, and the drain of a queue.
    */
   apply(): Promise<void>;
   /**
-   * Stores the declarations, as above. With `prune`, it then deletes and logs each schedule that an application of the same
-   * `name` has stored and that no client of this process with that name declares, so call it in a program that has loaded all
-   * declarations. A starting worker never prunes, because an old one would delete the schedules of a new release.
+   * Stores the declarations, as above. With `prune`, it then deletes and logs each schedule that an application of the
+   * same `name` has stored and that no client of this process with that name declares, so call it in a program that has
+   * loaded all declarations. A starting worker never prunes, because an old one would delete the schedules of a new
+   * release.
    *
    * `prune` defaults to `false`, and throws a `TypeError` if the client has no {@link WindlassOptions.name | name}.
    */
@@ -482,8 +609,8 @@ export class Windlass {
   }
 
   /**
-   * Yields the jobs that match, by default all that the server keeps. It requests them page by page while the loop runs. It needs
-   * a viewer's token.
+   * Yields the jobs that match, by default all that the server keeps. It requests them page by page while the loop
+   * runs. It needs a viewer's token.
    *
    * @example
    * ```ts
@@ -499,8 +626,8 @@ export class Windlass {
   }
 
   /**
-   * Returns the number of jobs that match. The server scans its jobs for this, and reuses the result of a long scan for a while.
-   * It needs a viewer's token.
+   * Returns the number of jobs that match. The server scans its jobs for this, and reuses the result of a long scan for
+   * a while. It needs a viewer's token.
    */
   async count(query: JobQuery = {}): Promise<number> {
     const search = searchOf("count()", query);
@@ -508,8 +635,9 @@ export class Windlass {
   }
 
   /**
-   * Lets no further job of a queue start. The queue still accepts new jobs. It needs an operator's token, and throws an error
-   * with the code `not_found` for an unknown queue. With `spread`, it affects the namespaces in which the queue exists.
+   * Lets no further job of a queue start. The queue still accepts new jobs. It needs an operator's token, and throws an
+   * error with the code `not_found` for an unknown queue. With `spread`, it affects the namespaces in which the queue
+   * exists.
    */
   @withoutOptions(1)
   async pause(queue: string): Promise<void> {
@@ -523,23 +651,28 @@ export class Windlass {
   }
 
   /**
-   * Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have ended. It needs
-   * an operator's token.
+   * Deletes the waiting jobs of a queue, and returns their number. With `all`, it also deletes the jobs that have
+   * ended. It needs an operator's token.
    *
-   * After five minutes it throws {@link Unreachable}, and the purge continues. The request is not resent once it may have reached
-   * the server.
+   * After five minutes it throws {@link Unreachable}, and the purge continues. The request is not resent once it may
+   * have reached the server.
    */
   async purge(queue: string, options: { all?: boolean | undefined } = {}): Promise<number> {
     checkKeys("purge()", options, ["all"]);
-    return sum(await this.producer.backends.whereQueueExists((member) => member.purge(trimmedName("the queue", queue), flag("all", options.all ?? false))));
+    return sum(
+      await this.producer.backends.whereQueueExists((member) =>
+        member.purge(trimmedName("the queue", queue), flag("all", options.all ?? false)),
+      ),
+    );
   }
 
   /**
-   * Saves a backup of the client's namespace as a file that only its owner can read, and returns its size in bytes. It needs an
-   * admin's token and Node's file system, and throws a `TypeError` if the client has `spread`.
+   * Saves a backup of the client's namespace as a file that only its owner can read, and returns its size in bytes. It
+   * needs an admin's token and Node's file system, and throws a `TypeError` if the client has `spread`.
    *
-   * The backup is written under a temporary name, so only a complete download replaces an existing file. An incomplete one throws
-   * {@link Unreachable}. `windlass backup DIR --from FILE` verifies the file and turns it into a data directory.
+   * The backup is written under a temporary name, so only a complete download replaces an existing file. An incomplete
+   * one throws {@link Unreachable}. `windlass backup DIR --from FILE` verifies the file and turns it into a data
+   * directory.
    */
   async backup(path: string, options: { signal?: AbortSignal | undefined } = {}): Promise<number> {
     checkKeys("backup()", options, ["signal"]);

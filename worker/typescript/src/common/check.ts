@@ -7,9 +7,11 @@ export function checkKeys(what: string, options: object, known: readonly string[
   if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} must be an object`);
   // A signal, a map or a promise in place of the options has no keys, and would be ignored.
   const type = tagOf(options);
-  if (type !== "Object" && type !== "Module") throw new TypeError(`the options of ${what} must be a plain object, not of the type ${type}`);
+  if (type !== "Object" && type !== "Module")
+    throw new TypeError(`the options of ${what} must be a plain object, not of the type ${type}`);
   const unknown = Object.keys(options).find((key) => !known.includes(key));
-  if (unknown !== undefined) throw new TypeError(`${what} has no option ${unknown}; its options are ${known.join(", ")}`);
+  if (unknown !== undefined)
+    throw new TypeError(`${what} has no option ${unknown}; its options are ${known.join(", ")}`);
 }
 
 /**
@@ -19,16 +21,22 @@ export function checkKeys(what: string, options: object, known: readonly string[
 export function noOptions(what: string, extra: unknown): void {
   if (tagOf(extra) !== "Object") return;
   if (typeof (extra as { query?: unknown }).query === "function" || (extra as { tx?: unknown }).tx !== undefined) {
-    throw new TypeError(`${what} cannot be part of a transaction; call it after the commit, or from a job that you enqueue with tx`);
+    throw new TypeError(
+      `${what} cannot be part of a transaction; call it after the commit, or from a job that you enqueue with tx`,
+    );
   }
-  const [key] = isPlain(extra as object) ? (Object.entries(extra as object).find(([, value]) => value !== undefined) ?? []) : [];
+  const [key] = isPlain(extra as object)
+    ? (Object.entries(extra as object).find(([, value]) => value !== undefined) ?? [])
+    : [];
   if (key !== undefined) throw new TypeError(`${what} has no options, but was given ${key}`);
 }
 
 /** Throws if a method was given more options after its own, as BullMQ's `add(name, data, options)` would take them. */
 export function noMoreOptions(signature: string, extra: unknown): void {
   if (tagOf(extra) === "Object" && Object.values(extra as object).some((value) => value !== undefined)) {
-    throw new TypeError(`${signature} was given a further argument, which would have no effect; pass all options in one object`);
+    throw new TypeError(
+      `${signature} was given a further argument, which would have no effect; pass all options in one object`,
+    );
   }
 }
 
@@ -46,7 +54,8 @@ export function flag(name: string, value: boolean): boolean {
 
 /** Returns `value` if it is a string. */
 export function text(name: string, value: string): string {
-  if (typeof value !== "string") throw new TypeError(`${name} must be a string, not ${value === null ? null : typeof value}`);
+  if (typeof value !== "string")
+    throw new TypeError(`${name} must be a string, not ${value === null ? null : typeof value}`);
   return value;
 }
 
@@ -74,12 +83,20 @@ export const shown = (value: unknown): string => (typeof value === "string" ? qu
 export const quote = (name: string): string => JSON.stringify(name);
 
 /** Converts an option unless it is undefined. */
-export function optional<Given, Value>(convert: (name: string, given: Given) => Value, name: string, given: Given | undefined): Value | undefined {
+export function optional<Given, Value>(
+  convert: (name: string, given: Given) => Value,
+  name: string,
+  given: Given | undefined,
+): Value | undefined {
   return given === undefined ? undefined : convert(name, given);
 }
 
 /** Like `optional`, for a setting in which null restores the default. */
-export function nullable<Given, Value>(convert: (name: string, given: Given) => Value, name: string, given: Given | null | undefined): Value | null | undefined {
+export function nullable<Given, Value>(
+  convert: (name: string, given: Given) => Value,
+  name: string,
+  given: Given | null | undefined,
+): Value | null | undefined {
   return given === null ? null : optional(convert, name, given);
 }
 

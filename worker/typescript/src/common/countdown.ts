@@ -5,8 +5,8 @@ const SLICES_MIN = 20;
 const SLICE_MS_MAX = 250;
 
 /**
- * After the event loop was blocked, a plain timer fires before the response that has arrived meanwhile is read. A countdown
- * runs as a series of short timers, so a block of any length uses at most one of them.
+ * After the event loop was blocked, a plain timer fires before the response that has arrived meanwhile is read. A
+ * countdown runs as a series of short timers, so a block of any length uses at most one of them.
  */
 export class Countdown {
   usedMs = 0;

@@ -22,7 +22,9 @@ const UNITS: [RegExp, number][] = [
 export function milliseconds(name: string, duration: Duration): number {
   const ms = typeof duration === "string" ? parseDuration(duration) : duration;
   if (typeof ms === "number" && ms >= 0 && ms <= Number.MAX_SAFE_INTEGER) return Math.round(ms);
-  throw new TypeError(`${name} is ${shown(duration)}; give a number of milliseconds, or text with a unit such as "30s" or "1h 30m"`);
+  throw new TypeError(
+    `${name} is ${shown(duration)}; give a number of milliseconds, or text with a unit such as "30s" or "1h 30m"`,
+  );
 }
 
 /** Returns the milliseconds of a duration with units, or NaN. */

@@ -6,18 +6,20 @@ import { brand } from "./brand.js";
 import { tagOf } from "./json.js";
 
 /**
- * The base class of the errors that a call of the client throws, and the error for a request that the server has refused. Invalid
- * arguments are a `TypeError` instead. For all errors of this package, `instanceof` also recognises those of another copy of the
- * package, as a bundler may create one.
+ * The base class of the errors that a call of the client throws, and the error for a request that the server has
+ * refused. Invalid arguments are a `TypeError` instead. For all errors of this package, `instanceof` also recognises
+ * those of another copy of the package, as a bundler may create one.
  */
 export class WindlassError extends Error {
-  static { brand(this, "WindlassError"); }
+  static {
+    brand(this, "WindlassError");
+  }
   /** The name of the error's class. */
   override name = "WindlassError";
   /**
-   * A stable code, such as `denied`, `not_found` or `conflict`. The manual's page on the HTTP API lists those of the server. Each
-   * subclass names its own. The package also uses `http` for a response that is not from a Windlass server, `unsupported` if the
-   * server lacks a feature, `other_kind` in `update`, and `batch_failed` in `runAll`.
+   * A stable code, such as `denied`, `not_found` or `conflict`. The manual's page on the HTTP API lists those of the
+   * server. Each subclass names its own. The package also uses `http` for a response that is not from a Windlass
+   * server, `unsupported` if the server lacks a feature, `other_kind` in `update`, and `batch_failed` in `runAll`.
    */
   readonly code: string;
   /** The HTTP status, or 0 if the error is not a response of the server. */
@@ -33,14 +35,17 @@ export class WindlassError extends Error {
 }
 
 /**
- * No server accepted the request within `giveUpAfter`. The code is `unreachable`. A job may have been stored nevertheless, if
- * only the response was lost, so use an `idempotencyKey` if you try again. The client's own retries never create a second job.
+ * No server accepted the request within `giveUpAfter`. The code is `unreachable`. A job may have been stored
+ * nevertheless, if only the response was lost, so use an `idempotencyKey` if you try again. The client's own retries
+ * never create a second job.
  *
- * Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets, and the deletion of
- * a workflow, stream or consumer. They throw this error at once, and may or may not have taken effect.
+ * Some requests are not resent once they may have reached the server: `update`, `retry`, `purge`, the resets, and the
+ * deletion of a workflow, stream or consumer. They throw this error at once, and may or may not have taken effect.
  */
 export class Unreachable extends WindlassError {
-  static { brand(this, "Unreachable"); }
+  static {
+    brand(this, "Unreachable");
+  }
   override name = "Unreachable";
 
   constructor(message: string, cause?: unknown) {
@@ -49,16 +54,20 @@ export class Unreachable extends WindlassError {
 }
 
 /**
- * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the disk is
- * low, or the database takes no writes. The client has retried for `giveUpAfter`; with `defaults: 2027` it does so only for the database. The code is `unreachable`.
+ * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the
+ * disk is low, or the database takes no writes. The client has retried for `giveUpAfter`; with `defaults: 2027` it does
+ * so only for the database. The code is `unreachable`.
  *
- * If this error or {@link QueueFull} escapes from a handler, the job is snoozed for a quarter of its age, from 5 s to 10 minutes,
- * and uses no attempt. That includes an `AggregateError` of only such errors, and the `cause` of {@link PartlyEnqueued} and of your own
- * errors, but not that of an error that chooses an outcome, such as {@link Dead}. The attempt fails instead if the job has
- * `maxAttempts: 1`, or if the handler has enqueued other jobs since its last step, because it would enqueue them again.
+ * If this error or {@link QueueFull} escapes from a handler, the job is snoozed for a quarter of its age, from 5 s to
+ * 10 minutes, and uses no attempt. That includes an `AggregateError` of only such errors, and the `cause` of
+ * {@link PartlyEnqueued} and of your own errors, but not that of an error that chooses an outcome, such as
+ * {@link Dead}. The attempt fails instead if the job has `maxAttempts: 1`, or if the handler has enqueued other jobs
+ * since its last step, because it would enqueue them again.
  */
 export class StoreFull extends Unreachable {
-  static { brand(this, "StoreFull"); }
+  static {
+    brand(this, "StoreFull");
+  }
   override name = "StoreFull";
   /** Whether the cause is an outage of the database, which ends without anyone making room. */
   readonly isOutage: boolean;
@@ -70,13 +79,15 @@ export class StoreFull extends Unreachable {
 }
 
 /**
- * A queue has reached a length limit, and has refused the request. The code is `queue_full`. `enqueue`, `enqueueMany` and
- * `publish` throw it at once, without a retry. If `enqueueMany` has already stored some jobs, it is the `cause` of
- * {@link PartlyEnqueued}. With `tx` there is no error, and the row waits in the outbox until the queue has room.
- * If it escapes from a handler, the job is snoozed as with {@link StoreFull}.
+ * A queue has reached a length limit, and has refused the request. The code is `queue_full`. `enqueue`, `enqueueMany`
+ * and `publish` throw it at once, without a retry. If `enqueueMany` has already stored some jobs, it is the `cause` of
+ * {@link PartlyEnqueued}. With `tx` there is no error, and the row waits in the outbox until the queue has room. If it
+ * escapes from a handler, the job is snoozed as with {@link StoreFull}.
  */
 export class QueueFull extends WindlassError {
-  static { brand(this, "QueueFull"); }
+  static {
+    brand(this, "QueueFull");
+  }
   override name = "QueueFull";
   /** The queue that is full. */
   readonly queue: string;
@@ -95,7 +106,9 @@ export class QueueFull extends WindlassError {
 
 /** `result()` has found that the job ended without success. The code is `job_failed`. */
 export class JobFailed extends WindlassError {
-  static { brand(this, "JobFailed"); }
+  static {
+    brand(this, "JobFailed");
+  }
   override name = "JobFailed";
   /** The id of the job. */
   readonly id: string;
@@ -114,11 +127,15 @@ export class JobFailed extends WindlassError {
 
 /** `result()` of a workflow has found that the node has not succeeded. The code is `workflow_failed`. */
 export class WorkflowFailed extends WindlassError {
-  static { brand(this, "WorkflowFailed"); }
+  static {
+    brand(this, "WorkflowFailed");
+  }
   override name = "WorkflowFailed";
   /** The workflow's name. */
   readonly workflow: string;
-  /** The dead, cancelled or skipped node that is the cause. It may be an earlier one than the node that was asked for. */
+  /**
+   * The dead, cancelled or skipped node that is the cause. It may be an earlier one than the node that was asked for.
+   */
   readonly node: string;
   /** The state of `node`. */
   readonly state: NodeStatus["state"];
@@ -142,7 +159,9 @@ export class WorkflowFailed extends WindlassError {
  * - The handle is from `byId` without the option `outbox`, and the job has not arrived from the outbox yet.
  */
 export class ResultGone extends WindlassError {
-  static { brand(this, "ResultGone"); }
+  static {
+    brand(this, "ResultGone");
+  }
   override name = "ResultGone";
 
   constructor(message: string) {
@@ -151,11 +170,13 @@ export class ResultGone extends WindlassError {
 }
 
 /**
- * A time limit has passed. The code is `timeout`. `result()` and `wait()` throw it after their option `timeout`, and the job or
- * workflow continues. It is also the `reason` of `job.signal` after the timeout of an attempt.
+ * A time limit has passed. The code is `timeout`. `result()` and `wait()` throw it after their option `timeout`, and
+ * the job or workflow continues. It is also the `reason` of `job.signal` after the timeout of an attempt.
  */
 export class TimeoutError extends WindlassError {
-  static { brand(this, "TimeoutError"); }
+  static {
+    brand(this, "TimeoutError");
+  }
   override name = "TimeoutError";
 
   constructor(message: string) {
@@ -163,9 +184,14 @@ export class TimeoutError extends WindlassError {
   }
 }
 
-/** `enqueueMany` failed after it had enqueued some of the jobs. The code is `partly_enqueued`, and `cause` is the original error. */
+/**
+ * `enqueueMany` failed after it had enqueued some of the jobs. The code is `partly_enqueued`, and `cause` is the
+ * original error.
+ */
 export class PartlyEnqueued extends WindlassError {
-  static { brand(this, "PartlyEnqueued"); }
+  static {
+    brand(this, "PartlyEnqueued");
+  }
   override name = "PartlyEnqueued";
   /** An entry for each job that was read from the input, in order: its handle if it was enqueued, or else undefined. */
   readonly handles: (JobHandle | undefined)[];

@@ -13,7 +13,9 @@ export function timeOrderedId(): string {
 export function derivedId(name: string): Eager<string> {
   // Web Crypto is much slower in Node, because it hashes in another thread.
   const digest = builtin?.("node:crypto").createHash("sha256").update(name).digest();
-  return digest ? idOf(digest) : crypto.subtle.digest("SHA-256", new TextEncoder().encode(name)).then((hash) => idOf(new Uint8Array(hash)));
+  return digest
+    ? idOf(digest)
+    : crypto.subtle.digest("SHA-256", new TextEncoder().encode(name)).then((hash) => idOf(new Uint8Array(hash)));
 }
 
 function idOf(digest: Uint8Array): string {

@@ -3,14 +3,15 @@
 /** The options of a client that decide how payloads, results, steps and signals are converted to and from JSON. */
 export interface JsonOptions {
   /**
-   * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`, half
-   * of a surrogate pair, a large `number` whose last digits JSON would round, and properties that JSON leaves out. Defaults to `false`.
+   * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`,
+   * half of a surrogate pair, a large `number` whose last digits JSON would round, and properties that JSON leaves out.
+   * Defaults to `false`.
    */
   strictJson?: boolean | undefined;
   /**
-   * Reads integers beyond `Number.MAX_SAFE_INTEGER` as `bigint`, and writes a `bigint` as a JSON integer. A smaller `bigint`
-   * arrives as a `number`, and `strictJson` refuses it. By default a `bigint` is refused, and reading an integer that a `number`
-   * would round is a `RangeError`.
+   * Reads integers beyond `Number.MAX_SAFE_INTEGER` as `bigint`, and writes a `bigint` as a JSON integer. A smaller
+   * `bigint` arrives as a `number`, and `strictJson` refuses it. By default a `bigint` is refused, and reading an
+   * integer that a `number` would round is a `RangeError`.
    */
   bigint?: boolean | undefined;
 }
@@ -45,7 +46,9 @@ function refuse({ path }: Walk, what: string): never {
 }
 
 function refuseConversion({ path }: Walk, what: string, becomes: string): never {
-  throw new TypeError(`${path.join(".")} is ${what}, which would arrive ${becomes}; convert it yourself, because strictJson is set`);
+  throw new TypeError(
+    `${path.join(".")} is ${what}, which would arrive ${becomes}; convert it yourself, because strictJson is set`,
+  );
 }
 
 /** Unlike `instanceof`, the tag also identifies objects of another realm, as test runners create them. */
@@ -56,7 +59,9 @@ export function tagOf(value: unknown): string {
 /** Returns whether an object is of no class, in any realm. */
 export function isPlain(value: object): boolean {
   const prototype = Object.getPrototypeOf(value);
-  return Array.isArray(value) ? Array.isArray(prototype) : prototype === null || Object.getPrototypeOf(prototype) === null;
+  return Array.isArray(value)
+    ? Array.isArray(prototype)
+    : prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 
 function check(given: unknown, walk: Walk): void {
@@ -66,7 +71,8 @@ function check(given: unknown, walk: Walk): void {
     if (ArrayBuffer.isView(given)) refuse(walk, "binary data");
     const { toJSON } = given as { toJSON?: unknown };
     if (typeof toJSON === "function") {
-      if (walk.options.strictJson) refuseConversion(walk, `of the type ${(given as object).constructor?.name}`, "as the result of its toJSON()");
+      if (walk.options.strictJson)
+        refuseConversion(walk, `of the type ${(given as object).constructor?.name}`, "as the result of its toJSON()");
       value = toJSON.call(given);
     }
   }
@@ -76,7 +82,9 @@ function check(given: unknown, walk: Walk): void {
   if (value === undefined) refuse(walk, "undefined");
   const type = tagOf(value);
   if (type === "WorkflowNode") {
-    throw new TypeError(`${walk.path.join(".")} is a node of a workflow, which can only be the whole payload or a top-level field in add() of its workflow`);
+    throw new TypeError(
+      `${walk.path.join(".")} is a node of a workflow, which can only be the whole payload or a top-level field in add() of its workflow`,
+    );
   }
   if (type !== "Object" && type !== "Array") refuse(walk, `of the type ${type}`);
   if (walk.parents.includes(given)) refuse(walk, "a circular reference");
@@ -94,7 +102,8 @@ function check(given: unknown, walk: Walk): void {
 
 function checkText(text: string, what: string, walk: Walk): void {
   // The server stores only valid Unicode.
-  if (walk.options.strictJson && !text.isWellFormed()) refuseConversion(walk, `${what} with half of a surrogate pair`, "with U+FFFD in its place");
+  if (walk.options.strictJson && !text.isWellFormed())
+    refuseConversion(walk, `${what} with half of a surrogate pair`, "with U+FFFD in its place");
 }
 
 function checkNumber(value: number | bigint, walk: Walk): void {
@@ -104,12 +113,17 @@ function checkNumber(value: number | bigint, walk: Walk): void {
     if (strictJson && Object.is(value, -0)) refuseConversion(walk, "-0", "as 0");
     if (Math.abs(value) <= Number.MAX_SAFE_INTEGER) return;
     if (bigint) walk.hasLargeIntegers = true;
-    else if (strictJson && isWrittenRounded(value)) refuseConversion(walk, `the number ${BigInt(value)}`, `in other languages as ${value}`);
+    else if (strictJson && isWrittenRounded(value))
+      refuseConversion(walk, `the number ${BigInt(value)}`, `in other languages as ${value}`);
     return;
   }
-  if (!bigint) throw new TypeError(`${walk.path.join(".")} is of the type BigInt, which JSON cannot represent; pass a string, or set the option bigint`);
+  if (!bigint)
+    throw new TypeError(
+      `${walk.path.join(".")} is of the type BigInt, which JSON cannot represent; pass a string, or set the option bigint`,
+    );
   if (strictJson && Number.isSafeInteger(Number(value))) refuseConversion(walk, "a small bigint", "as a number");
-  if (String(value).length > INTEGER_DIGITS_MAX) throw new TypeError(`${walk.path.join(".")} has more than ${INTEGER_DIGITS_MAX} digits`);
+  if (String(value).length > INTEGER_DIGITS_MAX)
+    throw new TypeError(`${walk.path.join(".")} has more than ${INTEGER_DIGITS_MAX} digits`);
   walk.hasLargeIntegers = true;
 }
 
@@ -121,12 +135,17 @@ function isWrittenRounded(integer: number): boolean {
 function checkIsOnlyData(value: object, walk: Walk): void {
   if (!isPlain(value)) refuseConversion(walk, `of the type ${value.constructor?.name}`, "without its class");
   if (!Array.isArray(value)) for (const key of Object.keys(value)) checkText(key, "an object that has a key", walk);
-  const hasSymbols = Object.getOwnPropertySymbols(value).some((key) => Object.prototype.propertyIsEnumerable.call(value, key));
+  const hasSymbols = Object.getOwnPropertySymbols(value).some((key) =>
+    Object.prototype.propertyIsEnumerable.call(value, key),
+  );
   if (hasSymbols) refuseConversion(walk, "an object with a symbol as a key", "without that property");
-  if (Array.isArray(value) && Object.keys(value).length > value.length) refuseConversion(walk, "an array with named properties", "without them");
+  if (Array.isArray(value) && Object.keys(value).length > value.length)
+    refuseConversion(walk, "an array with named properties", "without them");
 }
 
-/** Like `JSON.stringify`, but a `bigint` becomes an integer, and a large `number` gets an exponent to tell it from one. */
+/**
+ * Like `JSON.stringify`, but a `bigint` becomes an integer, and a large `number` gets an exponent to tell it from one.
+ */
 export function stringifyExactly(value: unknown): string {
   // Node 20 has no `JSON.rawJSON`, so the numbers pass through strings that no value can contain.
   const mark = crypto.randomUUID();
@@ -144,20 +163,29 @@ export function parseValue(name: string, json: string, options: JsonOptions = {}
   return mayHaveLargeInteger(json) ? received(name, parseExactly(json, true), options) : JSON.parse(json);
 }
 
-/** Decodes a response of the server. A large integer in a payload, result or value is a `bigint`, so pass these to `received`. */
+/**
+ * Decodes a response of the server. A large integer in a payload, result or value is a `bigint`, so pass these to
+ * `received`.
+ */
 export function parseResponse<Response>(json: string): Response {
   return mayHaveLargeInteger(json) ? parseExactly(json, false) : JSON.parse(json);
 }
 
-/** Returns a value of `parseResponse` as the application gets it. Throws a `RangeError` that names an integer that would be rounded. */
+/**
+ * Returns a value of `parseResponse` as the application gets it. Throws a `RangeError` that names an integer that would
+ * be rounded.
+ */
 export function received(name: string, value: unknown, options: JsonOptions = {}): unknown {
   const path = [name];
   const convert = (member: unknown): unknown => {
-    if (typeof member === "number" && !Number.isFinite(member)) throw new RangeError(`${path.join(".")} is too large for a number`);
+    if (typeof member === "number" && !Number.isFinite(member))
+      throw new RangeError(`${path.join(".")} is too large for a number`);
     if (typeof member === "bigint" && !options.bigint) {
       // This is how JavaScript itself writes a large number.
       if (String(Number(member)) === String(member)) return Number(member);
-      throw new RangeError(`${path.join(".")} is ${member}, which a number cannot hold exactly; send it as a string, or set the option bigint`);
+      throw new RangeError(
+        `${path.join(".")} is ${member}, which a number cannot hold exactly; send it as a string, or set the option bigint`,
+      );
     }
     if (typeof member !== "object" || member === null) return member;
     const members = member as Record<string, unknown>;
@@ -183,7 +211,9 @@ function parseExactly<Value>(json: string, isValue: boolean): Value {
   // A number before a colon is a syntax error, which quotes would hide.
   const marked = json.replace(/\\.|"|-?\d[\d.eE+-]*(?:\s*:)?/g, (token) => {
     if (token === '"') isInString = !isInString;
-    return !isInString && /^-?[1-9]\d{15,}$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${mark}${token}"` : token;
+    return !isInString && /^-?[1-9]\d{15,}$/.test(token) && !Number.isSafeInteger(Number(token))
+      ? `"${mark}${token}"`
+      : token;
   });
   const restore = (member: unknown, isInValue: boolean): unknown => {
     if (typeof member === "string" && member.startsWith(mark)) {
@@ -215,8 +245,8 @@ export function withMember(fields: object, key: string, json: string): string {
 }
 
 /**
- * Copies plain objects, arrays and dates. An instance of another class keeps its methods, which `structuredClone` would drop.
- * That function is also missing in Jest's jsdom environment.
+ * Copies plain objects, arrays and dates. An instance of another class keeps its methods, which `structuredClone` would
+ * drop. That function is also missing in Jest's jsdom environment.
  */
 export function copyOf(value: unknown): unknown {
   if (typeof value !== "object" || value === null) return value;

@@ -29,8 +29,11 @@ const BLANK = String.raw`[\s\x85\xad\u200b-\u200f\u202a-\u202e\u2060]`;
 const OUTER_BLANKS = new RegExp(`^${BLANK}+|(?<!${BLANK})${BLANK}+$`, "g");
 const INVISIBLE = /[\xad\u200b\u2060\ufeff]/;
 const CONTROL = /\p{Cc}/u;
-/** A duration in a backoff, without blanks. The server knows more units than this package, and a bare number is seconds. */
-const WAIT = /^(\+?\d+|([\d.]+(nanos|[num]sec|[nuµm]?s|millis|(sec|second|min|minute|hr|hour|day|wk|week|month|yr|year)s?|[mhdwy]))+)$/;
+/**
+ * A duration in a backoff, without blanks. The server knows more units than this package, and a bare number is seconds.
+ */
+const WAIT =
+  /^(\+?\d+|([\d.]+(nanos|[num]sec|[nuµm]?s|millis|(sec|second|min|minute|hr|hour|day|wk|week|month|yr|year)s?|[mhdwy]))+)$/;
 
 /** Returns `value` if it is valid Unicode text of `min` to `max` bytes. */
 export function sizedText(name: string, value: string, min: number, max: number): string {
@@ -58,7 +61,8 @@ function list(name: string, value: readonly string[], max: number): readonly str
 
 /** Only an AMQP client can create a queue whose name is not plain, so such a name must be in `declared`. */
 export function checkQueue(queue: string, declared: readonly string[] = []): void {
-  if (declared.includes(queue) || (/^[\w.:/@-]{1,128}$/.test(queue) && !/^(\.\.?$|windlass\.deleted\.)/.test(queue))) return;
+  if (declared.includes(queue) || (/^[\w.:/@-]{1,128}$/.test(queue) && !/^(\.\.?$|windlass\.deleted\.)/.test(queue)))
+    return;
   throw new TypeError(
     `queue is ${quote(queue)}; use up to 128 ASCII letters, digits and _.:/@- and no reserved name, ` +
       "or list it in declaredQueues if an AMQP client has declared it",
@@ -76,12 +80,16 @@ export function workflowName(name: string): string {
 
 export function nodeName(name: string): string {
   if (!/^(\d+|\.\.?)$|[/\p{Cc}]/u.test(sizedText("the name of a node", name, 1, KIND_BYTES_MAX))) return name;
-  throw new TypeError(`the name of a node is ${quote(name)}, but must not be a number, "." or "..", or contain "/" or control characters`);
+  throw new TypeError(
+    `the name of a node is ${quote(name)}, but must not be a number, "." or "..", or contain "/" or control characters`,
+  );
 }
 
 export function stepName(name: string): string {
   if (!/^\.\.?$|\p{Cc}/u.test(sizedText("the name of a step or signal", name, 1, STEP_NAME_BYTES_MAX))) return name;
-  throw new TypeError(`the name of a step or signal is ${quote(name)}, but must not be "." or "..", or contain control characters`);
+  throw new TypeError(
+    `the name of a step or signal is ${quote(name)}, but must not be "." or "..", or contain control characters`,
+  );
 }
 
 /** The server appends a number to the name of a series. */
@@ -93,16 +101,25 @@ export function seriesName(name: string): string {
 export function stepValue(name: string, value: unknown, rules?: JsonOptions): string {
   const json = toJson(`${name}: value`, value, rules);
   const bytes = byteLength(json);
-  if (bytes > STEP_VALUE_BYTES_MAX) throw new TypeError(`${name}: the value has ${bytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
+  if (bytes > STEP_VALUE_BYTES_MAX)
+    throw new TypeError(`${name}: the value has ${bytes} bytes, but the limit is 4 MiB; store the data elsewhere`);
   return json;
 }
 
 export function tagNames(name: string, value: readonly string[]): readonly string[] {
-  return list(name, texts(name, value).map((tag) => checkedName(`a tag in ${name}`, tag, 0, TAG_BYTES_MAX)).filter(Boolean), TAGS_MAX);
+  return list(
+    name,
+    texts(name, value)
+      .map((tag) => checkedName(`a tag in ${name}`, tag, 0, TAG_BYTES_MAX))
+      .filter(Boolean),
+    TAGS_MAX,
+  );
 }
 
 export function labelNames(name: string, value: readonly string[]): readonly string[] {
-  return list(name, texts(name, value), LABELS_MAX).map((label) => checkedName(`a label in ${name}`, label, 1, LABEL_BYTES_MAX, /[,\s\p{Cc}]/u));
+  return list(name, texts(name, value), LABELS_MAX).map((label) =>
+    checkedName(`a label in ${name}`, label, 1, LABEL_BYTES_MAX, /[,\s\p{Cc}]/u),
+  );
 }
 
 /** Converts a duration of `min` milliseconds to ten years. */
@@ -111,7 +128,10 @@ export function boundedDuration(name: string, value: Duration, min = 0): number 
 }
 
 /** `stored` has the values of the options that the server stores as headers, which count towards the limits. */
-export function checkHeaders(given: Readonly<Record<string, string>>, stored: Record<string, string | undefined>): void {
+export function checkHeaders(
+  given: Readonly<Record<string, string>>,
+  stored: Record<string, string | undefined>,
+): void {
   const sizes: number[] = [];
   for (const [key, value] of Object.entries(given)) {
     const name = checkedName("the name of a header", key, 0, HEADERS_BYTES_MAX);
@@ -121,7 +141,9 @@ export function checkHeaders(given: Readonly<Record<string, string>>, stored: Re
   }
   for (const [option, value] of Object.entries(stored)) if (value) sizes.push(byteLength(`windlass-${option}${value}`));
   if (sizes.length > HEADERS_MAX || sum(sizes) > HEADERS_BYTES_MAX) {
-    throw new TypeError(`a job may have ${HEADERS_MAX} headers of ${HEADERS_BYTES_MAX} bytes in total; group, needs and unique count too`);
+    throw new TypeError(
+      `a job may have ${HEADERS_MAX} headers of ${HEADERS_BYTES_MAX} bytes in total; group, needs and unique count too`,
+    );
   }
 }
 
@@ -143,7 +165,8 @@ function isBackoff(value: string): boolean {
   const [, form, rest = "", jitter = "0"] = /^(fixed|exp|list):([^~]*)(?:~\+?(\d+)%*)?$/.exec(value) ?? [];
   const isWait = (wait: string): boolean => WAIT.test(wait.replace(OUTER_BLANKS, "").replace(/[\s"']/g, ""));
   if (form === undefined || Number(jitter) > 100) return false;
-  if (form !== "exp") return rest.split(",").length <= (form === "list" ? BACKOFF_LIST_MAX : 1) && rest.split(",").every(isWait);
+  if (form !== "exp")
+    return rest.split(",").length <= (form === "list" ? BACKOFF_LIST_MAX : 1) && rest.split(",").every(isWait);
   const parts = rest.split(":");
   const [first, factor, longest] = parts;
   if (parts.length !== 3 || !isWait(first) || !isWait(longest)) return false;
@@ -155,9 +178,12 @@ export function checkUniquePaths(paths: readonly string[], json: string): void {
   const payload: unknown = JSON.parse(json);
   const missing = paths.filter((path) => selectPath(payload, path).length === 0);
   const misspelt = missing.find((path) => /[[\]]|^[./\s]|[.\s]$|\.\.|^$/.test(path));
-  if (misspelt !== undefined) throw new TypeError(`unique.by has the path ${quote(misspelt)}; write paths as items.0.sku`);
+  if (misspelt !== undefined)
+    throw new TypeError(`unique.by has the path ${quote(misspelt)}; write paths as items.0.sku`);
   if (missing.length > 0 && missing.length === paths.length) {
-    throw new TypeError(`unique.by: the payload has no value at ${paths.join(", ")}; correct the path, or send the value as null`);
+    throw new TypeError(
+      `unique.by: the payload has no value at ${paths.join(", ")}; correct the path, or send the value as null`,
+    );
   }
 }
 
@@ -176,10 +202,14 @@ export function resolvePath(payload: unknown, path: string): { path: string; val
 
 function selectLiteralPath(payload: unknown, path: string): unknown[] {
   const member = (value: unknown, key: string): unknown[] =>
-    typeof value === "object" && value !== null && !Array.isArray(value) && Object.hasOwn(value, key) ? [Reflect.get(value, key)] : [];
+    typeof value === "object" && value !== null && !Array.isArray(value) && Object.hasOwn(value, key)
+      ? [Reflect.get(value, key)]
+      : [];
   const children = (value: unknown, part: string): unknown[] => {
     if (!Array.isArray(value)) return member(value, part);
-    return /^\+?\d+$/.test(part) ? value.slice(Number(part), Number(part) + 1) : value.flatMap((element) => member(element, part));
+    return /^\+?\d+$/.test(part)
+      ? value.slice(Number(part), Number(part) + 1)
+      : value.flatMap((element) => member(element, part));
   };
   return path.split(".").reduce((found, part) => found.flatMap((value) => children(value, part)), [payload]);
 }

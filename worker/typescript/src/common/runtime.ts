@@ -1,6 +1,10 @@
 // Reaches the modules of Node without importing them, so that the main entry can be bundled for edge runtimes.
 
-const globals = globalThis as { process?: Partial<NodeJS.Process>; navigator?: { userAgent?: string }; EdgeRuntime?: unknown };
+const globals = globalThis as {
+  process?: Partial<NodeJS.Process>;
+  navigator?: { userAgent?: string };
+  EdgeRuntime?: unknown;
+};
 
 /** Returns the value of an environment variable, if the runtime has any. */
 export const variable = (name: string): string | undefined => globals.process?.env?.[name];

@@ -12,7 +12,8 @@ export interface Schema<Input = unknown, Output = Input> {
   };
 }
 
-type Validated<Output> = { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
+type Validated<Output> =
+  { readonly value: Output; readonly issues?: undefined } | { readonly issues: readonly Issue[] };
 
 /**
  * One mismatch that a schema has found.
@@ -31,7 +32,9 @@ const ISSUES_SHOWN_MAX = 10;
 
 /** A payload, a result or a signal does not fit its schema. The message names the fields. */
 export class SchemaError extends TypeError {
-  static { brand(this, "SchemaError"); }
+  static {
+    brand(this, "SchemaError");
+  }
   /** The name of the error's class. */
   override name = "SchemaError";
   /** The issues as the schema library reported them. */
@@ -48,12 +51,22 @@ export class SchemaError extends TypeError {
 }
 
 /** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
-export async function validate(schema: Schema, value: unknown, kind: string, part: "payload" | "result" | "signal"): Promise<unknown> {
+export async function validate(
+  schema: Schema,
+  value: unknown,
+  kind: string,
+  part: "payload" | "result" | "signal",
+): Promise<unknown> {
   return validateEagerly(schema, value, kind, part);
 }
 
 /** Like `validate`, but synchronous if the schema is. */
-export function validateEagerly(schema: Schema, value: unknown, kind: string, part: "payload" | "result" | "signal"): Eager<unknown> {
+export function validateEagerly(
+  schema: Schema,
+  value: unknown,
+  kind: string,
+  part: "payload" | "result" | "signal",
+): Eager<unknown> {
   return andThen(schema["~standard"].validate(value), (checked: Validated<unknown>) => {
     if (!checked.issues) return checked.value;
     // JSON has turned `undefined` into `null`, which schemas for optional values refuse.

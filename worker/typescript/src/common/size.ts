@@ -10,5 +10,7 @@ export function bytes(name: string, size: Size): number {
   const [, count, unit] = /^(\d+(?:\.\d+)?)\s*(?:([KMGT])I?)?B?$/.exec(String(size).trim().toUpperCase()) ?? [];
   const total = Math.floor(Number(count) * 1024 ** " KMGT".indexOf(unit ?? " "));
   if (Number.isSafeInteger(total)) return total;
-  throw new TypeError(`${name} is ${shown(size)}; give a number of bytes, or text with a unit such as "512MiB" or "1GiB"`);
+  throw new TypeError(
+    `${name} is ${shown(size)}; give a number of bytes, or text with a unit such as "512MiB" or "1GiB"`,
+  );
 }

@@ -5,8 +5,9 @@ import { ownersOf } from "./pruning.js";
 import { StoredSettings } from "./stored-settings.js";
 
 /**
- * The clients of this process that have declared each schedule of an application. The references are strong, so that pruning does
- * not depend on the garbage collector. A client replaces an earlier one with the same destination, which bounds their number.
+ * The clients of this process that have declared each schedule of an application. The references are strong, so that
+ * pruning does not depend on the garbage collector. A client replaces an earlier one with the same destination, which
+ * bounds their number.
  */
 const declarers = new Map<string, Map<string, Windlass>>();
 
@@ -19,9 +20,13 @@ export function noteSchedule(client: Windlass, schedule: string): void {
   declarers.set(key, (declarers.get(key) ?? new Map<string, Windlass>()).set(client.producer.destination, client));
 }
 
-/** Clients with the same name are parts of one application. Servers are not compared, because one server can have several URLs. */
+/**
+ * Clients with the same name are parts of one application. Servers are not compared, because one server can have
+ * several URLs.
+ */
 function isDeclared(client: Windlass, schedule: string): boolean {
-  const mayOverlap = ({ producer: { namespaces } }: Windlass): boolean => namespaces.length === 0 || namespaces.some((name) => client.producer.namespaces.includes(name));
+  const mayOverlap = ({ producer: { namespaces } }: Windlass): boolean =>
+    namespaces.length === 0 || namespaces.some((name) => client.producer.namespaces.includes(name));
   const namesakes = [...(declarers.get(keyOf(client, schedule))?.values() ?? [])].filter(mayOverlap);
   return [client, ...namesakes].some(({ declarations }) => declarations.hasSchedule(schedule));
 }
@@ -29,11 +34,16 @@ function isDeclared(client: Windlass, schedule: string): boolean {
 /** Implements {@link Windlass.apply}. */
 export async function applyDeclarations(client: Windlass, prune: boolean): Promise<void> {
   const { name, log, members } = client.producer;
-  if (prune && name === undefined) throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
+  if (prune && name === undefined)
+    throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
   // The token may not be allowed to read schedules, and the next request reports any other error.
   for (const schedule of name === undefined ? [] : await members[0].schedules().catch(() => [])) {
     const other = ownersOf(schedule).find((owner) => owner !== name);
-    if (other && client.declarations.hasSchedule(schedule.name)) log("warn", `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`);
+    if (other && client.declarations.hasSchedule(schedule.name))
+      log(
+        "warn",
+        `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`,
+      );
   }
   for (const [index, member] of members.entries()) {
     const stored = new StoredSettings(client, member);
@@ -42,6 +52,7 @@ export async function applyDeclarations(client: Windlass, prune: boolean): Promi
   if (!prune || name === undefined) return;
   for (const schedule of await members[0].schedules()) {
     if (!ownersOf(schedule).includes(name) || isDeclared(client, schedule.name)) continue;
-    if (await members[0].deleteSchedule(schedule.name)) log("info", `deleted the schedule ${schedule.name}, which ${name} no longer declares`);
+    if (await members[0].deleteSchedule(schedule.name))
+      log("info", `deleted the schedule ${schedule.name}, which ${name} no longer declares`);
   }
 }

@@ -3,23 +3,47 @@
 import { checkPayload, Draft } from "../client/draft.js";
 import { instant } from "../client/options.js";
 import { publishFields } from "../client/outbox.js";
-import { bytes, checkKeys, type Duration, flag, milliseconds, nullable, optional, parseRate, type Size, text, trimmedName, wholeNumber, withMember, withPayload } from "../common.js";
+import {
+  bytes,
+  checkKeys,
+  type Duration,
+  flag,
+  milliseconds,
+  nullable,
+  optional,
+  parseRate,
+  type Size,
+  text,
+  trimmedName,
+  wholeNumber,
+  withMember,
+  withPayload,
+} from "../common.js";
 import { segment } from "../transport.js";
 import type { Workflow } from "../workflow/builder.js";
 import { markedBy } from "./pruning.js";
 
 /**
- * When a schedule fires. Give either `cron`, an expression such as `"30 3 * * *"`, or `every`, an interval of 1 s to ten years.
- * The manual's page on schedules has the syntax of cron expressions.
+ * When a schedule fires. Give either `cron`, an expression such as `"30 3 * * *"`, or `every`, an interval of 1 s to
+ * ten years. The manual's page on schedules has the syntax of cron expressions.
  */
 export type ScheduleOptions = ({ cron: string; every?: never } | { every: Duration; cron?: never }) & {
   /** A time zone such as `"Europe/Berlin"`. Defaults to UTC. */
   zone?: string;
-  /** After a downtime of the server, `"latest"` (the default) fires once, `"skip"` does not fire, and `"all"` fires for each missed time. */
+  /**
+   * After a downtime of the server, `"latest"` (the default) fires once, `"skip"` does not fire, and `"all"` fires for
+   * each missed time.
+   */
   catchUp?: "latest" | "skip" | "all";
-  /** With `catchUp: "all"`: the number of missed times to fire for, up to 1,000. Earlier ones are skipped. Defaults to 100. */
+  /**
+   * With `catchUp: "all"`: the number of missed times to fire for, up to 1,000. Earlier ones are skipped. Defaults to
+   * 100.
+   */
   catchUpMax?: number;
-  /** While the last job or workflow has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time, `"queue"` waits for the job, and `"cancel"` cancels it. */
+  /**
+   * While the last job or workflow has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time,
+   * `"queue"` waits for the job, and `"cancel"` cancels it.
+   */
   overlap?: "allow" | "skip" | "queue" | "cancel";
   /** Delays the jobs by less than this. The delay depends only on the schedule's name. */
   spread?: Duration;
@@ -48,8 +72,8 @@ export interface LimitOptions {
   /** With `inOrder`: a dead job blocks the later ones until it is retried or deleted. */
   deadBlocks?: boolean;
   /**
-   * With `group`: absent options are copied from the nearest wider pattern, such as `"*"`, when the limits are stored. Defaults to
-   * `false`, and with `defaults: 2027` to `true`.
+   * With `group`: absent options are copied from the nearest wider pattern, such as `"*"`, when the limits are stored.
+   * Defaults to `false`, and with `defaults: 2027` to `true`.
    */
   inherit?: boolean;
 }
@@ -62,7 +86,10 @@ export interface LengthOptions {
   maxBytes?: Size | undefined;
 }
 
-/** How long a queue keeps the jobs that have ended in each state. An absent setting stays as it is, and `null` restores the default. */
+/**
+ * How long a queue keeps the jobs that have ended in each state. An absent setting stays as it is, and `null` restores
+ * the default.
+ */
 export interface RetentionOptions {
   /** How long a succeeded job stays on disk. By default only recent ones are kept, in memory. */
   succeeded?: Duration | null | undefined;
@@ -97,20 +124,26 @@ export class Declarations {
   readonly #others = new Map<string, Declaration>();
   readonly #scheduleNames = new Set<string>();
 
-  /** Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first namespace has it. */
+  /**
+   * Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first
+   * namespace has it.
+   */
   list(isFirstNamespace: boolean): Declaration[] {
     const subscriptions = [...this.#subscriptions].map(([queue, body]) => ({
       name: `the subscription of the queue ${queue}`,
       path: `/subscriptions/${segment(queue)}`,
       body: JSON.stringify(body),
     }));
-    return [...subscriptions, ...this.#others.values()].filter(({ checkPayloads }: Declaration) => isFirstNamespace || !checkPayloads);
+    return [...subscriptions, ...this.#others.values()].filter(
+      ({ checkPayloads }: Declaration) => isFirstNamespace || !checkPayloads,
+    );
   }
 
   /** A request replaces all topics of its queue, so the topics of one queue are stored together. */
   subscribe(queue: string, topics: string[], filter: string): void {
     const known = this.#subscriptions.get(queue) ?? { topics: [], filter };
-    if (known.filter !== filter) throw new TypeError(`the subscriptions of the queue ${queue} must have the same filter; use two queues`);
+    if (known.filter !== filter)
+      throw new TypeError(`the subscriptions of the queue ${queue} must have the same filter; use two queues`);
     this.#subscriptions.set(queue, { topics: [...new Set([...known.topics, ...topics])], filter });
   }
 
@@ -144,13 +177,19 @@ export class Declarations {
       max_length: nullable(wholeNumber, "maxLength", maxLength),
       max_bytes: nullable(bytes, "maxBytes", maxBytes),
     };
-    this.#add({ name: `the length limit of the queue ${queue}`, path: `/queues/${segment(queue)}/length`, body: JSON.stringify(body) });
+    this.#add({
+      name: `the length limit of the queue ${queue}`,
+      path: `/queues/${segment(queue)}/length`,
+      body: JSON.stringify(body),
+    });
   }
 
   retain(queue: string, options: RetentionOptions): void {
     const keys = [...ENDED_STATES, "maxBytes"];
     checkKeys("retain()", options, keys);
-    const ages = Object.fromEntries(ENDED_STATES.map((state) => [`${state}_ms`, nullable(milliseconds, state, options[state])]));
+    const ages = Object.fromEntries(
+      ENDED_STATES.map((state) => [`${state}_ms`, nullable(milliseconds, state, options[state])]),
+    );
     const body = JSON.stringify({ ...ages, max_bytes: nullable(bytes, "maxBytes", options.maxBytes) });
     if (body === "{}") throw new TypeError(`retain() needs one of ${keys.join(", ")}`);
     this.#add({ name: `the retention of the queue ${queue}`, path: `/queues/${segment(queue)}/retention`, body });
@@ -168,7 +207,12 @@ export class Declarations {
 export function limitRequest(queue: string, options: LimitOptions, method: string): Declaration {
   const { kind, group, atOnce, rate, burst, weight, inOrder, deadBlocks } = options;
   const own = group !== undefined ? ["group", "weight", "inOrder", "deadBlocks", "inherit"] : ["kind", "group"];
-  checkKeys(`${method} ${group === undefined ? "without" : "with"} a group`, options, [...own, "atOnce", "rate", "burst"]);
+  checkKeys(`${method} ${group === undefined ? "without" : "with"} a group`, options, [
+    ...own,
+    "atOnce",
+    "rate",
+    "burst",
+  ]);
   if (burst !== undefined && rate === undefined) throw new TypeError("burst needs the option rate");
   const limits = {
     at_once: nullable(wholeNumber, "atOnce", atOnce),
@@ -181,16 +225,40 @@ export function limitRequest(queue: string, options: LimitOptions, method: strin
     inherits: optional(flag, "inherit", options.inherit),
   });
   if (group !== undefined) {
-    return request(`the group ${group} in `, "groups", { groups: Number.isInteger(group) ? String(group) : text("group", group), ...limits, weight: nullable(wholeNumber, "weight", weight), in_order: inOrder, dead_blocks: deadBlocks });
+    return request(`the group ${group} in `, "groups", {
+      groups: Number.isInteger(group) ? String(group) : text("group", group),
+      ...limits,
+      weight: nullable(wholeNumber, "weight", weight),
+      in_order: inOrder,
+      dead_blocks: deadBlocks,
+    });
   }
-  return kind === undefined ? request("", "limits", limits) : request(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
+  return kind === undefined
+    ? request("", "limits", limits)
+    : request(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
 }
 
 /** Returns the request that stores a schedule. Only a `declared` one is marked with the name of its application. */
-export function scheduleRequest(name: string, work: Draft | Workflow, options: ScheduleOptions, declared?: { owner: string | undefined }): Declaration {
-  checkKeys(declared ? "schedule()" : "putSchedule()", options, ["cron", "every", "zone", "catchUp", "catchUpMax", "overlap", "spread", "from", "until"]);
+export function scheduleRequest(
+  name: string,
+  work: Draft | Workflow,
+  options: ScheduleOptions,
+  declared?: { owner: string | undefined },
+): Declaration {
+  checkKeys(declared ? "schedule()" : "putSchedule()", options, [
+    "cron",
+    "every",
+    "zone",
+    "catchUp",
+    "catchUpMax",
+    "overlap",
+    "spread",
+    "from",
+    "until",
+  ]);
   const { cron, every, zone, catchUp, catchUpMax, overlap, spread, from, until } = options;
-  if ((cron === undefined) === (every === undefined)) throw new TypeError(`the schedule ${name} needs either cron or every`);
+  if ((cron === undefined) === (every === undefined))
+    throw new TypeError(`the schedule ${name} needs either cron or every`);
   const timing = {
     cron,
     every_ms: optional(milliseconds, "every", every),
@@ -206,7 +274,9 @@ export function scheduleRequest(name: string, work: Draft | Workflow, options: S
   return {
     name: `the schedule ${name}`,
     path: `/schedules/${segment(name)}`,
-    body: isJob ? withPayload({ ...scheduledJob(name, work, declared?.owner), ...timing }, work.json) : withMember(timing, "workflow", work.encodeForSchedule(!!declared)),
+    body: isJob
+      ? withPayload({ ...scheduledJob(name, work, declared?.owner), ...timing }, work.json)
+      : withMember(timing, "workflow", work.encodeForSchedule(!!declared)),
     checkPayloads: async () => void (await (isJob ? checkPayload(work) : work.checkPayloads())),
     drafts: isJob ? [work] : work.drafts,
   };
@@ -215,7 +285,9 @@ export function scheduleRequest(name: string, work: Draft | Workflow, options: S
 /** Returns the keys that describe the job of a schedule, except its payload. */
 function scheduledJob(schedule: string, draft: Draft, owner: string | undefined): object {
   const { kind, options } = draft;
-  const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find((key) => options[key]);
+  const refused = (["delay", "runAt", "expiresIn", "expiresAt", "idempotencyKey", "mustRoute"] as const).find(
+    (key) => options[key],
+  );
   if (refused) throw new TypeError(`the job of the schedule ${schedule} cannot have the option ${refused}`);
   return { ...draft.fieldsWith({ ...markedBy(owner, options), delay: undefined }), ...publishFields(kind, options) };
 }

@@ -1,4 +1,5 @@
-// Marks the schedules of an application, and finds those that it no longer declares. The Python package uses the same mark.
+// Marks the schedules of an application, and finds those that it no longer declares. The Python package uses the same
+// mark.
 
 import { type MergedOptions, withHeader } from "../client/options.js";
 
@@ -19,5 +20,7 @@ export function markedBy(owner: string | undefined, options: MergedOptions): Mer
 
 /** A schedule of a workflow has no headers, so its jobs have the mark. */
 export function ownersOf(schedule: ScheduleJson): string[] {
-  return [schedule, ...Object.values(schedule.workflow?.nodes ?? {})].flatMap(({ headers }) => headers?.[OWNER_HEADER] ?? []);
+  return [schedule, ...Object.values(schedule.workflow?.nodes ?? {})].flatMap(
+    ({ headers }) => headers?.[OWNER_HEADER] ?? [],
+  );
 }

@@ -63,7 +63,9 @@ export class StoredSettings {
     if (ifChanged && own && textOf(own) === textOf(declared)) return;
     await this.put({ ...declaration, body: JSON.stringify(declared) });
     if (wider?.in_order && (own ?? wider).in_order && declared.in_order === undefined) {
-      this.#warn(`${declaration.name} does not inherit inOrder from the groups ${wider.groups}, so its jobs are not ordered; give it the option inherit or inOrder`);
+      this.#warn(
+        `${declaration.name} does not inherit inOrder from the groups ${wider.groups}, so its jobs are not ordered; give it the option inherit or inOrder`,
+      );
     }
   }
 
@@ -84,23 +86,30 @@ export class StoredSettings {
     await this.put({ ...declaration, body: JSON.stringify(declared) });
     // An operator may have set the limits that the declaration lacks.
     const kept = membersOf(declared);
-    const removed = Object.entries(membersOf(own ?? {})).filter(([member, value]) => value != null && kept[member] == null);
+    const removed = Object.entries(membersOf(own ?? {})).filter(
+      ([member, value]) => value != null && kept[member] == null,
+    );
     const changes = removed.map(([member, value]) => `${member} from ${value} to none`).join(", ");
     if (changes) this.#warn(`this worker has changed ${name}: ${changes}; declare a value to keep it`);
   }
 
   /**
-   * Sends the limits of a queue as a declaration, for which the server keeps an operator's values. Returns whether it has done so.
-   * This needs `defaults`, because the server takes the values that earlier releases have stored for those of an operator.
+   * Sends the limits of a queue as a declaration, for which the server keeps an operator's values. Returns whether it
+   * has done so. This needs `defaults`, because the server takes the values that earlier releases have stored for those
+   * of an operator.
    */
   async #declare({ name, path, body }: Declaration): Promise<boolean> {
     const [, queue, route] = QUEUE_ROUTE.exec(path) ?? [];
     if (!this.#client.producer.options.defaults || !["limits", "length"].includes(route)) return false;
     const limits = { ...(route === "limits" && { at_once: null, rate: null }), ...JSON.parse(body) };
     try {
-      const stored = await this.#send<Limits>(name, "PATCH", `${queue}/settings`, { body: JSON.stringify({ ...limits, as_declaration: true }) });
+      const stored = await this.#send<Limits>(name, "PATCH", `${queue}/settings`, {
+        body: JSON.stringify({ ...limits, as_declaration: true }),
+      });
       const [kept, wanted] = [membersOf(stored ?? limits), membersOf(limits)];
-      const overridden = Object.keys(limits).filter((member) => kept[member] !== wanted[member]).join(", ");
+      const overridden = Object.keys(limits)
+        .filter((member) => kept[member] !== wanted[member])
+        .join(", ");
       if (overridden && this.#isWorker) this.#warn(`${name} keeps an operator's ${overridden}; apply() stores it`);
       return true;
     } catch (error) {
@@ -113,7 +122,8 @@ export class StoredSettings {
     const { name, path, body } = declaration;
     try {
       const others = await this.#send<{ count: number }>(name, "POST", `${path}/topics`, { body, expects: "count" });
-      if (others?.count) this.#warn(`${name} keeps topics that this worker does not declare (${others.count}); apply() removes them`);
+      if (others?.count)
+        this.#warn(`${name} keeps topics that this worker does not declare (${others.count}); apply() removes them`);
     } catch (error) {
       if (!hasCode(error, "not_found", "method_not_allowed")) throw error;
       // An older server can only replace the topics.
@@ -124,7 +134,9 @@ export class StoredSettings {
   async #raiseRetention(declaration: Declaration, queue: string): Promise<void> {
     const stored = await this.#read<Retention>(declaration.path);
     const countJobsUnder = async (member: string): Promise<unknown> =>
-      member === "max_bytes" ? stored?.jobs : stored && (await this.#read<{ queue: { counts: { dead: number } } }>(queue))?.queue.counts.dead;
+      member === "max_bytes"
+        ? stored?.jobs
+        : stored && (await this.#read<{ queue: { counts: { dead: number } } }>(queue))?.queue.counts.dead;
     const safe: Retention = {};
     for (const [member, value] of Object.entries<number | null>(JSON.parse(declaration.body))) {
       const old = stored?.[member] ?? null;
@@ -132,16 +144,22 @@ export class StoredSettings {
       const isLower = (value ?? byDefault) < (old ?? byDefault);
       // Every queue begins without these limits, so the first one is stored unless there are jobs to lose.
       if (!isLower || (old === null && !(await countJobsUnder(member)))) safe[member] = value;
-      else this.#warn(`${declaration.name} keeps ${member} ${old === null ? "unlimited" : `at ${old}`}, because the declared ${value} could delete jobs; apply() stores it`);
+      else
+        this.#warn(
+          `${declaration.name} keeps ${member} ${old === null ? "unlimited" : `at ${old}`}, because the declared ${value} could delete jobs; apply() stores it`,
+        );
     }
     if (Object.keys(safe).length > 0) await this.put({ ...declaration, body: JSON.stringify(safe) });
   }
 
   /**
-   * Returns the `declared` limits with the inherited ones, the stored limits of the same subject (`own`), those that apply to it
-   * now (`current`), and those of the nearest `wider` pattern, whether it is declared or stored.
+   * Returns the `declared` limits with the inherited ones, the stored limits of the same subject (`own`), those that
+   * apply to it now (`current`), and those of the nearest `wider` pattern, whether it is declared or stored.
    */
-  async #limitsOf({ body, inherits = !!this.#client.producer.options.defaults }: Declaration, path: string): Promise<{ declared: Limits; own?: Limits; current?: Limits; wider?: Limits }> {
+  async #limitsOf(
+    { body, inherits = !!this.#client.producer.options.defaults }: Declaration,
+    path: string,
+  ): Promise<{ declared: Limits; own?: Limits; current?: Limits; wider?: Limits }> {
     const declared: Limits = JSON.parse(body);
     const stored = await this.#read<Limits & { limits?: Limits[]; kinds?: Limits[] }>(path);
     const group = declared.groups?.trim();
@@ -151,7 +169,10 @@ export class StoredSettings {
     }
     const patterns = stored?.limits ?? [];
     const own = patterns.find(({ groups }) => groups === group);
-    const others = this.#client.declarations.list(false).filter((other) => other.path === path).map((other) => ({ ...other, groups: JSON.parse(other.body).groups }));
+    const others = this.#client.declarations
+      .list(false)
+      .filter((other) => other.path === path)
+      .map((other) => ({ ...other, groups: JSON.parse(other.body).groups }));
     const nearest = nearestWider<Limits | (typeof others)[0]>([...others, ...patterns], group);
     const wider = nearest && "body" in nearest ? (await this.#limitsOf(nearest, path)).declared : nearest;
     // `dead_blocks` is invalid without order.
@@ -159,18 +180,25 @@ export class StoredSettings {
     return { declared: { ...inherited, ...declared }, own, current: own ?? nearestWider(patterns, group), wider };
   }
 
-  async #send<Response>(name: string, method: string, path: string, more: Partial<Request>): Promise<Response | undefined> {
+  async #send<Response>(
+    name: string,
+    method: string,
+    path: string,
+    more: Partial<Request>,
+  ): Promise<Response | undefined> {
     try {
       return await this.#backend.setting(method, path, { ...more, failsIfFull: this.#isWorker });
     } catch (error) {
-      if (error instanceof WindlassError && !isTransient(error)) error.message = `cannot store ${name}: ${error.message}`;
+      if (error instanceof WindlassError && !isTransient(error))
+        error.message = `cannot store ${name}: ${error.message}`;
       throw error;
     }
   }
 
   async #read<Response>(path: string): Promise<Response | undefined> {
     if (!this.#responses.has(path)) {
-      const ifUnreadable = (error: unknown): unknown => (hasCode(error, "denied", "not_found") || lacksRoute(error) ? undefined : Promise.reject(error));
+      const ifUnreadable = (error: unknown): unknown =>
+        hasCode(error, "denied", "not_found") || lacksRoute(error) ? undefined : Promise.reject(error);
       this.#responses.set(path, await this.#backend.setting("GET", path).catch(ifUnreadable));
     }
     return this.#responses.get(path) as Response | undefined;
@@ -179,20 +207,31 @@ export class StoredSettings {
 
 /** Returns the entry with the longest other pattern that covers `pattern`. Of two equal ones, it returns the first. */
 function nearestWider<Entry extends Limits>(entries: Entry[], pattern: string): Entry | undefined {
-  const covering = entries.filter(({ groups }) => groups !== pattern && groups?.endsWith("*") && pattern.replace(/\*$/, "").startsWith(groups.slice(0, -1)));
+  const covering = entries.filter(
+    ({ groups }) =>
+      groups !== pattern && groups?.endsWith("*") && pattern.replace(/\*$/, "").startsWith(groups.slice(0, -1)),
+  );
   return covering.sort(({ groups: a = "" }, { groups: b = "" }) => b.length - a.length)[0];
 }
 
 /** Describes a change that a starting worker must not make. `source` names the pattern of `current`. */
 function harmOf(current: Limits, declared: Limits, source: string): string | undefined {
-  if (current.max_length === 0 && declared.max_length !== 0) return "let a draining queue accept jobs (max_length is 0)";
+  if (current.max_length === 0 && declared.max_length !== 0)
+    return "let a draining queue accept jobs (max_length is 0)";
   if (current.at_once === 0 && declared.at_once !== 0) return `end a pause${source} (at_once is 0)`;
   const turnedOff = (["in_order", "dead_blocks"] as const).filter((member) => current[member] && !declared[member]);
   return turnedOff.length > 0 ? `turn off ${turnedOff.join(" and ")}${source}` : undefined;
 }
 
 function membersOf({ at_once, rate, weight, max_length, max_bytes }: Limits): Record<string, unknown> {
-  return { at_once, rate: rate && `${rate.starts} per ${rate.per_ms} ms`, burst: rate?.burst, weight, max_length, max_bytes };
+  return {
+    at_once,
+    rate: rate && `${rate.starts} per ${rate.per_ms} ms`,
+    burst: rate?.burst,
+    weight,
+    max_length,
+    max_bytes,
+  };
 }
 
 /** In an array, JSON has null for an absent member too. */

@@ -8,7 +8,12 @@ export const patches = { areAllowed: true };
 const installed = new Set<string>();
 
 /** Wraps a function once. The wrapper is never removed, because another library may wrap it in turn. */
-export function patch<Owner extends object, Name extends keyof Owner & string>(owner: Owner, name: Name, log: Log, wrap: (original: Owner[Name]) => Owner[Name]): void {
+export function patch<Owner extends object, Name extends keyof Owner & string>(
+  owner: Owner,
+  name: Name,
+  log: Log,
+  wrap: (original: Owner[Name]) => Owner[Name],
+): void {
   if (!patches.areAllowed || installed.has(name)) return;
   installed.add(name);
   if (!Reflect.set(owner, name, wrap(owner[name]))) log("warn", `cannot wrap ${name}; see "Patches" in the manual`);

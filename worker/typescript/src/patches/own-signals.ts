@@ -10,14 +10,15 @@ import { patch } from "./install.js";
 export const stoppingWorkers = new Set<() => void>();
 
 /**
- * A framework such as NestJS ends the process after its shutdown hooks: it removes its listener and raises the signal again. That
- * must not count as a second signal, and Node does not report a signal's sender, so `process.kill` is wrapped. The worker raises the
- * signal itself when it has stopped.
+ * A framework such as NestJS ends the process after its shutdown hooks: it removes its listener and raises the signal
+ * again. That must not count as a second signal, and Node does not report a signal's sender, so `process.kill` is
+ * wrapped. The worker raises the signal itself when it has stopped.
  */
 export function postponeOwnSignals(log: Log): void {
   patch(process, "kill", log, (original) => (pid, signal = "SIGTERM") => {
     const name = STOP_SIGNALS.find((known) => known === signal || constants.signals[known] === signal);
-    if (pid !== process.pid || !name || stoppingWorkers.size === 0 || hasOtherListener(name)) return original.call(process, pid, signal);
+    if (pid !== process.pid || !name || stoppingWorkers.size === 0 || hasOtherListener(name))
+      return original.call(process, pid, signal);
     for (const notify of stoppingWorkers) notify();
     return true;
   });

@@ -11,7 +11,10 @@ export function listenInThread(listener: () => void): boolean {
   try {
     // Loading the module prints a warning that the application could do nothing about.
     process.emitWarning = () => {};
-    const { Signal } = process.getBuiltinModule("node:module").createRequire(process.execPath)("internal/test/binding").internalBinding("signal_wrap");
+    const { Signal } = process
+      .getBuiltinModule("node:module")
+      .createRequire(process.execPath)("internal/test/binding")
+      .internalBinding("signal_wrap");
     for (const name of STOP_SIGNALS) Object.assign(new Signal(), { onsignal: listener }).start(constants.signals[name]);
     return true;
   } catch {

@@ -64,7 +64,9 @@ export class Reader<Payload> {
   /** The position that the server has for the consumer, and when it was stored. */
   #stored: number | undefined;
   #storedAt = 0;
-  /** The incarnation of the first page, which makes the server refuse our offsets in a stream that was created again. */
+  /**
+   * The incarnation of the first page, which makes the server refuse our offsets in a stream that was created again.
+   */
   #incarnation: number | undefined;
   #hasPage = false;
 
@@ -84,7 +86,11 @@ export class Reader<Payload> {
         if (message === undefined || this.#msUntilStore <= 0) {
           await this.#step();
         } else {
-          const payload = received(`the message at offset ${message.offset} of the stream ${stream}: payload`, message.payload, rules) as Payload;
+          const payload = received(
+            `the message at offset ${message.offset} of the stream ${stream}: payload`,
+            message.payload,
+            rules,
+          ) as Payload;
           yield { ...message, payload, time: new Date(message.time) };
           this.#messages.shift();
         }
@@ -94,7 +100,10 @@ export class Reader<Payload> {
       await this.#store(undefined).catch((error) => {
         // After an early end, throwing would hide its reason.
         if (hasEnded) throw error;
-        this.#log("warn", `the position in the stream ${stream} was not stored, so messages may repeat: ${messageOf(error)}`);
+        this.#log(
+          "warn",
+          `the position in the stream ${stream} was not stored, so messages may repeat: ${messageOf(error)}`,
+        );
       });
     }
   }
@@ -116,13 +125,15 @@ export class Reader<Payload> {
   #step(): Promise<void> {
     const { stream, consumer, from, follows, signal } = this.#settings;
     const send = async (): Promise<void> => {
-      if (consumer !== undefined && this.#stored === undefined) this.#next = await this.#put({ offset: from, if_new: true }, signal);
+      if (consumer !== undefined && this.#stored === undefined)
+        this.#next = await this.#put({ offset: from, if_new: true }, signal);
       else if (this.#msUntilStore <= 0) await this.#store(signal);
       else await this.#readPage();
     };
     const when = (error: unknown, failures: number): boolean => {
       if (!follows || !(isTransient(error) || (this.#hasPage && isForeign(error)))) return false;
-      if (failures === 1) this.#log("warn", `the stream ${stream} cannot be read, and the reader keeps trying: ${messageOf(error)}`);
+      if (failures === 1)
+        this.#log("warn", `the stream ${stream} cannot be read, and the reader keeps trying: ${messageOf(error)}`);
       return true;
     };
     return retry(send, { when, signal });
@@ -147,7 +158,8 @@ export class Reader<Payload> {
     const page = await this.#backend.callStreams<Page<Payload>>({ method: "GET", path, waitMs, signal });
     if (!this.#hasPage) this.#incarnation = page.incarnation;
     this.#hasPage = true;
-    if (page.missed > 0) this.#log("warn", `the stream ${stream} deleted ${page.missed} messages before they were read`);
+    if (page.missed > 0)
+      this.#log("warn", `the stream ${stream} deleted ${page.missed} messages before they were read`);
     if (!follows) this.#end ??= page.end;
     const next = Math.min(page.next, this.#end ?? Infinity);
     this.#messages = page.messages.filter(({ offset }) => offset < next);
@@ -160,7 +172,13 @@ export class Reader<Payload> {
 
   /** Sends a position of the consumer, and returns the one that the server has stored. */
   async #put(body: object, signal: AbortSignal | undefined): Promise<number> {
-    const request = { method: "PUT", path: this.#settings.consumer?.path as string, body: JSON.stringify(body), expects: "offset", signal };
+    const request = {
+      method: "PUT",
+      path: this.#settings.consumer?.path as string,
+      body: JSON.stringify(body),
+      expects: "offset",
+      signal,
+    };
     this.#stored = (await this.#backend.callStreams<{ offset: number }>(request)).offset;
     this.#storedAt = performance.now();
     return this.#stored;

@@ -2,13 +2,27 @@
 
 import type { Backend } from "../client/backend.js";
 import type { Producer } from "../client/producer.js";
-import { bytes, checkKeys, type Duration, flag, milliseconds, nullable, type Size, text, texts, trimmedName, wholeNumber, withoutOptions } from "../common.js";
+import {
+  bytes,
+  checkKeys,
+  type Duration,
+  flag,
+  milliseconds,
+  nullable,
+  type Size,
+  text,
+  texts,
+  trimmedName,
+  wholeNumber,
+  withoutOptions,
+} from "../common.js";
 import { type Request, segment } from "../transport.js";
 import { Reader, type StreamMessage } from "./stream-reader.js";
 
 /**
- * The place at which a reader starts. `"first"` is the oldest message, `"last"` the newest, and `"next"` the next that will be
- * published. A number is an offset. Other text is an age such as `"2h"`, or a time such as `"2030-01-31T09:30:00Z"`.
+ * The place at which a reader starts. `"first"` is the oldest message, `"last"` the newest, and `"next"` the next that
+ * will be published. A number is an offset. Other text is an age such as `"2h"`, or a time such as
+ * `"2030-01-31T09:30:00Z"`.
  */
 export type StreamStart = "first" | "last" | "next" | number | Date | (string & {});
 
@@ -38,13 +52,19 @@ export interface StreamSubscribeOptions {
 export interface StreamReadOptions {
   /** The name under which the position is stored. By default no position is stored. */
   consumer?: string | undefined;
-  /** The first message, which is resolved when the loop begins. Defaults to `"next"`. A consumer uses it only the first time. */
+  /**
+   * The first message, which is resolved when the loop begins. Defaults to `"next"`. A consumer uses it only the first
+   * time.
+   */
   from?: StreamStart | undefined;
   /** Topic patterns, one of which a message must match. By default all messages match. */
   topics?: string | readonly string[] | undefined;
   /** A filter such as `"args.total>100"`. */
   where?: string | undefined;
-  /** Whether to wait for new messages, which is the default. Otherwise the loop ends with those that the stream had at its first read. */
+  /**
+   * Whether to wait for new messages, which is the default. Otherwise the loop ends with those that the stream had at
+   * its first read.
+   */
   follow?: boolean | undefined;
   /** Makes the loop throw the signal's reason when it waits or asks for the next message. */
   signal?: AbortSignal | undefined;
@@ -98,12 +118,15 @@ export interface StreamStatus {
 
 type ConsumerJson = Omit<StreamConsumer, "isQueue" | "waitsBecause"> & { is_queue: boolean; waits_because?: string };
 type StreamJson = Pick<StreamStatus, "name" | "topics" | "first" | "end" | "bytes"> &
-  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at", number | null> &
-  { consumers: ConsumerJson[]; consumer_count: number; consumer_expiry_ms?: number | null };
+  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at", number | null> & {
+    consumers: ConsumerJson[];
+    consumer_count: number;
+    consumer_expiry_ms?: number | null;
+  };
 
 /**
- * A stream keeps the messages of its topics, so that they can be read again. {@link Windlass.stream} returns this handle, also
- * for a stream that does not exist yet. With a client that has `spread`, its methods throw a `TypeError`.
+ * A stream keeps the messages of its topics, so that they can be read again. {@link Windlass.stream} returns this
+ * handle, also for a stream that does not exist yet. With a client that has `spread`, its methods throw a `TypeError`.
  *
  * @example
  * ```ts
@@ -132,7 +155,10 @@ export class Stream<Payload = unknown> {
     this.#path = `/streams/${segment(this.name)}`;
   }
 
-  /** Creates the stream, or changes the settings that are given. Changing the limits of an existing stream needs an operator's token. */
+  /**
+   * Creates the stream, or changes the settings that are given. Changing the limits of an existing stream needs an
+   * operator's token.
+   */
   async set(settings: StreamSettings = {}): Promise<StreamStatus> {
     checkKeys("set()", settings, ["topics", "maxAge", "maxBytes", "consumerExpiry"]);
     const { topics, maxAge, maxBytes, consumerExpiry } = settings;
@@ -153,12 +179,14 @@ export class Stream<Payload = unknown> {
   }
 
   /**
-   * Deletes the stream with its consumers and subscriptions, and returns the number of its messages. It needs an operator's
-   * token. After {@link Unreachable}, the stream may or may not have been deleted.
+   * Deletes the stream with its consumers and subscriptions, and returns the number of its messages. It needs an
+   * operator's token. After {@link Unreachable}, the stream may or may not have been deleted.
    */
   @withoutOptions(0)
   async delete(): Promise<number> {
-    return (await this.#call<{ count: number }>({ method: "DELETE", path: this.#path, expects: "count", isOnceOnly: true })).count;
+    return (
+      await this.#call<{ count: number }>({ method: "DELETE", path: this.#path, expects: "count", isOnceOnly: true })
+    ).count;
   }
 
   /** Moves or creates a consumer. Stop its readers first, because they would overwrite the position. */
@@ -175,27 +203,37 @@ export class Stream<Payload = unknown> {
   }
 
   /**
-   * Makes each matching message a job in `queue`, in place of the queue's topics. A handler from {@link Windlass.subscribe} for
-   * this queue then sets its topics, and the queue keeps the stream. The worker fails at its start if the stream cannot receive a
-   * new topic.
+   * Makes each matching message a job in `queue`, in place of the queue's topics. A handler from
+   * {@link Windlass.subscribe} for this queue then sets its topics, and the queue keeps the stream. The worker fails at
+   * its start if the stream cannot receive a new topic.
    */
   async subscribe(queue: string, options: StreamSubscribeOptions = {}): Promise<void> {
     checkKeys("subscribe()", options, ["topics", "filter", "from"]);
     const { topics = [], filter = "", from = "next" } = options;
-    const body = JSON.stringify({ stream: this.name, topics: topicList(topics), filter: text("filter", filter), from: positionOf(from) });
-    await this.#call({ method: "PUT", path: `/subscriptions/${segment(trimmedName("the queue", queue))}`, body, expects: "count" });
+    const body = JSON.stringify({
+      stream: this.name,
+      topics: topicList(topics),
+      filter: text("filter", filter),
+      from: positionOf(from),
+    });
+    await this.#call({
+      method: "PUT",
+      path: `/subscriptions/${segment(trimmedName("the queue", queue))}`,
+      body,
+      expects: "count",
+    });
   }
 
   /**
    * Yields the messages in order. The first request is sent when the loop begins.
    *
-   * - **A message is done** when the loop asks for the next one. After an error, `break` or `return` in the loop's body, a
-   *   consumer gets that message again. To stop after a message, abort `signal` instead.
+   * - **A message is done** when the loop asks for the next one. After an error, `break` or `return` in the loop's
+   *   body, a consumer gets that message again. To stop after a message, abort `signal` instead.
    * - **The position** of a consumer is stored once a second between messages, and when the loop ends for any reason.
-   * - **While the server is unreachable,** a following reader logs a warning and keeps trying. With `follow: false` the loop
-   *   throws {@link Unreachable} after `giveUpAfter`.
-   * - **If the stream is deleted,** the loop throws an error with the code `not_found`, or `conflict` once the stream has been
-   *   created again. The old position is not stored in the new stream.
+   * - **While the server is unreachable,** a following reader logs a warning and keeps trying. With `follow: false` the
+   *   loop throws {@link Unreachable} after `giveUpAfter`.
+   * - **If the stream is deleted,** the loop throws an error with the code `not_found`, or `conflict` once the stream
+   *   has been created again. The old position is not stored in the new stream.
    */
   read(options: StreamReadOptions = {}): AsyncGenerator<StreamMessage<Payload>, void, undefined> {
     checkKeys("read()", options, ["consumer", "from", "topics", "where", "follow", "signal"]);
@@ -213,7 +251,8 @@ export class Stream<Payload = unknown> {
   }
 
   #consumerPath(consumer: string): string {
-    if (["", ".", ".."].includes(text("consumer", consumer))) throw new TypeError(`"${consumer}" cannot be the name of a consumer`);
+    if (["", ".", ".."].includes(text("consumer", consumer)))
+      throw new TypeError(`"${consumer}" cannot be the name of a consumer`);
     return `${this.#path}/consumers/${segment(consumer)}`;
   }
 
@@ -224,12 +263,15 @@ export class Stream<Payload = unknown> {
 
 /** @internal */
 export async function listStreams(producer: Producer): Promise<StreamStatus[]> {
-  return (await backendOf(producer).callStreams<StreamJson[]>({ method: "GET", path: "/streams", isList: true })).map(statusOf);
+  return (await backendOf(producer).callStreams<StreamJson[]>({ method: "GET", path: "/streams", isList: true })).map(
+    statusOf,
+  );
 }
 
 const backendOf = (producer: Producer): Backend => producer.onlyMember("a stream");
 
-const topicList = (topics: string | readonly string[]): string[] => texts("topics", typeof topics === "string" ? [topics] : topics);
+const topicList = (topics: string | readonly string[]): string[] =>
+  texts("topics", typeof topics === "string" ? [topics] : topics);
 
 /** Converts a start to its form in the HTTP API. The server checks a text. */
 function positionOf(from: StreamStart): string {
@@ -237,11 +279,20 @@ function positionOf(from: StreamStart): string {
   if (typeof from === "number") return String(wholeNumber("the offset", from));
   // Unlike `instanceof`, this accepts a `Date` of another realm. An invalid `Date` returns null.
   const time: unknown = from?.toJSON?.();
-  if (typeof time !== "string") throw new TypeError('from must be an offset, a valid Date, or text such as "first" or "2h"');
+  if (typeof time !== "string")
+    throw new TypeError('from must be an offset, a valid Date, or text such as "first" or "2h"');
   return time;
 }
 
-function consumerOf({ name, is_queue: isQueue, offset, lag, missed, waits_because: waitsBecause, problem }: ConsumerJson): StreamConsumer {
+function consumerOf({
+  name,
+  is_queue: isQueue,
+  offset,
+  lag,
+  missed,
+  waits_because: waitsBecause,
+  problem,
+}: ConsumerJson): StreamConsumer {
   return { name, isQueue, offset, lag, missed, ...(waitsBecause && { waitsBecause }), ...(problem && { problem }) };
 }
 
@@ -249,5 +300,18 @@ function statusOf(json: StreamJson): StreamStatus {
   const { name, topics, max_age_ms: maxAge, max_bytes: maxBytes, first, end, consumer_count: consumerCount } = json;
   const [oldestAt, newestAt] = [json.oldest_at, json.newest_at].map((time) => (time === null ? null : new Date(time)));
   const expiry = json.consumer_expiry_ms === undefined ? {} : { consumerExpiry: json.consumer_expiry_ms };
-  return { name, topics, maxAge, maxBytes, first, end, bytes: json.bytes, oldestAt, newestAt, consumers: json.consumers.map(consumerOf), consumerCount, ...expiry };
+  return {
+    name,
+    topics,
+    maxAge,
+    maxBytes,
+    first,
+    end,
+    bytes: json.bytes,
+    oldestAt,
+    newestAt,
+    consumers: json.consumers.map(consumerOf),
+    consumerCount,
+    ...expiry,
+  };
 }

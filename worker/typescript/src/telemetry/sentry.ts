@@ -12,7 +12,10 @@ interface Scope {
   clearBreadcrumbs(): unknown;
 }
 
-/** The type of the option `sentry`. Pass the whole module `@sentry/node` (8 or later), of which Windlass uses these parts. */
+/**
+ * The type of the option `sentry`. Pass the whole module `@sentry/node` (8 or later), of which Windlass uses these
+ * parts.
+ */
 export interface Sentry {
   /** Gives each call of a handler its own scope. */
   withIsolationScope<Value>(run: (scope: Scope) => Value): Value;
@@ -23,14 +26,22 @@ export interface Sentry {
 }
 
 export function checkSentry(sentry: Sentry | undefined): void {
-  if (sentry !== undefined && (typeof sentry?.withIsolationScope !== "function" || typeof sentry.captureException !== "function")) {
+  if (
+    sentry !== undefined &&
+    (typeof sentry?.withIsolationScope !== "function" || typeof sentry.captureException !== "function")
+  ) {
     throw new TypeError('sentry must be the whole module, as in: import * as sentry from "@sentry/node"');
   }
 }
 
 const tagsOf = ({ kind, queue }: Job): Record<string, string> => ({ "windlass.kind": kind, "windlass.queue": queue });
 
-const contextOf = ({ id, attempt, maxAttempts, group }: Job): Record<string, unknown> => ({ id, attempt, max_attempts: maxAttempts, group });
+const contextOf = ({ id, attempt, maxAttempts, group }: Job): Record<string, unknown> => ({
+  id,
+  attempt,
+  max_attempts: maxAttempts,
+  group,
+});
 
 /**
  * Sentry's default integration `Dedupe` drops an event that equals the one before, even if it is of another job. A part
@@ -57,13 +68,22 @@ export function inScope<Value>(sentry: Sentry, job: Job, run: () => Value): Valu
   });
 }
 
-/** The errors that were sent. Sentry drops an object that it has seen, but several attempts can fail with the same one. */
+/**
+ * The errors that were sent. Sentry drops an object that it has seen, but several attempts can fail with the same one.
+ */
 const sent = new WeakSet<Error>();
 
 /** Sends the event of a failed attempt. The payload is left out, because it may contain personal data. */
 export function capture(sentry: Sentry, job: Job, thrown: unknown): void {
   let error = thrown;
-  if (isError(thrown) && sent.has(thrown)) error = Object.assign(new Error(messageOf(thrown), { cause: thrown.cause }), { name: thrown.name, stack: thrown.stack });
+  if (isError(thrown) && sent.has(thrown))
+    error = Object.assign(new Error(messageOf(thrown), { cause: thrown.cause }), {
+      name: thrown.name,
+      stack: thrown.stack,
+    });
   else if (isError(thrown)) sent.add(thrown);
-  sentry.captureException(error, { mechanism: { type: "windlass", handled: false }, captureContext: { tags: tagsOf(job), contexts: { job: contextOf(job) }, fingerprint: markOf(job) } });
+  sentry.captureException(error, {
+    mechanism: { type: "windlass", handled: false },
+    captureContext: { tags: tagsOf(job), contexts: { job: contextOf(job) }, fingerprint: markOf(job) },
+  });
 }

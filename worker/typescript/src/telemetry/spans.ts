@@ -1,4 +1,5 @@
-// Creates the OpenTelemetry spans `enqueue`, `wait`, `process` and `batch`, with the API that the application passes in.
+// Creates the OpenTelemetry spans `enqueue`, `wait`, `process` and `batch`, with the API that the application passes
+// in.
 
 import type { Job } from "../client/handler.js";
 import type { OutgoingJob } from "../client/producer.js";
@@ -9,7 +10,8 @@ const SAME_TRACE_MS_MAX = 60_000;
 /** The limit for the description of a failed span. The span's event has the whole error. */
 const DESCRIPTION_LENGTH_MAX = 500;
 /** Versions after 00 may append fields. */
-const TRACEPARENT = /^(?!ff)(?!00-.{53})[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(?:-|$)/;
+const TRACEPARENT =
+  /^(?!ff)(?!00-.{53})[0-9a-f]{2}-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(?:-|$)/;
 
 interface SpanContext {
   traceId: string;
@@ -27,8 +29,8 @@ export interface Span {
 }
 
 /**
- * The type of the option `opentelemetry`. Pass the whole module `@opentelemetry/api` (1.1 or later), of which Windlass uses these
- * parts.
+ * The type of the option `opentelemetry`. Pass the whole module `@opentelemetry/api` (1.1 or later), of which Windlass
+ * uses these parts.
  */
 export interface OpenTelemetry {
   /** The parent of a span that begins a trace. */
@@ -61,7 +63,9 @@ export class Spans {
   /** `url` returns the address of the server, which is known only at first use. */
   constructor(api: OpenTelemetry, url: () => string | undefined = () => undefined) {
     if (typeof api?.trace?.getTracer !== "function" || typeof api.createTraceState !== "function") {
-      throw new TypeError('opentelemetry must be the whole module, as in: import * as opentelemetry from "@opentelemetry/api"');
+      throw new TypeError(
+        'opentelemetry must be the whole module, as in: import * as opentelemetry from "@opentelemetry/api"',
+      );
     }
     this.#api = api;
     this.#url = url;
@@ -70,7 +74,13 @@ export class Spans {
   /** Starts the span of an outgoing job or message. Also returns the W3C headers that refer to the span. */
   enqueue(job: OutgoingJob, id: string | undefined): [Span, Record<string, string>] {
     const attributes = { ...(id !== undefined && { "messaging.message.id": id }), "messaging.operation.type": "send" };
-    const span = this.#start("enqueue", job, attributes, { kind: this.#api.SpanKind.PRODUCER }, this.#api.context.active());
+    const span = this.#start(
+      "enqueue",
+      job,
+      attributes,
+      { kind: this.#api.SpanKind.PRODUCER },
+      this.#api.context.active(),
+    );
     const { traceId, spanId, traceFlags, traceState } = span.spanContext();
     const traceparent = `00-${traceId}-${spanId}-${traceFlags.toString(16).padStart(2, "0")}`;
     const tracestate = traceState?.serialize();
@@ -78,7 +88,10 @@ export class Spans {
     return [span, TRACEPARENT.test(traceparent) ? { traceparent, ...(tracestate && { tracestate }) } : {}];
   }
 
-  /** Starts the span of an attempt. If it continues the trace of the enqueue, also records the wait, unless the attempt began at `startTime`. */
+  /**
+   * Starts the span of an attempt. If it continues the trace of the enqueue, also records the wait, unless the attempt
+   * began at `startTime`.
+   */
   process(job: Job, startTime?: Date): Span {
     const { ROOT_CONTEXT, SpanKind, trace } = this.#api;
     const attributes = { "messaging.message.id": job.id, "windlass.job.attempt": job.attempt };
@@ -88,7 +101,8 @@ export class Spans {
     if (enqueue && job.attempt === 1 && now - enqueuedAt <= SAME_TRACE_MS_MAX) {
       parent = trace.setSpanContext(ROOT_CONTEXT, enqueue);
       // The server's clock may be ahead of this one.
-      if (!startTime) this.#start("wait", job, attributes, { startTime: new Date(Math.min(enqueuedAt, now)) }, parent).end();
+      if (!startTime)
+        this.#start("wait", job, attributes, { startTime: new Date(Math.min(enqueuedAt, now)) }, parent).end();
     }
     const options = { kind: SpanKind.CONSUMER, startTime, links: enqueue ? [{ context: enqueue }] : [] };
     return this.#start("process", job, { ...attributes, "messaging.operation.type": "process" }, options, parent);
@@ -97,7 +111,13 @@ export class Spans {
   /** Starts the span of a call of a handler for many jobs. It begins a trace, and links to each job's. */
   batch(first: Job, jobs: Span[]): Span {
     const links = jobs.map((job) => ({ context: job.spanContext() }));
-    return this.#start("batch", first, { "messaging.batch.message_count": jobs.length }, { links }, this.#api.ROOT_CONTEXT);
+    return this.#start(
+      "batch",
+      first,
+      { "messaging.batch.message_count": jobs.length },
+      { links },
+      this.#api.ROOT_CONTEXT,
+    );
   }
 
   inside(span: Span, run: () => unknown): unknown {
@@ -109,7 +129,10 @@ export class Spans {
     try {
       if (failure && !(failure.error instanceof Snooze)) {
         const { error } = failure;
-        span.setStatus({ code: this.#api.SpanStatusCode.ERROR, message: messageOf(error).slice(0, DESCRIPTION_LENGTH_MAX) });
+        span.setStatus({
+          code: this.#api.SpanStatusCode.ERROR,
+          message: messageOf(error).slice(0, DESCRIPTION_LENGTH_MAX),
+        });
         span.setAttribute("error.type", isError(error) ? error.name : "_OTHER");
         if (isError(error)) span.recordException(error);
       }
@@ -121,14 +144,21 @@ export class Spans {
 
   /** Exports the spans that have ended. The API has no method for this, but the providers of the SDK do. */
   async flush(): Promise<void> {
-    const provider = this.#api.trace.getTracerProvider?.() as { getDelegate?(): { forceFlush?(): Promise<void> } } | undefined;
+    const provider = this.#api.trace.getTracerProvider?.() as
+      { getDelegate?(): { forceFlush?(): Promise<void> } } | undefined;
     await provider?.getDelegate?.().forceFlush?.();
   }
 
   #contextIn({ traceparent = "", tracestate }: Job["headers"]): (SpanContext & { isRemote: true }) | undefined {
     const [, traceId, spanId, flags] = TRACEPARENT.exec(traceparent.trim()) ?? [];
     if (!traceId) return undefined;
-    return { traceId, spanId, traceFlags: parseInt(flags, 16), traceState: this.#api.createTraceState(tracestate), isRemote: true };
+    return {
+      traceId,
+      spanId,
+      traceFlags: parseInt(flags, 16),
+      traceState: this.#api.createTraceState(tracestate),
+      isRemote: true,
+    };
   }
 
   #serverAttributes(): object | undefined {
@@ -136,7 +166,13 @@ export class Spans {
     if (url === undefined) return undefined;
     if (url !== this.#server?.url) {
       const { hostname, port, protocol } = new URL(url);
-      this.#server = { url, attributes: { "server.address": hostname.replace(/^\[|\]$/g, ""), "server.port": Number(port || (protocol === "https:" ? 443 : 80)) } };
+      this.#server = {
+        url,
+        attributes: {
+          "server.address": hostname.replace(/^\[|\]$/g, ""),
+          "server.port": Number(port || (protocol === "https:" ? 443 : 80)),
+        },
+      };
     }
     return this.#server.attributes;
   }

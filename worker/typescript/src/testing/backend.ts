@@ -54,8 +54,17 @@ export class MemoryBackend implements Backend {
     const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
     const { expiresIn, expiresAt } = outgoing;
     // A date is fixed, and the fake's clock is ahead of the real one by `now`.
-    const expiry = expiresIn === undefined ? (expiresAt?.getTime() ?? Infinity) - Date.now() : this.now + milliseconds("expiresIn", expiresIn);
-    const entry = { recorded: { ...(copyOf({ ...outgoing, payload: null }) as OutgoingJob), id, payload: decode(payload) }, job, membership, expiry, enqueuedAt: Date.now() };
+    const expiry =
+      expiresIn === undefined
+        ? (expiresAt?.getTime() ?? Infinity) - Date.now()
+        : this.now + milliseconds("expiresIn", expiresIn);
+    const entry = {
+      recorded: { ...(copyOf({ ...outgoing, payload: null }) as OutgoingJob), id, payload: decode(payload) },
+      job,
+      membership,
+      expiry,
+      enqueuedAt: Date.now(),
+    };
     this.entries.set(id, entry);
     return entry;
   }
@@ -63,7 +72,10 @@ export class MemoryBackend implements Backend {
   expireIfDue(entry: Entry): void {
     if (entry.job.state !== "ready" || entry.expiry > this.now) return;
     entry.expiry = Infinity;
-    Object.assign(entry.job, { state: entry.membership ? "dead" : "expired", reason: "the job expired before it started" });
+    Object.assign(entry.job, {
+      state: entry.membership ? "dead" : "expired",
+      reason: "the job expired before it started",
+    });
   }
 
   member(id: string): Entry {
@@ -80,7 +92,8 @@ export class MemoryBackend implements Backend {
       wakeOnCancel: async () => {
         if ((steps.onCancel ??= "wake") === "wake") return;
         const signal = this.workflows.awaitEarlierChildren(entry.recorded.id);
-        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended") throw staleLease();
+        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended")
+          throw staleLease();
       },
     };
   }
@@ -144,8 +157,12 @@ export class MemoryBackend implements Backend {
 
   async wait(id: string): Promise<JobJson> {
     const job = await this.get(id);
-    if (job.state === "ready" || job.state === "running") throw new Error(`job ${id} has not run; await runAll() of the fake first`);
-    if (job.state === "scheduled") throw new Error(`job ${id} ${job.reason}; send the signal or call advance(), and await runAll() of the fake again`);
+    if (job.state === "ready" || job.state === "running")
+      throw new Error(`job ${id} has not run; await runAll() of the fake first`);
+    if (job.state === "scheduled")
+      throw new Error(
+        `job ${id} ${job.reason}; send the signal or call advance(), and await runAll() of the fake again`,
+      );
     return job;
   }
 
@@ -173,19 +190,25 @@ export class MemoryBackend implements Backend {
 
   async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
     const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled", "expired"]);
-    if (job.state === "cancelled" && (steps || membership)) throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
+    if (job.state === "cancelled" && (steps || membership))
+      throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
   }
 
   /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
   async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
     const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: decode(payload) };
-    return [...this.entries.values()].findLast(({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted))?.recorded.id;
+    return [...this.entries.values()].findLast(
+      ({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted),
+    )?.recorded.id;
   }
 
   async purge(queue: string, all: boolean): Promise<number> {
     const purged = [...this.entries.values()].filter(
-      ({ recorded, job, isPurged }) => !isPurged && recorded.queue === queue && (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
+      ({ recorded, job, isPurged }) =>
+        !isPurged &&
+        recorded.queue === queue &&
+        (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
     );
     for (const entry of purged) entry.isPurged = true;
     return purged.length;
@@ -197,7 +220,19 @@ export class MemoryBackend implements Backend {
       if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
       if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
       const { id, payload, tags, priority = 0, maxAttempts = 20, group = null } = recorded;
-      return [{ ...job, id, queue: recorded.queue, payload, tags, priority, max_attempts: maxAttempts, group, enqueued_at: enqueuedAt }];
+      return [
+        {
+          ...job,
+          id,
+          queue: recorded.queue,
+          payload,
+          tags,
+          priority,
+          max_attempts: maxAttempts,
+          group,
+          enqueued_at: enqueuedAt,
+        },
+      ];
     });
     return { jobs, next: null };
   }

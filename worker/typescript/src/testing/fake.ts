@@ -31,13 +31,13 @@ export interface Recorded extends OutgoingJob {
 /**
  * Records jobs and messages instead of sending them. {@link fake} returns it.
  *
- * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated `idempotencyKey`
- *   records no second job. With `defaults: 2027`, a rollback through `pg` removes the job again.
+ * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated
+ *   `idempotencyKey` records no second job. With `defaults: 2027`, a rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
- * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel` unless the
- *   handler has called `onCancel`. Test these with `startServer`.
+ * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel`
+ *   unless the handler has called `onCancel`. Test these with `startServer`.
  * - It also records a job whose unique key is held. `find` returns the newest such job, and ignores `for`.
  * - Streams, backups, filters and `work` throw an error. `result()` throws if its job is still waiting.
  */
@@ -53,45 +53,55 @@ export class Fake {
 
   /** Returns the payloads of all jobs of this type, including those that have run. */
   enqueued<Payload, Result, Parsed, Returned>(type: JobType<Payload, Result, Parsed, Returned>): Payload[] {
-    return this.recorded.filter(({ kind, queue }) => queue !== undefined && kind === type.kind).map(({ payload }) => payload as Payload);
+    return this.recorded
+      .filter(({ kind, queue }) => queue !== undefined && kind === type.kind)
+      .map(({ payload }) => payload as Payload);
   }
 
   /** Returns the payloads of the messages that match a topic, by default of all. */
   published(topic = "#"): unknown[] {
-    return this.recorded.filter(({ kind, queue }) => queue === undefined && topicMatches(topic, kind)).map(({ payload }) => payload);
+    return this.recorded
+      .filter(({ kind, queue }) => queue === undefined && topicMatches(topic, kind))
+      .map(({ payload }) => payload);
   }
 
   /**
-   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Messages, jobs of other kinds
-   * and suspended jobs keep waiting. It ignores `isolate`, and throws after 100,000 jobs.
+   * Runs the waiting jobs of these handlers in order, and the jobs that they enqueue or let start. Messages, jobs of
+   * other kinds and suspended jobs keep waiting. It ignores `isolate`, and throws after 100,000 jobs.
    *
-   * Rejects with the first error of a handler, even a `Snooze`, and that job is then dead. Call it again to run the nodes behind
-   * `end` and `death` edges.
+   * Rejects with the first error of a handler, even a `Snooze`, and that job is then dead. Call it again to run the
+   * nodes behind `end` and `death` edges.
    */
   @withoutOptions(1)
   async runAll(handlers: readonly Handler[]): Promise<void> {
     checkHandlers(handlers);
     const router = new Router(handlers);
     const handlerOf = ({ recorded: { queue, kind }, job, isPurged }: Entry): Handler | undefined =>
-      queue !== undefined && !isPurged && job.state === "ready" && !this.#backend.pausedQueues.has(queue) ? router.find(queue, kind) : undefined;
+      queue !== undefined && !isPurged && job.state === "ready" && !this.#backend.pausedQueues.has(queue)
+        ? router.find(queue, kind)
+        : undefined;
     // A pass can start nodes of workflows, and wake jobs that it has already visited.
-    for (let count = 0, before = -1; count > before; ) {
+    for (let count = 0, before = -1; count > before;) {
       before = count;
       this.#backend.workflows.updateAll();
       // The iterator of a map also visits the entries that are added meanwhile.
       for (const entry of this.#backend.entries.values()) {
         const handler = handlerOf(entry);
         if (!handler) continue;
-        if (++count > RUN_JOBS_MAX) throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
-        const entries = handler.many && sharesCall(entry) ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler && sharesCall(other)) : [entry];
+        if (++count > RUN_JOBS_MAX)
+          throw new Error(`runAll() has run ${RUN_JOBS_MAX} jobs; does ${entry.job.kind} enqueue itself?`);
+        const entries =
+          handler.many && sharesCall(entry)
+            ? [...this.#backend.entries.values()].filter((other) => handlerOf(other) === handler && sharesCall(other))
+            : [entry];
         await run(this.#backend, handler, entries.slice(0, handler.many?.maxJobs));
       }
     }
   }
 
   /**
-   * Moves the clock of sleeps, waits, deadlines, expiries and the backoff of `tryStep` forward. The jobs whose time has come run at the
-   * next {@link runAll}.
+   * Moves the clock of sleeps, waits, deadlines, expiries and the backoff of `tryStep` forward. The jobs whose time has
+   * come run at the next {@link runAll}.
    *
    * @example
    * This tests the example of `StepMethods`, and works in the same way with a real server.
@@ -171,11 +181,36 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   entry.expiry = Infinity;
   job.state = "running";
   job.attempt += 1;
-  const own = Object.entries(recorded.headers).filter(([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER].includes(name));
-  const added = { ...(group && { "windlass-group": group }), ...(membership && { "windlass-workflow": membership }), ...(steps && { "windlass-steps": "" }) };
-  const headers = { ...Object.fromEntries(own), ...added, ...(steps?.onCancel && { [ON_CANCEL_HEADER]: steps.onCancel }) };
-  const fixed = { lease: "", token: { epoch: 1, delivery: 1 }, attempt: job.attempt, enqueued_at: Date.now(), timeout_ms: null };
-  const delivery = { ...fixed, id, kind, queue, tags, headers, max_attempts: maxAttempts, payload: copyOf(recorded.payload) };
+  const own = Object.entries(recorded.headers).filter(
+    ([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER].includes(name),
+  );
+  const added = {
+    ...(group && { "windlass-group": group }),
+    ...(membership && { "windlass-workflow": membership }),
+    ...(steps && { "windlass-steps": "" }),
+  };
+  const headers = {
+    ...Object.fromEntries(own),
+    ...added,
+    ...(steps?.onCancel && { [ON_CANCEL_HEADER]: steps.onCancel }),
+  };
+  const fixed = {
+    lease: "",
+    token: { epoch: 1, delivery: 1 },
+    attempt: job.attempt,
+    enqueued_at: Date.now(),
+    timeout_ms: null,
+  };
+  const delivery = {
+    ...fixed,
+    id,
+    kind,
+    queue,
+    tags,
+    headers,
+    max_attempts: maxAttempts,
+    payload: copyOf(recorded.payload),
+  };
   return new RunningJob(delivery, {
     async progress(_, percent, message) {
       job.progress = [percent, message];

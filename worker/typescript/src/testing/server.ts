@@ -21,19 +21,22 @@ import { Worker } from "../worker/worker.js";
 const TIMEOUT_MS = 60_000;
 /** The number of characters of the server's log that are kept for an error message. */
 const LOG_LENGTH_MAX = 4_000;
-const ARGUMENTS = "--json server --test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn";
+const ARGUMENTS =
+  "--json server --test --store memory --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn";
 
 /** The options of {@link startServer}. */
 export interface ServerOptions {
-  /** The path of `windlass`. Defaults to `WINDLASS_BINARY`, then to the package `windlass-server`, then to the `PATH`. */
+  /**
+   * The path of `windlass`. Defaults to `WINDLASS_BINARY`, then to the package `windlass-server`, then to the `PATH`.
+   */
   binary?: string | undefined;
   /** Further arguments of `windlass server`, such as `["--outbox", databaseUrl]`. */
   args?: readonly string[] | undefined;
 }
 
 /**
- * A server with an empty store in memory. {@link startServer} returns it. Delays, backoff, sleeps, schedules, rate limits and throttles move with
- * {@link advance}, while leases and timeouts follow the real time.
+ * A server with an empty store in memory. {@link startServer} returns it. Delays, backoff, sleeps, schedules, rate
+ * limits and throttles move with {@link advance}, while leases and timeouts follow the real time.
  */
 export class TestServer {
   /** The server's URL, for `WINDLASS_URL` of other processes. It also serves the dashboard. */
@@ -50,19 +53,25 @@ export class TestServer {
     this.#restore = redirect(this.#backend);
   }
 
-  /** Moves the server's clock forward, and resolves once the delayed jobs, retries, sleeps and firings that became due are ready. */
+  /**
+   * Moves the server's clock forward, and resolves once the delayed jobs, retries, sleeps and firings that became due
+   * are ready.
+   */
   async advance(duration: Duration): Promise<void> {
     const body = JSON.stringify({ ms: milliseconds("the duration", duration) });
     await this.#backend.call("POST", "/test/advance", undefined, { body });
   }
 
   /**
-   * Runs jobs until none is ready, by default one at a time. As in production, an error of a handler is logged and fails the
-   * attempt. It does not wait for jobs that a rate limit holds back, and ignores `isolate`.
+   * Runs jobs until none is ready, by default one at a time. As in production, an error of a handler is logged and
+   * fails the attempt. It does not wait for jobs that a rate limit holds back, and ignores `isolate`.
    *
    * It stores no declarations, so call `jobs.apply()` first if the test needs subscriptions, schedules or limits.
    */
-  async runAll(handlers: readonly Handler[], options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {}): Promise<void> {
+  async runAll(
+    handlers: readonly Handler[],
+    options: Pick<WorkOptions, "queues" | "labels" | "concurrency"> = {},
+  ): Promise<void> {
     const windlass = new Windlass({ logger: handlers?.[0]?.source?.producer.options.logger });
     const settings = readSettings(handlers, { concurrency: 1, ...options, untilEmpty: true });
     // Isolated handlers run here too, because a job process would run the test file again.
@@ -86,12 +95,12 @@ export class TestServer {
 }
 
 /**
- * Starts a server on free ports, and redirects every `Windlass` of the process to it until `stop()`. Rejects with the server's
- * log if it cannot start, or is not ready after 60 s.
+ * Starts a server on free ports, and redirects every `Windlass` of the process to it until `stop()`. Rejects with the
+ * server's log if it cannot start, or is not ready after 60 s.
  *
- * The server ignores the `WINDLASS_` variables of the environment, including `WINDLASS_OUTBOX`. For jobs with `tx`, pass
- * `args: ["--outbox", databaseUrl]`, and await the handle's `status()` after the commit, so that the job has arrived before
- * `runAll`.
+ * The server ignores the `WINDLASS_` variables of the environment, including `WINDLASS_OUTBOX`. For jobs with `tx`,
+ * pass `args: ["--outbox", databaseUrl]`, and await the handle's `status()` after the commit, so that the job has
+ * arrived before `runAll`.
  */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
   checkKeys("startServer()", options, ["binary", "args"]);
@@ -99,7 +108,10 @@ export async function startServer(options: ServerOptions = {}): Promise<TestServ
   const [command, ...prefix] = findCommand(options.binary ?? process.env.WINDLASS_BINARY?.trim());
   // The developer's own settings, such as a token or an outbox, must not reach this server.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WINDLASS_")));
-  const child = spawn(command, [...prefix, ...ARGUMENTS.split(" "), ...(options.args ?? [])], { env, stdio: ["ignore", "pipe", "pipe"] });
+  const child = spawn(command, [...prefix, ...ARGUMENTS.split(" "), ...(options.args ?? [])], {
+    env,
+    stdio: ["ignore", "pipe", "pipe"],
+  });
   // SIGKILL would end only the launcher of the package `windlass-server`.
   const kill = (): void => void child.kill();
   process.on("exit", kill);
@@ -112,7 +124,9 @@ export async function startServer(options: ServerOptions = {}): Promise<TestServ
       timer = setTimeout(() => reject(new Error(`it was not ready after ${TIMEOUT_MS} ms`)), TIMEOUT_MS);
       createInterface(child.stdout).once("line", resolve);
       child.on("close", (status) => reject(new Error(`it ended with status ${status}`)));
-      child.on("error", (error) => reject(new Error(`${error.message}; install windlass-server or set WINDLASS_BINARY`)));
+      child.on("error", (error) =>
+        reject(new Error(`${error.message}; install windlass-server or set WINDLASS_BINARY`)),
+      );
     });
     const { http } = JSON.parse(line);
     if (typeof http !== "string") throw new Error(line);

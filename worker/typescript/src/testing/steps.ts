@@ -14,7 +14,10 @@ interface Step {
   signals?: string[] | undefined;
   /** When a signal has arrived. */
   at?: number;
-  /** The number of the write that has saved a step or begun a wait. It replaces the server's time, because the fake's stands still. */
+  /**
+   * The number of the write that has saved a step or begun a wait. It replaces the server's time, because the fake's
+   * stands still.
+   */
   write?: number;
   /** The signal that has ended a wait for several. */
   taken?: string;
@@ -25,9 +28,15 @@ export const conflict = (message: string): WindlassError => new WindlassError("c
 /** Keeps large integers, as a response of the server does. */
 export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
 
-const view = (name: string, { state, json, write }: Step): StepJson => ({ name, state, value: decode(json), at: write });
+const view = (name: string, { state, json, write }: Step): StepJson => ({
+  name,
+  state,
+  value: decode(json),
+  at: write,
+});
 
-export const staleLease = (): WindlassError => new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
+export const staleLease = (): WindlassError =>
+  new WindlassError("stale_lease", "the job's lease has ended", { status: 409 });
 
 /** Cancels a job that is not running, or with `mayCompensate` wakes one that has asked for it. */
 export function cancelJob(member: Entry, mayCompensate: boolean): void {
@@ -78,7 +87,13 @@ export class MemorySteps {
   wait(name: string, timeoutMs: number | undefined, signals: string[] | undefined, now: number): StepJson {
     if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
     const known = this.#waits.get(name);
-    const wait = known ?? { state: "suspended", json: "null", deadline: now + (timeoutMs ?? Infinity), signals, write: ++this.#writes };
+    const wait = known ?? {
+      state: "suspended",
+      json: "null",
+      deadline: now + (timeoutMs ?? Infinity),
+      signals,
+      write: ++this.#writes,
+    };
     this.#waits.set(name, wait);
     // A later run may wait for another signal of a series.
     if (wait.state === "suspended") wait.signals = signals;
@@ -87,7 +102,11 @@ export class MemorySteps {
     if (hasTimedOut(wait, now)) wait.state = "timed_out";
     if (wait.state === "suspended") {
       this.#awaited = name;
-      Object.assign(this.#job, { state: "scheduled", attempt: 0, reason: `waits for ${signals?.join(" or ") ?? name}` });
+      Object.assign(this.#job, {
+        state: "scheduled",
+        attempt: 0,
+        reason: `waits for ${signals?.join(" or ") ?? name}`,
+      });
     }
     return view(name, wait);
   }
@@ -104,7 +123,11 @@ export class MemorySteps {
     }
     this.wakeIfDue(now);
     // A job that waits for an earlier signal of the series has lost its position, and finds it again when it runs.
-    if (this.#job.state === "scheduled" && this.#waits.get(this.#awaited)?.signals?.some((awaited) => precedes(awaited, name))) this.#makeReady();
+    if (
+      this.#job.state === "scheduled" &&
+      this.#waits.get(this.#awaited)?.signals?.some((awaited) => precedes(awaited, name))
+    )
+      this.#makeReady();
     return { duplicate: false };
   }
 
@@ -120,17 +143,25 @@ export class MemorySteps {
 
   reset(table: "steps" | "signals", name: string): void {
     const [series, number] = placeInSeries(name);
-    if (table === "signals" && number > 0 && number <= this.#countOf(series)) throw conflict("the job would wait for ever at a gap in a series");
+    if (table === "signals" && number > 0 && number <= this.#countOf(series))
+      throw conflict("the job would wait for ever at a gap in a series");
     const first = this.#waits.get(name)?.taken ?? name;
     const signal = placeInSeries(first)[1] > 0 ? name : first;
-    if (!(table === "steps" ? this.#saved : this.#waits).delete(name)) throw conflict(`the job has no ${table === "steps" ? "step" : "wait or signal"} ${name}`);
-    if (table === "signals") for (const [wait, { taken }] of this.#waits) if (wait === signal || taken === signal) this.#waits.delete(wait);
+    if (!(table === "steps" ? this.#saved : this.#waits).delete(name))
+      throw conflict(`the job has no ${table === "steps" ? "step" : "wait or signal"} ${name}`);
+    if (table === "signals")
+      for (const [wait, { taken }] of this.#waits) if (wait === signal || taken === signal) this.#waits.delete(wait);
     if (table === "signals" && name === this.#awaited && this.#job.state === "scheduled") this.#makeReady();
   }
 
   wakeIfDue(now: number): void {
     const wait = this.#waits.get(this.#awaited);
-    if (this.#job.state === "scheduled" && wait && (wait.state === "signalled" || hasTimedOut(wait, now) || this.#firstSignal(wait))) this.#makeReady();
+    if (
+      this.#job.state === "scheduled" &&
+      wait &&
+      (wait.state === "signalled" || hasTimedOut(wait, now) || this.#firstSignal(wait))
+    )
+      this.#makeReady();
   }
 
   /** A running job goes on until its next save, wait or failure. */
@@ -151,7 +182,9 @@ export class MemorySteps {
   /** Returns the signal that ends a wait for several. As on the server, the wait takes it only when the job runs. */
   #firstSignal({ state, signals }: Step, before = Infinity): [string, Step] | undefined {
     if (state !== "suspended" || !signals) return undefined;
-    return [...this.#waits].find(([name, { state, at = 0 }]) => state === "signalled" && at < before && signals.includes(name));
+    return [...this.#waits].find(
+      ([name, { state, at = 0 }]) => state === "signalled" && at < before && signals.includes(name),
+    );
   }
 
   #countOf(series: string): number {

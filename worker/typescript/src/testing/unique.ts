@@ -7,7 +7,11 @@ import { selectPath, stringifyExactly } from "../common.js";
 type Keyed = Pick<OutgoingJob, "kind" | "queue" | "payload" | "unique">;
 
 /** The states in which a job holds its key, for each value of `until`. With `time` it does so in every state. */
-const HOLDING_STATES = { start: ["ready"], end: ["ready", "scheduled", "running"], success: ["ready", "scheduled", "running", "dead"] };
+const HOLDING_STATES = {
+  start: ["ready"],
+  end: ["ready", "scheduled", "running"],
+  success: ["ready", "scheduled", "running", "dead"],
+};
 
 /** Returns whether `job` holds the unique key of `wanted` in this state. */
 export function holdsKey(job: Keyed, state: JobState, wanted: Keyed): boolean {

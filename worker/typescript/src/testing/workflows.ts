@@ -2,7 +2,16 @@
 
 import { copyOf, stringifyExactly, timeOrderedId, WindlassError } from "../common.js";
 import { RESULT_NOT_KEPT } from "../worker/protocol.js";
-import type { Addition, Edge, NodeJob, NodeJson, NodeSpec, WorkflowBackend, WorkflowJson, WorkflowSpec } from "../workflow/backend.js";
+import type {
+  Addition,
+  Edge,
+  NodeJob,
+  NodeJson,
+  NodeSpec,
+  WorkflowBackend,
+  WorkflowJson,
+  WorkflowSpec,
+} from "../workflow/backend.js";
 import { digestsAgree } from "../workflow/digest.js";
 import type { BatchCounts, EdgeKind, WorkflowFailure } from "../workflow/nodes.js";
 import type { Entry, MemoryBackend } from "./backend.js";
@@ -76,18 +85,42 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#children.clear();
   }
 
-  async start({ parent, nodes: specs, deadline_ms = Infinity, on_failure, name = `${parent?.job}/${parent?.step}` }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
+  async start({
+    parent,
+    nodes: specs,
+    deadline_ms = Infinity,
+    on_failure,
+    name = `${parent?.job}/${parent?.step}`,
+  }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
     const isOfCompensation = parent !== undefined && this.#jobs.member(parent.job).steps?.onCancel === "woken";
     const holder = this.#flows.get(name);
     // Children that were cancelled for a compensation give up their name.
     const known = isOfCompensation && holder?.failure && !holder.isOfCompensation ? undefined : holder;
-    if (known && !digestsAgree(known.parent?.digest ?? "", parent?.digest ?? "")) throw conflict("the job has started other children");
+    if (known && !digestsAgree(known.parent?.digest ?? "", parent?.digest ?? ""))
+      throw conflict("the job has started other children");
     if (known) return { id: known.id, duplicate: true };
-    const nodeOf = (spec: NodeSpec): Node => ({ spec, state: spec.batch ? "running" : "held", members: [], isOpen: !!spec.batch, keys: new Map(), signals: new Map() });
+    const nodeOf = (spec: NodeSpec): Node => ({
+      spec,
+      state: spec.batch ? "running" : "held",
+      members: [],
+      isOpen: !!spec.batch,
+      keys: new Map(),
+      signals: new Map(),
+    });
     const nodes = new Map(specs.map((spec) => [spec.name, nodeOf(spec)]));
     const failureNode = on_failure === undefined ? undefined : nodes.get(on_failure);
     const sorted = sortByEdges(nodes).filter((node) => node !== failureNode);
-    const flow = { id: timeOrderedId(), name, nodes, sorted, parent, isOfCompensation, failureNode, deadline: this.#jobs.now + deadline_ms, hasSignalled: false };
+    const flow = {
+      id: timeOrderedId(),
+      name,
+      nodes,
+      sorted,
+      parent,
+      isOfCompensation,
+      failureNode,
+      deadline: this.#jobs.now + deadline_ms,
+      hasSignalled: false,
+    };
     this.#flows.set(name, flow).set(flow.id, flow);
     if (parent) this.#children.set(parent.job, [...this.#childrenOf(parent.job), flow]);
     this.#update(flow);
@@ -103,7 +136,9 @@ export class MemoryWorkflows implements WorkflowBackend {
     const workflow = await this.get(name);
     if (workflow.state !== "running") return workflow;
     const running = workflow.nodes.filter(({ state }) => state === "running").map((node) => node.name);
-    throw new Error(`the workflow ${this.#flow(name).name} is still running (${running.join(", ")}); await runAll() of the fake first`);
+    throw new Error(
+      `the workflow ${this.#flow(name).name} is still running (${running.join(", ")}); await runAll() of the fake first`,
+    );
   }
 
   async cancel(workflow: string): Promise<void> {
@@ -124,8 +159,10 @@ export class MemoryWorkflows implements WorkflowBackend {
   async delete(workflow: string): Promise<void> {
     const flow = this.#update(this.#flow(workflow));
     const state = stateOfFlow(flow);
-    if (state === "running" || state === "dead") throw conflict(`the workflow ${flow.name} is ${state}; cancel it first`);
-    if (flow.parent && ["running", "dead"].includes(stateOf(this.#jobs.member(flow.parent.job)))) throw conflict(`the parent of ${workflow} can still run`);
+    if (state === "running" || state === "dead")
+      throw conflict(`the workflow ${flow.name} is ${state}; cancel it first`);
+    if (flow.parent && ["running", "dead"].includes(stateOf(this.#jobs.member(flow.parent.job))))
+      throw conflict(`the parent of ${workflow} can still run`);
     this.#remove(flow);
   }
 
@@ -141,7 +178,10 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#update(this.#flow(workflow));
     const { spec, state, members, signals } = this.#node(workflow, node);
     if (!spec.batch && members.length > 0) return this.#jobs.signal(members[0].recorded.id, undefined, name, json);
-    if (state !== "held") throw conflict(`the node ${node} has no job that could get the signal, because it is ${spec.batch ? "a batch" : state}`);
+    if (state !== "held")
+      throw conflict(
+        `the node ${node} has no job that could get the signal, because it is ${spec.batch ? "a batch" : state}`,
+      );
     if (signals.has(name)) return { duplicate: true };
     signals.set(name, json);
     return { duplicate: false };
@@ -151,7 +191,9 @@ export class MemoryWorkflows implements WorkflowBackend {
     const flow = this.#update(this.#flow(workflow));
     const { state } = await this.get(workflow);
     if (state === "cancelled") throw conflict(`the workflow ${flow.name} was cancelled`);
-    const dead = [...flow.nodes.values()].flatMap(({ members }) => members).filter((member) => stateOf(member) === "dead");
+    const dead = [...flow.nodes.values()]
+      .flatMap(({ members }) => members)
+      .filter((member) => stateOf(member) === "dead");
     if (state === "dead" && dead.length === 0) throw conflict(`the workflow ${flow.name} has no job to retry`);
     for (const { job } of dead) Object.assign(job, { state: "ready", reason: "", attempt: 0 });
     return dead.length;
@@ -188,7 +230,9 @@ export class MemoryWorkflows implements WorkflowBackend {
     for (const flow of flows.reverse()) if (flow.endsDead) this.#update(flow);
   }
 
-  /** Returns the signal that a woken job must wait for, unless its earlier children and their descendants have ended. */
+  /**
+   * Returns the signal that a woken job must wait for, unless its earlier children and their descendants have ended.
+   */
   awaitEarlierChildren(job: string): string | undefined {
     this.updateAll();
     const flow = this.#childrenOf(job).find((child) => !child.isOfCompensation && this.#canRun(child));
@@ -204,7 +248,9 @@ export class MemoryWorkflows implements WorkflowBackend {
   /** Returns whether a job of the workflow or of its descendants can still run, if only by a retry. */
   #canRun({ sorted, isTerminated }: Flow): boolean {
     const canRun = (member: Entry): boolean =>
-      stateOf(member) === "running" || (stateOf(member) === "dead" && !isTerminated) || this.#childrenOf(member.recorded.id).some((child) => this.#canRun(child));
+      stateOf(member) === "running" ||
+      (stateOf(member) === "dead" && !isTerminated) ||
+      this.#childrenOf(member.recorded.id).some((child) => this.#canRun(child));
     return sorted.some(({ members }) => members.some(canRun));
   }
 
@@ -228,7 +274,8 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   #batch(workflow: string, name: string): Node {
     const node = this.#node(workflow, name);
-    if (!node.spec.batch) throw new WindlassError("invalid", `the node ${node.spec.name} is not a batch`, { status: 422 });
+    if (!node.spec.batch)
+      throw new WindlassError("invalid", `the node ${node.spec.name} is not a batch`, { status: 422 });
     return node;
   }
 
@@ -284,7 +331,12 @@ export class MemoryWorkflows implements WorkflowBackend {
   #failureOf(flow: Flow): WorkflowFailure | undefined {
     const cause = worstOf(flow.sorted);
     const failed = flow.failureNode && failedNodeOf(flow);
-    if (failed) return { cause: failed.state === "dead" ? "dead" : "cancelled", node: failed.spec.name, error: view(failed).reason };
+    if (failed)
+      return {
+        cause: failed.state === "dead" ? "dead" : "cancelled",
+        node: failed.spec.name,
+        error: view(failed).reason,
+      };
     const isLate = this.#jobs.now >= flow.deadline && (cause === "running" || cause === "dead");
     return isLate ? { cause: "deadline", node: null, error: "the workflow has passed its deadline" } : undefined;
   }
@@ -293,7 +345,8 @@ export class MemoryWorkflows implements WorkflowBackend {
     const { spec } = node;
     if (flow.isTerminated) cancel(node, flow);
     if (node.state === "held" && !spec.batch && !(flow.failure && this.#canRun(flow))) {
-      if (flow.failure) this.#enqueue(flow, node, spec.hasPayload ? spec.job : { ...spec.job, payload: JSON.stringify(flow.failure) });
+      if (flow.failure)
+        this.#enqueue(flow, node, spec.hasPayload ? spec.job : { ...spec.job, payload: JSON.stringify(flow.failure) });
       else if (worstOf(flow.sorted) === "succeeded") node.state = "skipped";
     }
     deriveState(node);
@@ -303,12 +356,20 @@ export class MemoryWorkflows implements WorkflowBackend {
     const { spec } = node;
     if (spec.batch) return;
     const before = (edge: Edge): Node => flow.nodes.get(edge.node) as Node;
-    const verdicts = spec.after.map((edge) => (edge.on === "death" && countsOf(before(edge)).dead > 0 ? "go" : EDGE_RULES[edge.on][before(edge).state]));
+    const verdicts = spec.after.map((edge) =>
+      edge.on === "death" && countsOf(before(edge)).dead > 0 ? "go" : EDGE_RULES[edge.on][before(edge).state],
+    );
     node.state = (["cancelled", "skipped"] as const).find((verdict) => verdicts.includes(verdict)) ?? "held";
     if (!verdicts.every((verdict) => verdict === "go")) return;
-    const fields = spec.after.flatMap((edge) => (edge.as === undefined ? [] : [[edge.as, inputFrom(before(edge), edge.on)]]));
+    const fields = spec.after.flatMap((edge) =>
+      edge.as === undefined ? [] : [[edge.as, inputFrom(before(edge), edge.on)]],
+    );
     const own = decode(spec.job.payload);
-    const payload = !spec.hasPayload ? inputFrom(before(spec.after[0]), spec.after[0].on) : fields.length > 0 ? { ...(own as object), ...Object.fromEntries(fields) } : own;
+    const payload = !spec.hasPayload
+      ? inputFrom(before(spec.after[0]), spec.after[0].on)
+      : fields.length > 0
+        ? { ...(own as object), ...Object.fromEntries(fields) }
+        : own;
     this.#enqueue(flow, node, { ...spec.job, payload: encodeInput(payload) });
   }
 
@@ -351,7 +412,8 @@ function inputFrom(node: Node, on: EdgeKind): unknown {
 
 function encodeInput(input: unknown): string {
   const json = stringifyExactly(input);
-  if (Buffer.byteLength(json) > INPUT_BYTES_MAX) throw new UnusableInput("the results of the earlier jobs exceed 4 MiB together");
+  if (Buffer.byteLength(json) > INPUT_BYTES_MAX)
+    throw new UnusableInput("the results of the earlier jobs exceed 4 MiB together");
   return json;
 }
 
@@ -363,13 +425,20 @@ function deriveState(node: Node): void {
 }
 
 function worstOf(nodes: Node[]): WorkflowJson["state"] {
-  return (["running", "dead", "cancelled"] as const).find((state) => nodes.some((node) => node.state === state)) ?? "succeeded";
+  return (
+    (["running", "dead", "cancelled"] as const).find((state) => nodes.some((node) => node.state === state)) ??
+    "succeeded"
+  );
 }
 
 function stateOfFlow({ failure, failureNode, isTerminated, sorted }: Flow): WorkflowJson["state"] {
   if (!failure) return worstOf(sorted);
   if (!failureNode || isTerminated) return "cancelled";
-  return failureNode.state === "held" || failureNode.state === "running" ? "running" : failureNode.state === "dead" ? "dead" : "cancelled";
+  return failureNode.state === "held" || failureNode.state === "running"
+    ? "running"
+    : failureNode.state === "dead"
+      ? "dead"
+      : "cancelled";
 }
 
 /** Returns the node that starts the failure node. While nodes run, an `end` or `death` edge postpones that. */
@@ -377,13 +446,18 @@ function failedNodeOf({ sorted }: Flow): Node | undefined {
   const edges = worstOf(sorted) === "running" ? sorted.flatMap(({ spec }) => (spec.batch ? [] : spec.after)) : [];
   const handled = new Set(edges.filter(({ on }) => on !== "success").map(({ node }) => node));
   const first = (wanted: State): Node | undefined =>
-    sorted.find(({ spec, state, members, error }) => state === wanted && !handled.has(spec.name) && (members.length > 0 || error !== undefined));
+    sorted.find(
+      ({ spec, state, members, error }) =>
+        state === wanted && !handled.has(spec.name) && (members.length > 0 || error !== undefined),
+    );
   return first("dead") ?? first("cancelled");
 }
 
 /** Returns whether a dead job of the workflow has asked to be woken by a cancellation. */
 function hasDeadCompensator({ sorted }: Flow): boolean {
-  return sorted.some(({ members }) => members.some((member) => stateOf(member) === "dead" && member.steps?.onCancel === "wake"));
+  return sorted.some(({ members }) =>
+    members.some((member) => stateOf(member) === "dead" && member.steps?.onCancel === "wake"),
+  );
 }
 
 const endSignal = ({ id }: Flow): string => `end of ${id}`;
@@ -401,8 +475,14 @@ function cancel(node: Node, { endsDead, isTerminated }: Partial<Flow>): void {
 function view(node: Node, failure?: WorkflowFailure): NodeJson {
   const { spec, state, members, isOpen } = node;
   const own = members.find((member) => stateOf(member) === "dead")?.job.reason ?? node.error ?? "";
-  const reason = state === "cancelled" && failure ? `${failure.node === null ? "" : `${failure.node}: `}${failure.error}` : own;
-  const common = { name: spec.name, state, reason, queues: [...new Set(members.map(({ recorded }) => recorded.queue as string))] };
+  const reason =
+    state === "cancelled" && failure ? `${failure.node === null ? "" : `${failure.node}: `}${failure.error}` : own;
+  const common = {
+    name: spec.name,
+    state,
+    reason,
+    queues: [...new Set(members.map(({ recorded }) => recorded.queue as string))],
+  };
   if (spec.batch) return { ...common, after: [], job: null, batch: { ...countsOf(node), open: isOpen } };
   return { ...common, after: spec.after, job: members[0]?.recorded.id ?? null, batch: null };
 }
@@ -413,7 +493,8 @@ function sortByEdges(nodes: Map<string, Node>): Node[] {
   const visit = (node: Node, path: string[]): void => {
     const { spec } = node;
     if (sorted.has(node)) return;
-    if (path.includes(spec.name)) throw new WindlassError("invalid", `the nodes ${path.join(", ")} form a cycle`, { status: 422 });
+    if (path.includes(spec.name))
+      throw new WindlassError("invalid", `the nodes ${path.join(", ")} form a cycle`, { status: 422 });
     if (!spec.batch) for (const edge of spec.after) visit(nodes.get(edge.node) as Node, [...path, spec.name]);
     sorted.add(node);
   };

@@ -7,12 +7,19 @@ import type { Connection } from "./connection.js";
 import { retry } from "./retry.js";
 
 /** @internal The running call of a handler. One from an older copy of the package lacks `waitForResult`. */
-type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer"> & Partial<Pick<CallContext, "waitForResult">>;
+type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer"> &
+  Partial<Pick<CallContext, "waitForResult">>;
 
-/** A proxy that refuses a request for this long probably has a rule against it, and the job's timeout would never end the wait. */
+/**
+ * A proxy that refuses a request for this long probably has a rule against it, and the job's timeout would never end
+ * the wait.
+ */
 const FOREIGN_MS_MAX = 300_000;
 
-/** @internal Each copy of the worker's code adds a function here, because the main entry must not import `node:async_hooks`. */
+/**
+ * @internal Each copy of the worker's code adds a function here, because the main entry must not import
+ * `node:async_hooks`.
+ */
 export const callerFinders = sharedValue<(() => Caller | undefined)[]>("callers", []);
 
 /** @internal Returns the jobs whose handler has started the running code. */
@@ -35,18 +42,23 @@ function callerAt(urls: readonly string[]): Caller | undefined {
  * Calls `send`. Inside a handler it does so again while the job runs and the server, its database or a proxy is away.
  * `send` must be safe to repeat, unless `isOnceOnly` is set.
  */
-export function outlastOutage<Value>(urls: readonly string[], send: () => Promise<Value>, isOnceOnly = false): Promise<Value> {
+export function outlastOutage<Value>(
+  urls: readonly string[],
+  send: () => Promise<Value>,
+  isOnceOnly = false,
+): Promise<Value> {
   const caller = callerAt(urls);
   if (!caller) return send();
   const mayPass = proxyTolerance();
   // A full store may need this job's slot to get room.
-  const when = (error: unknown): boolean => caller.isRunning() && (mayPass(error) || (isTransient(error) && classify(error).reason !== "store_full"));
+  const when = (error: unknown): boolean =>
+    caller.isRunning() && (mayPass(error) || (isTransient(error) && classify(error).reason !== "store_full"));
   return caller.waitForServer(retry(send, { isOnceOnly, when }));
 }
 
 /**
- * Returns a wrapper for waits, which their callers repeat after `Unreachable`. A proxy's response becomes that error inside a
- * handler. Elsewhere it does so for a limited time, and only if the URL has worked before.
+ * Returns a wrapper for waits, which their callers repeat after `Unreachable`. A proxy's response becomes that error
+ * inside a handler. Elsewhere it does so for a limited time, and only if the URL has worked before.
  */
 export function waitsThroughProxy(connection: Connection): <Value>(wait: Promise<Value>) => Promise<Value> {
   let mayPass = proxyTolerance();
@@ -56,7 +68,9 @@ export function waitsThroughProxy(connection: Connection): <Value>(wait: Promise
       mayPass = proxyTolerance();
       return value;
     } catch (error) {
-      const isRepeated = callerAt(connection.endpoint.urls) ? isForeign(error) : connection.hasBeenServed && mayPass(error);
+      const isRepeated = callerAt(connection.endpoint.urls)
+        ? isForeign(error)
+        : connection.hasBeenServed && mayPass(error);
       throw isRepeated ? new Unreachable(messageOf(error), error) : error;
     }
   };

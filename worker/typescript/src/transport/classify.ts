@@ -62,7 +62,9 @@ export function unreachable(url: string, failure: unknown): Unreachable {
 }
 
 function portHint(url: string): string {
-  return new URL(url).port === "7421" ? "; 7421 is the default native port, but this package needs the HTTP port, by default 7420" : "";
+  return new URL(url).port === "7421"
+    ? "; 7421 is the default native port, but this package needs the HTTP port, by default 7420"
+    : "";
 }
 
 /** Converts a response that is not the expected one to its error. */
@@ -83,11 +85,16 @@ export function responseError(url: string, { status, text }: Reply): WindlassErr
   } catch {
     // The response comes from a proxy or from another program.
   }
-  const hint = status === 413 ? "; a proxy limits the size of requests, in nginx with client_max_body_size" : portHint(url);
-  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${hint}`, { status });
+  const hint =
+    status === 413 ? "; a proxy limits the size of requests, in nginx with client_max_body_size" : portHint(url);
+  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${hint}`, {
+    status,
+  });
 }
 
 /** Returns the error for a successful response with the JSON of another program, such as a proxy or a test's stub. */
 export function foreignResponse({ method, path }: Request): WindlassError {
-  return new WindlassError("http", `the response to ${method} ${path} is not that of a Windlass server`, { status: 200 });
+  return new WindlassError("http", `the response to ${method} ${path} is not that of a Windlass server`, {
+    status: 200,
+  });
 }

@@ -38,16 +38,19 @@ export class Connection {
     const shareMs = giveUpMs / this.apis.length;
     let isFull = false;
     try {
-      const answer = await retry(() => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN))), {
-        isOnceOnly: request.isOnceOnly,
-        signal: request.signal,
-        when(error) {
-          isFull = classify(error).retry === "after_room";
-          return isTransient(error);
+      const answer = await retry(
+        () => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN))),
+        {
+          isOnceOnly: request.isOnceOnly,
+          signal: request.signal,
+          when(error) {
+            isFull = classify(error).retry === "after_room";
+            return isTransient(error);
+          },
+          leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
+          giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
         },
-        leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
-        giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
-      });
+      );
       return answer.body;
     } finally {
       countdown.cancel();
@@ -57,24 +60,27 @@ export class Connection {
   /** Makes one try. It sends the request again only in another form: for an older server, or with a rotated token. */
   send<Body>(request: Request, timeoutMs: number): Promise<Answer<Body>> {
     const { authorization } = this.endpoint.headers;
-    return new Promise<Answer<Body>>((resolve, reject) => new Race(this, request, timeoutMs, resolve, reject)).catch((error) => {
-      request.signal?.throwIfAborted();
-      const { olderBody, feature } = request;
-      const path = withoutBase64(request.path);
-      if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
-      if (lacksKey(error) && olderBody) return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
-      if (feature && (lacksKey(error) || lacksRoute(error))) throw new WindlassError("unsupported", tooOld(feature), error);
-      if (error.status !== 401 && (request.isOnceOnly || classify(error).reason !== "token_ended")) throw error;
-      try {
-        reloadToken(this.endpoint);
-      } catch (problem) {
-        error.message += `; ${messageOf(problem)}`;
-      }
-      if (this.endpoint.headers.authorization === authorization) throw error;
-      return this.send(request, timeoutMs);
-    });
+    return new Promise<Answer<Body>>((resolve, reject) => new Race(this, request, timeoutMs, resolve, reject)).catch(
+      (error) => {
+        request.signal?.throwIfAborted();
+        const { olderBody, feature } = request;
+        const path = withoutBase64(request.path);
+        if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
+        if (lacksKey(error) && olderBody)
+          return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
+        if (feature && (lacksKey(error) || lacksRoute(error)))
+          throw new WindlassError("unsupported", tooOld(feature), error);
+        if (error.status !== 401 && (request.isOnceOnly || classify(error).reason !== "token_ended")) throw error;
+        try {
+          reloadToken(this.endpoint);
+        } catch (problem) {
+          error.message += `; ${messageOf(problem)}`;
+        }
+        if (this.endpoint.headers.authorization === authorization) throw error;
+        return this.send(request, timeoutMs);
+      },
+    );
   }
-
 }
 
 /** Returns the error with which a call gives up. */
@@ -83,7 +89,9 @@ function finalError(last: unknown, doubt: unknown, giveUpMs: number): unknown {
   const isFull = hasCode(last, "store_full");
   if (isFull && doubt) return unconfirmed(doubt);
   const { reason, retry } = classify(last);
-  const error = isFull ? new StoreFull(messageOf(last), last, retry === "after_outage") : new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${messageOf(last)})`, last);
+  const error = isFull
+    ? new StoreFull(messageOf(last), last, retry === "after_outage")
+    : new Unreachable(`no Windlass server accepted the request within ${giveUpMs} ms (${messageOf(last)})`, last);
   error.meaning = { reason: isFull ? reason : error.code, retry, effect: doubt ? "unknown" : "none" };
   return error;
 }

@@ -16,7 +16,9 @@ export function segment(name: string): string {
 export function withoutBase64(path: string): string {
   return path.replace(BASE64_NAME, (_, base64: string) => {
     const bytes = atob(base64.replaceAll("-", "+").replaceAll("_", "/"));
-    const name = decodeURIComponent(Array.from(bytes, (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`).join(""));
+    const name = decodeURIComponent(
+      Array.from(bytes, (byte) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`).join(""),
+    );
     return `/${encodeURIComponent(name)}`;
   });
 }

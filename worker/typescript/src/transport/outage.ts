@@ -3,7 +3,10 @@
 import { Unreachable } from "../common.js";
 import { TRY_MS_MIN } from "./connection.js";
 
-/** Waiting for a connection counts towards `giveUpAfter` only while the server does not respond, so that load alone fails no call. */
+/**
+ * Waiting for a connection counts towards `giveUpAfter` only while the server does not respond, so that load alone
+ * fails no call.
+ */
 export class Outage {
   /** The error of the last call, if it has given up. */
   error: Unreachable | undefined;

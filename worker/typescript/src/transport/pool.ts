@@ -31,7 +31,9 @@ export class Pool {
     this.#giveUpMs = giveUpMs;
   }
 
-  /** Like `Connection.call`. A request with `waitMs`, such as that of a stream's reader, has a connection of its own. */
+  /**
+   * Like `Connection.call`. A request with `waitMs`, such as that of a stream's reader, has a connection of its own.
+   */
   call<Response>(request: Request, giveUpMs = this.#giveUpMs): Promise<Response> {
     if (request.waitMs) return this.#connection.call(request, giveUpMs);
     return this.#inSlot((leftMs) => this.#connection.call(request, leftMs), giveUpMs, request.signal);
@@ -42,10 +44,12 @@ export class Pool {
    * because only the caller knows how much of its timeout is left.
    */
   async wait<Response>(request: WaitRequest, waitMs: number, signal: AbortSignal | undefined): Promise<Response> {
-    const send = (ms: number, giveUpMs = this.#giveUpMs): Promise<Response> => this.#connection.send<Response>({ ...request(ms), waitMs: ms, signal }, giveUpMs).then(({ body }) => body);
+    const send = (ms: number, giveUpMs = this.#giveUpMs): Promise<Response> =>
+      this.#connection.send<Response>({ ...request(ms), waitMs: ms, signal }, giveUpMs).then(({ body }) => body);
     if (!canShareRequests) return send(Math.min(waitMs, WAIT_MS_MAX));
     if (waitMs > 0) {
-      if (this.#longWaits.tryTake()) return send(Math.min(waitMs, WAIT_MS_MAX)).finally(() => this.#longWaits.release());
+      if (this.#longWaits.tryTake())
+        return send(Math.min(waitMs, WAIT_MS_MAX)).finally(() => this.#longWaits.release());
       const leftMs = deadlineIn(waitMs);
       if (this.#turns.tryTake() || (await this.#turns.take(signal, waitMs))) {
         const turnMs = Math.max(TURN_MS_MIN, (TURN_MS_MAX * TURNS_MAX) / (TURNS_MAX + this.#turns.waiting));
@@ -55,7 +59,11 @@ export class Pool {
     return this.#inSlot((leftMs) => send(0, leftMs), this.#giveUpMs, signal);
   }
 
-  async #inSlot<Response>(send: (leftMs: number) => Promise<Response>, giveUpMs: number, signal: AbortSignal | undefined): Promise<Response> {
+  async #inSlot<Response>(
+    send: (leftMs: number) => Promise<Response>,
+    giveUpMs: number,
+    signal: AbortSignal | undefined,
+  ): Promise<Response> {
     if (!canShareRequests) return send(giveUpMs);
     const since = this.#calls.tryTake() ? undefined : performance.now();
     if (since !== undefined) await this.#calls.take(signal, Infinity);
@@ -88,7 +96,10 @@ class Slots {
     return true;
   }
 
-  /** Joins the line after `tryTake` has failed. Resolves to false after `timeoutMs`, and rejects with the signal's reason. */
+  /**
+   * Joins the line after `tryTake` has failed. Resolves to false after `timeoutMs`, and rejects with the signal's
+   * reason.
+   */
   take(signal: AbortSignal | undefined, timeoutMs: number): Promise<boolean> {
     return new Promise((resolve, reject) => {
       signal?.throwIfAborted();

@@ -13,8 +13,8 @@ const FLIGHTS_MAX = 5;
 const RACES_MAX = 8;
 
 /**
- * The first success wins. An error or a duplicate may be the effect of another copy, so it counts only when the others have ended
- * or timed out.
+ * The first success wins. An error or a duplicate may be the effect of another copy, so it counts only when the others
+ * have ended or timed out.
  */
 export class Race<Body> {
   readonly #connection: Connection;
@@ -32,14 +32,24 @@ export class Race<Body> {
   /** The failure of a copy that may have taken effect. A later refusal must not hide it. */
   #doubt: unknown;
 
-  constructor(connection: Connection, request: Request, timeoutMs: number, resolve: (answer: Answer<Body>) => void, reject: (error: unknown) => void) {
+  constructor(
+    connection: Connection,
+    request: Request,
+    timeoutMs: number,
+    resolve: (answer: Answer<Body>) => void,
+    reject: (error: unknown) => void,
+  ) {
     request.signal?.throwIfAborted();
     this.#connection = connection;
     this.#request = request;
     this.#resolve = resolve;
     this.#reject = reject;
     this.#firstNode = connection.node;
-    this.#countdown = new Countdown(timeoutMs + (request.waitMs ?? 0), () => this.#end(), () => this.#copyIfSilent());
+    this.#countdown = new Countdown(
+      timeoutMs + (request.waitMs ?? 0),
+      () => this.#end(),
+      () => this.#copyIfSilent(),
+    );
     this.#stopListening = onAbort(request.signal, () => this.#end());
     void this.#fly();
   }
@@ -65,7 +75,8 @@ export class Race<Body> {
       connection.latencyMs = this.#countdown.usedMs - startMs - waitMs;
       this.#onAnswer(answer);
     } catch (error) {
-      if (this.#flights.delete(flight)) this.#onError(node, error instanceof WindlassError ? error : unreachable(urls[node], error));
+      if (this.#flights.delete(flight))
+        this.#onError(node, error instanceof WindlassError ? error : unreachable(urls[node], error));
     }
   }
 
@@ -119,7 +130,12 @@ export class Race<Body> {
     if (this.#answer) return this.#resolve(this.#answer);
     if (this.#error || this.#request.signal?.aborted) return this.#reject(this.#error);
     this.#leave(this.#firstNode);
-    this.#reject(unreachable(this.#connection.endpoint.urls[this.#firstNode], new Error(`no response within ${this.#countdown.usedMs} ms`)));
+    this.#reject(
+      unreachable(
+        this.#connection.endpoint.urls[this.#firstNode],
+        new Error(`no response within ${this.#countdown.usedMs} ms`),
+      ),
+    );
   }
 
   /** Moves on to the next node, unless a concurrent request has already done so. */

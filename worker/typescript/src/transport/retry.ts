@@ -17,7 +17,10 @@ interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
 }
 
 /** Calls `send` until it succeeds, with growing pauses. */
-export async function retry<Value>(send: () => Promise<Value>, { isOnceOnly, signal, leftMs = () => Infinity, when = isTransient, giveUp }: Retries): Promise<Value> {
+export async function retry<Value>(
+  send: () => Promise<Value>,
+  { isOnceOnly, signal, leftMs = () => Infinity, when = isTransient, giveUp }: Retries,
+): Promise<Value> {
   let doubt: unknown;
   for (let failures = 1; ; failures++) {
     try {
@@ -43,5 +46,8 @@ export function pauseMs(failures: number): number {
 
 /** Returns the error for a try that may have taken effect. */
 export function unconfirmed(doubt: unknown): Unreachable {
-  return new Unreachable(`the request was not confirmed, and may or may not have taken effect (${messageOf(doubt)})`, doubt);
+  return new Unreachable(
+    `the request was not confirmed, and may or may not have taken effect (${messageOf(doubt)})`,
+    doubt,
+  );
 }

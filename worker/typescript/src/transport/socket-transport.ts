@@ -24,7 +24,9 @@ const idleLinks = new Map<string, Link[]>();
 export function defaultTransport(): Transport {
   const web = fetchTransport();
   // Node uses the proxy variables only on request, and then configures its global agent. Bun always uses them.
-  const hasProxy = IS_BUN ? Object.keys(process.env).some((name) => /^https?_proxy$/i.test(name)) : Object(builtin?.("node:http").globalAgent).options?.proxyEnv;
+  const hasProxy = IS_BUN
+    ? Object.keys(process.env).some((name) => /^https?_proxy$/i.test(name))
+    : Object(builtin?.("node:http").globalAgent).options?.proxyEnv;
   if (!canShareRequests || hasProxy) return web;
   return (request, flight) => (request.isDownload ? web : sendOnSocket)(request, flight);
 }
@@ -36,7 +38,8 @@ const sendOnSocket: Transport = ({ method, path, body = "" }, flight) =>
     const idle = idleLinks.get(origin) ?? [];
     idleLinks.set(origin, idle);
     // After a silent connection the idle ones are suspect too, because they may lead to the same lost machine.
-    while (idle.length > 0 && (flight.isCopy || Date.now() - idle[0].idleSince >= IDLE_MS_MAX)) idle.shift()?.socket.destroy();
+    while (idle.length > 0 && (flight.isCopy || Date.now() - idle[0].idleSince >= IDLE_MS_MAX))
+      idle.shift()?.socket.destroy();
     let reused = idle.pop();
     while (reused?.socket.destroyed) reused = idle.pop();
 
@@ -88,7 +91,9 @@ function connect({ protocol, hostname, port }: URL, onConnect: () => void): Link
   const onread = { buffer, callback: (bytes: number) => receive(Buffer.from(buffer.subarray(0, bytes))) };
   const socket =
     protocol === "https:"
-      ? process.getBuiltinModule("node:tls").connect({ host, port: Number(port || 443), servername: net.isIP(host) ? undefined : host }, onConnect)
+      ? process
+          .getBuiltinModule("node:tls")
+          .connect({ host, port: Number(port || 443), servername: net.isIP(host) ? undefined : host }, onConnect)
       : net.connect({ host, port: Number(port || 80), ...(!IS_BUN && { onread }) }, onConnect);
   const link: Link = { socket: socket.setNoDelay(), idleSince: 0 };
   for (const name of ["data", "end", "error"]) socket.on(name, receive);

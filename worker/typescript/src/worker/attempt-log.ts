@@ -29,7 +29,9 @@ export class AttemptLog {
   appendTo(error: string): string {
     const lines = MARK + this.#entries.join("\n");
     // An error may quote the error of another job. Its mark is indented, so that the text is not split there.
-    return clip(error.replaceAll("\n--- log ---", "\n --- log ---"), ERROR_BYTES_MAX - Buffer.byteLength(lines)) + lines;
+    return (
+      clip(error.replaceAll("\n--- log ---", "\n --- log ---"), ERROR_BYTES_MAX - Buffer.byteLength(lines)) + lines
+    );
   }
 }
 

@@ -20,12 +20,18 @@ export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknow
  * Calls a handler once, and passes the outcome of each job to `end`. A job is left out of the call if its payload does
  * not fit or if it should already stop. `owner` identifies the worker in the context of the call.
  */
-export async function attempt(handler: Handler, all: RunningJob[], report: (job: RunningJob, outcome: Outcome) => void, owner?: Dispatcher): Promise<void> {
+export async function attempt(
+  handler: Handler,
+  all: RunningJob[],
+  report: (job: RunningJob, outcome: Outcome) => void,
+  owner?: Dispatcher,
+): Promise<void> {
   const { payloadSchema, resultSchema, producer } = handler.source;
   if (all.length === 0) return;
   const telemetry = Telemetry.of(handler, all);
   const end = (job: RunningJob, own: Outcome): void => {
-    const outcome: Outcome = !own.ok && waitsForRoom(job, own.error) ? { ok: false, error: new NoRoom(job, own.error) } : own;
+    const outcome: Outcome =
+      !own.ok && waitsForRoom(job, own.error) ? { ok: false, error: new NoRoom(job, own.error) } : own;
     telemetry?.end(job, outcome);
     report(job, outcome);
   };
@@ -49,20 +55,27 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
     const call = (): unknown => runAs(context, () => handler.call(payloads, jobs));
     const returned = await (telemetry ? telemetry.inside(jobs, call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
-    if (handler.many && returned === undefined && jobs.some((job) => job.canNoticeStop && job.stopReason)) outcomes = afterNoticedStop(jobs, producer.log);
+    if (handler.many && returned === undefined && jobs.some((job) => job.canNoticeStop && job.stopReason))
+      outcomes = afterNoticedStop(jobs, producer.log);
   } catch (error) {
     outcomes = jobs.map(() => ({ ok: false, error }));
   }
   for (const job of jobs) job.markReturned();
-  if (outcomes.some(isFailure)) await Promise.all(outcomes.map((outcome, index) => isFailure(outcome) && jobs[index].awaitStopSignal(outcome.error)));
-  for (const [index, job] of jobs.entries()) if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new EndedByStop());
+  if (outcomes.some(isFailure))
+    await Promise.all(
+      outcomes.map((outcome, index) => isFailure(outcome) && jobs[index].awaitStopSignal(outcome.error)),
+    );
+  for (const [index, job] of jobs.entries())
+    if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new EndedByStop());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await rejectionsReported();
   context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
   if (resultSchema) {
     // A compensation has no result.
-    for (const [index, outcome] of outcomes.entries()) if (outcome.ok && !jobs[index].isInterrupted) outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
+    for (const [index, outcome] of outcomes.entries())
+      if (outcome.ok && !jobs[index].isInterrupted)
+        outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
   }
   // The fake aborts nothing, because it does not catch uncaught errors, which would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
@@ -73,7 +86,10 @@ export async function attempt(handler: Handler, all: RunningJob[], report: (job:
   jobs.forEach((job, index) => end(job, outcomes[index]));
 }
 
-/** Returns whether the handler has only passed on an effect of the stop. In a call of many jobs it may use `stopping` of any job. */
+/**
+ * Returns whether the handler has only passed on an effect of the stop. In a call of many jobs it may use `stopping` of
+ * any job.
+ */
 function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
   if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
   return jobs.some((job) => job.isCausedByStopping(outcome.error));
@@ -84,7 +100,11 @@ function afterStop(job: RunningJob, outcome: Outcome): Outcome {
   const reason = job.firstStopReason;
   if (!reason || job.isSuspended) return outcome;
   // The job has only waited for the others of its call.
-  if (job.hasSettled && (reason instanceof TimedOut || (outcome.ok && (reason instanceof Cancelled || reason instanceof LeaseLost)))) return outcome;
+  if (
+    job.hasSettled &&
+    (reason instanceof TimedOut || (outcome.ok && (reason instanceof Cancelled || reason instanceof LeaseLost)))
+  )
+    return outcome;
   const stopped: Outcome = { ok: false, error: reason };
   // A timeout or an uncaught error is a failure, whatever the handler did afterwards.
   if (!(reason instanceof Cancelled || reason instanceof LeaseLost)) return stopped;
@@ -102,7 +122,9 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
   if (returned === undefined) return jobs.map(() => ({ ok: true, result: undefined }));
   if (!Array.isArray(returned) || returned.length !== jobs.length) {
     const what = Array.isArray(returned) ? `${returned.length} outcomes` : "a value that is not an array";
-    throw new TypeError(`the handler returned ${what} for ${jobs.length} jobs; return one outcome for each job, or nothing`);
+    throw new TypeError(
+      `the handler returned ${what} for ${jobs.length} jobs; return one outcome for each job, or nothing`,
+    );
   }
   return Array.from(returned, outcomeOfEntry);
 }
@@ -111,7 +133,8 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
 function afterNoticedStop(jobs: RunningJob[], log: Log): Outcome[] {
   const others = jobs.filter(({ stopReason }) => !stopReason);
   const advice = "if the handler skips them too, it must return one outcome for each job";
-  if (others.length > 0) log("warn", `${subjectOf(others)}: a job of the call was stopped, and the others count as done; ${advice}`);
+  if (others.length > 0)
+    log("warn", `${subjectOf(others)}: a job of the call was stopped, and the others count as done; ${advice}`);
   return jobs.map(({ firstStopReason: error }) => (error ? { ok: false, error } : { ok: true, result: undefined }));
 }
 
@@ -124,6 +147,7 @@ function outcomeOfEntry(entry: unknown): Outcome {
 
 /** Returns whether a value has exactly the form of an entry of `Promise.allSettled`. */
 function isSettled(value: unknown): value is PromiseSettledResult<unknown> {
-  if (typeof value !== "object" || value === null || !("status" in value) || Object.keys(value).length !== 2) return false;
+  if (typeof value !== "object" || value === null || !("status" in value) || Object.keys(value).length !== 2)
+    return false;
   return value.status === "fulfilled" ? "value" in value : value.status === "rejected" && "reason" in value;
 }

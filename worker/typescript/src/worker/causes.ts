@@ -9,7 +9,11 @@ export function causesOf(thrown: unknown): unknown[] {
   const read: unknown[] = [];
   try {
     for (const error of chain) {
-      const { cause, code, config } = Object(error) as { cause?: unknown; code?: unknown; config?: { signal?: AbortSignal } };
+      const { cause, code, config } = Object(error) as {
+        cause?: unknown;
+        code?: unknown;
+        config?: { signal?: AbortSignal };
+      };
       if (read.push(error) >= CAUSES_MAX) break;
       // The error of axios has the signal instead of a cause.
       chain.add(code === "ERR_CANCELED" ? config?.signal?.reason : cause);

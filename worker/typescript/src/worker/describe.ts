@@ -35,6 +35,11 @@ const SUMMARY_LENGTH_MAX = 2_000;
 
 /** Like `describe`, but without stacks. */
 export function summarise(thrown: unknown): string {
-  const text = isError(thrown) ? causesOf(thrown).filter(isError).map(({ name, message }) => `${name}: ${message}`).join("; caused by ") : describe(thrown);
+  const text = isError(thrown)
+    ? causesOf(thrown)
+        .filter(isError)
+        .map(({ name, message }) => `${name}: ${message}`)
+        .join("; caused by ")
+    : describe(thrown);
   return text.slice(0, SUMMARY_LENGTH_MAX).toWellFormed();
 }

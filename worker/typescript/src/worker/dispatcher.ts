@@ -1,4 +1,5 @@
-// Holds the fetched jobs, calls their handlers in this process or in a job process, and ends the calls that do not stop.
+// Holds the fetched jobs, calls their handlers in this process or in a job process, and ends the calls that do not
+// stop.
 
 import type { Handler } from "../client/handler.js";
 import { type Log, messageOf, sleep, Snooze, TIMER_MS_MAX } from "../common.js";
@@ -21,9 +22,15 @@ import { Telemetry } from "./telemetry.js";
 
 /** The pause after a job process has failed to start, so that the worker does not start one after another. */
 const START_FAILURE_PAUSE_MS = 1_000;
-/** The delay of the job of that process. It would otherwise be fetched again at once, and keep the other jobs from their slots. */
+/**
+ * The delay of the job of that process. It would otherwise be fetched again at once, and keep the other jobs from their
+ * slots.
+ */
 const START_FAILURE_DELAY_MS = 5_000;
-/** How many times `stuckTimeout` an abandoned handler beyond the limit keeps its slot. It may never end, and the worker must go on. */
+/**
+ * How many times `stuckTimeout` an abandoned handler beyond the limit keeps its slot. It may never end, and the worker
+ * must go on.
+ */
 const KEPT_SLOT_STUCK_TIMEOUTS = 20;
 
 export class Dispatcher {
@@ -79,18 +86,24 @@ export class Dispatcher {
     const { concurrency, fetch } = this.#settings;
     if (this.#hasWarnedOfWaits || this.size < concurrency) return;
     const calls = new Set([...this.#held.values()].flatMap(({ job }) => job.context ?? []));
-    const waiting = [...calls].filter(({ longWaits }) => [...longWaits].some(({ queue }) => fetch.queues.includes(queue)));
+    const waiting = [...calls].filter(({ longWaits }) =>
+      [...longWaits].some(({ queue }) => fetch.queues.includes(queue)),
+    );
     if (waiting.length < concurrency) return;
     this.#hasWarnedOfWaits = true;
     const problem = `all ${concurrency} slots await result() of jobs in this worker's own queues, as ${waiting[0].subject} does`;
-    this.#log("warn", `${problem}; those jobs start only if another worker has a free slot; use job.runAll, which frees the slot while it waits`);
+    this.#log(
+      "warn",
+      `${problem}; those jobs start only if another worker has a free slot; use job.runAll, which frees the slot while it waits`,
+    );
   }
 
   /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
   async call(slots: Slots, handler: Handler, jobs: RunningJob[]): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;
     slots.calls++;
-    if (this.#pool && this.#settings.isolation?.handlers.has(handler)) await this.#callIsolated(this.#pool, handler, jobs);
+    if (this.#pool && this.#settings.isolation?.handlers.has(handler))
+      await this.#callIsolated(this.#pool, handler, jobs);
     else await this.#callHere(slots, handler, jobs);
     slots.calls--;
     slots.wake();
@@ -108,7 +121,8 @@ export class Dispatcher {
         if (subprocesses) return subprocesses.stopHolding();
         const countedMs = this.#abandon(slots, jobs);
         isAbandoned = countedMs !== undefined;
-        if (countedMs !== undefined && countedMs < Infinity) timer = setTimeout(resolve, Math.min(countedMs, TIMER_MS_MAX)).unref();
+        if (countedMs !== undefined && countedMs < Infinity)
+          timer = setTimeout(resolve, Math.min(countedMs, TIMER_MS_MAX)).unref();
       });
       attempt(handler, jobs, (job, outcome) => this.end(job, outcome), this).then(resolve, reject);
     });
@@ -142,7 +156,10 @@ export class Dispatcher {
       }
       if (typeof reports === "string" && host.mayHaveObeyedSignal) await this.#interruptIfStopping(jobs);
       // A process that has ended could not record the outcome itself.
-      const unrecorded = typeof reports === "string" ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease)) : [];
+      const unrecorded =
+        typeof reports === "string"
+          ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease))
+          : [];
       const telemetry = unrecorded.length > 0 ? Telemetry.of(handler, unrecorded, startedAt) : undefined;
       for (const job of jobs) {
         telemetry?.end(job, { ok: false, error: job.firstStopReason ?? new Error(reports as string) });
@@ -167,10 +184,14 @@ export class Dispatcher {
     if (this.#isStopping) for (const job of open) job.abort(new EndedByStop());
   }
 
-  /** A program that fails may only lack its database or memory for now, so the worker goes on. With `untilEmpty` it might never end. */
+  /**
+   * A program that fails may only lack its database or memory for now, so the worker goes on. With `untilEmpty` it
+   * might never end.
+   */
   async #afterFailedStart(pool: Pool, jobs: RunningJob[], error: unknown): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;
-    if (!pool.hasWorked && !this.#isStopping && (error instanceof WrongProgram || this.#settings.untilEmpty)) this.#onFailure(error);
+    if (!pool.hasWorked && !this.#isStopping && (error instanceof WrongProgram || this.#settings.untilEmpty))
+      this.#onFailure(error);
     else this.#log("error", messageOf(error));
     // With `untilEmpty`, a delayed job would be left behind.
     for (const job of jobs) {
@@ -201,12 +222,14 @@ export class Dispatcher {
       else onStuck();
     };
     const check = (): void => {
-      if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded)) timer ??= setTimeout(onTime, Math.min(ms, TIMER_MS_MAX)).unref();
+      if (jobs.every(({ stopReason, hasEnded }) => stopReason || hasEnded))
+        timer ??= setTimeout(onTime, Math.min(ms, TIMER_MS_MAX)).unref();
     };
     for (const job of jobs) {
       job.onStop = (reason) => {
         // Once the outcome is decided, the timeout only limits the time in which the process cleans up.
-        if (reason instanceof TimedOut && !job.hasSettled && !host?.decided.has(job.lease)) this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
+        if (reason instanceof TimedOut && !job.hasSettled && !host?.decided.has(job.lease))
+          this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
         host?.stop(job, reason);
         check();
       };
@@ -215,15 +238,16 @@ export class Dispatcher {
   }
 
   /**
-   * Ends the jobs of a call that ignores their signals. Returns for how many milliseconds the call still counts as running, or
-   * undefined if a stopping worker has already ended the jobs.
+   * Ends the jobs of a call that ignores their signals. Returns for how many milliseconds the call still counts as
+   * running, or undefined if a stopping worker has already ended the jobs.
    */
   #abandon(slots: Slots, jobs: RunningJob[]): number | undefined {
     const open = jobs.filter(({ hasEnded }) => !hasEnded);
     if (open.length === 0) return undefined;
     const { stuckTimeoutMs } = this.#settings;
     open[0].context?.subprocesses?.endNow(open);
-    for (const job of open) this.#leave(job, `the handler was still running ${stuckTimeoutMs} ms later, and the worker abandoned it`);
+    for (const job of open)
+      this.#leave(job, `the handler was still running ${stuckTimeoutMs} ms later, and the worker abandoned it`);
     const problem = `the handler of ${subjectOf(open)} is still running ${stuckTimeoutMs} ms after job.signal was aborted`;
     slots.abandoned++;
     slots.wake();
@@ -234,7 +258,10 @@ export class Dispatcher {
       return hasThrown ? 0 : Infinity;
     }
     const keptMs = stuckTimeoutMs * KEPT_SLOT_STUCK_TIMEOUTS;
-    this.#log("error", `${problem}; it keeps its slot for up to ${keptMs} ms, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`);
+    this.#log(
+      "error",
+      `${problem}; it keeps its slot for up to ${keptMs} ms, because ${slots.abandonedMax} abandoned handlers are running; restart the worker`,
+    );
     return keptMs;
   }
 
@@ -250,7 +277,8 @@ export class Dispatcher {
 
   /** `note` says what became of a handler that did not stop by itself. */
   end(job: RunningJob, outcome: Outcome, note?: string): void {
-    if (!job.hasEnded) this.#report(job, conclude(job, outcome, { log: this.#log, releaseOnStop: this.#settings.releaseOnStop, note }));
+    if (!job.hasEnded)
+      this.#report(job, conclude(job, outcome, { log: this.#log, releaseOnStop: this.#settings.releaseOnStop, note }));
   }
 
   /** Returns a job that has not started to its queue. */
@@ -300,12 +328,17 @@ export class Dispatcher {
   #killSubprocesses(): void {
     const jobs = [...this.#held.values()].map(({ job }) => job);
     const calls = new Set(jobs.flatMap(({ context }) => context ?? []));
-    const killed = [...calls].filter((call) => call.subprocesses?.killAll(jobs.filter(({ context }) => context === call)));
+    const killed = [...calls].filter((call) =>
+      call.subprocesses?.killAll(jobs.filter(({ context }) => context === call)),
+    );
     // Any of the jobs may have been using them.
     if (killed.length > 0) for (const job of jobs) job.mayHaveLostSubprocess = true;
   }
 
-  /** Ends the jobs that are left after `interruptAll`. Their processes are killed first, because the jobs may then start elsewhere. */
+  /**
+   * Ends the jobs that are left after `interruptAll`. Their processes are killed first, because the jobs may then start
+   * elsewhere.
+   */
   async close(): Promise<void> {
     this.#killSubprocesses();
     await this.killProcesses();

@@ -1,4 +1,5 @@
-// Counts the timeout of a job, without outages of the server and without the time for which other code blocks the event loop.
+// Counts the timeout of a job, without outages of the server and without the time for which other code blocks the event
+// loop.
 
 import { TIMER_MS_MAX } from "../common.js";
 import { measureBlocking, totalBlockedMs } from "./blocking.js";
@@ -36,7 +37,9 @@ export class JobTimeout {
 
   /** How long code that is not the job's own has blocked the event loop since the start. */
   get blockedByOthersMs(): number {
-    return this.#started ? Math.max(0, totalBlockedMs() - this.#started.blockedMs - (this.#job.context?.blockedMs ?? 0)) : 0;
+    return this.#started
+      ? Math.max(0, totalBlockedMs() - this.#started.blockedMs - (this.#job.context?.blockedMs ?? 0))
+      : 0;
   }
 
   get leftMs(): number {

@@ -52,7 +52,8 @@ export class Network {
   }
 
   call<Name extends keyof Calls>(name: Name, ...args: Parameters<Calls[Name]>): ReturnType<Calls[Name]> {
-    const send = (call: number): void => this.#thread.postMessage({ type: "call", call, name, args } satisfies ToThread);
+    const send = (call: number): void =>
+      this.#thread.postMessage({ type: "call", call, name, args } satisfies ToThread);
     return (this.#crash ? Promise.reject(this.#crash) : this.#replies.expect(send)) as ReturnType<Calls[Name]>;
   }
 
@@ -62,8 +63,8 @@ export class Network {
   }
 
   /**
-   * Sends the pending reports, and gives the running jobs this reason for their loss. With `isInterruption` they are released instead,
-   * as after the stop timeout. It blocks, as a listener of `exit` must.
+   * Sends the pending reports, and gives the running jobs this reason for their loss. With `isInterruption` they are
+   * released instead, as after the stop timeout. It blocks, as a listener of `exit` must.
    */
   reportExit(reason: string, { isInterruption = false } = {}): void {
     if (this.#crash) return;
@@ -80,7 +81,8 @@ export class Network {
 }
 
 function startThread(workerData: ThreadSettings): Thread {
-  if (workerData.endpoints.some(({ urls }) => urls.join().includes("https:"))) workerData.certificates = Object(tls).getCACertificates?.();
+  if (workerData.endpoints.some(({ urls }) => urls.join().includes("https:")))
+    workerData.certificates = Object(tls).getCACertificates?.();
   const flags = process.execArgv.filter((flag) => NETWORK_FLAG.test(flag));
   // The other flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
   const start = (execArgv: string[]): Thread => new Thread(THREAD_SOURCE, { eval: true, execArgv, workerData });

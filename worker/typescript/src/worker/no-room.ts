@@ -17,16 +17,18 @@ export class NoRoom extends Snooze {
 }
 
 /**
- * Returns whether this error snoozes the job. Snoozes are not counted, so the run must be safe to repeat without end. That excludes
- * a job with one attempt, and a run that would enqueue the same jobs again.
+ * Returns whether this error snoozes the job. Snoozes are not counted, so the run must be safe to repeat without end.
+ * That excludes a job with one attempt, and a run that would enqueue the same jobs again.
  */
 export function waitsForRoom(job: RunningJob, error: unknown): boolean {
   return job.maxAttempts > 1 && !job.hasEnqueued && !job.stopReason && isCausedByRefusal(error);
 }
 
 function isCausedByRefusal(thrown: unknown, outer: unknown[] = []): boolean {
-  // An outcome that the handler has chosen stands, and another error of the client means that the request may have been stored.
-  const decides = (error: unknown): boolean => [WindlassError, Dead, Retry, Snooze].some((known) => error instanceof known) && !(error instanceof PartlyEnqueued);
+  // An outcome that the handler has chosen stands, and another error of the client means that the request may have been
+  // stored.
+  const decides = (error: unknown): boolean =>
+    [WindlassError, Dead, Retry, Snooze].some((known) => error instanceof known) && !(error instanceof PartlyEnqueued);
   const causes = causesOf(thrown);
   const deciding = causes.find(decides);
   if (deciding) return deciding instanceof StoreFull || deciding instanceof QueueFull;

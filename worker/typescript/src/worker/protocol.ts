@@ -76,7 +76,10 @@ export type LeaseState = "held" | "cancel_requested" | "lost" | "unconfirmed";
 export type Backlog = "none" | "ready" | "rate_limited";
 
 /** @internal The operations of the network thread that have a reply. `namespace` is an index. */
-export interface Calls extends Pick<Session, "progress" | "request" | "backlog" | "forget" | "flush" | "announceStop" | "leave"> {
+export interface Calls extends Pick<
+  Session,
+  "progress" | "request" | "backlog" | "forget" | "flush" | "announceStop" | "leave"
+> {
   fetch(request: FetchRequest, options: FetchOptions, namespace: number): Promise<FetchResult | undefined>;
 }
 

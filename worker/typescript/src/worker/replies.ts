@@ -7,7 +7,12 @@ export interface Reply {
   type: "reply";
   call: number;
   value?: unknown;
-  error?: { code: string; message: string; status: number; full: Pick<QueueFull, "queue" | "limit" | "max"> | undefined };
+  error?: {
+    code: string;
+    message: string;
+    status: number;
+    full: Pick<QueueFull, "queue" | "limit" | "max"> | undefined;
+  };
 }
 
 export function errorReply(call: number, error: unknown): Reply {
@@ -32,7 +37,12 @@ export class Replies {
     const pending = this.#pending.get(call);
     this.#pending.delete(call);
     if (!error) pending?.resolve(value);
-    else pending?.reject(error.full ? new QueueFull(error.message, error.full) : new WindlassError(error.code, error.message, { status: error.status }));
+    else
+      pending?.reject(
+        error.full
+          ? new QueueFull(error.message, error.full)
+          : new WindlassError(error.code, error.message, { status: error.status }),
+      );
   }
 
   rejectAll(error: unknown): void {

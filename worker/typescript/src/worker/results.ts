@@ -24,14 +24,26 @@ export function encodeResult(job: RunningJob, result: unknown, log: Log): { json
   }
 }
 
-/** Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, it lacks the keys that the schema removes. */
-export async function checkResult(job: RunningJob, result: unknown, schema: Schema, { options, log }: Producer): Promise<unknown> {
+/**
+ * Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, it lacks the keys that
+ * the schema removes.
+ */
+export async function checkResult(
+  job: RunningJob,
+  result: unknown,
+  schema: Schema,
+  { options, log }: Producer,
+): Promise<unknown> {
   try {
     const json = toJson("result", result, options);
     const output = await validate(schema, parseValue("result", json, options), job.kind, "result");
     return options.strictJson && isPartOf(output, result) ? output : result;
   } catch (error) {
-    if (error instanceof SchemaError) log("warn", `${subjectOf([job])} succeeded, but result() will throw, because its result does not fit the schema as JSON: ${error.message}`);
+    if (error instanceof SchemaError)
+      log(
+        "warn",
+        `${subjectOf([job])} succeeded, but result() will throw, because its result does not fit the schema as JSON: ${error.message}`,
+      );
     return result;
   }
 }
@@ -39,6 +51,11 @@ export async function checkResult(job: RunningJob, result: unknown, schema: Sche
 /** A schema that does more than remove keys must get the original value again in `result()`. */
 function isPartOf(part: unknown, whole: unknown): boolean {
   if (typeof part !== "object" || part === null || typeof whole !== "object" || whole === null) return part === whole;
-  if (!isPlain(part) || Array.isArray(part) !== Array.isArray(whole) || (Array.isArray(part) && part.length !== (whole as unknown[]).length)) return false;
+  if (
+    !isPlain(part) ||
+    Array.isArray(part) !== Array.isArray(whole) ||
+    (Array.isArray(part) && part.length !== (whole as unknown[]).length)
+  )
+    return false;
   return Object.entries(part).every(([key, member]) => isPartOf(member, (whole as Record<string, unknown>)[key]));
 }

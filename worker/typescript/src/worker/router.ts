@@ -11,7 +11,9 @@ export function topicMatches(topic: string, routingKey: string): boolean {
   for (const part of topic.split(".")) {
     const [before, first] = [matched, matched.indexOf(true)];
     if (first < 0) return false;
-    matched = before.map((_, n) => (part === "#" ? n >= first : n > 0 && before[n - 1] && (part === "*" || part === words[n - 1])));
+    matched = before.map((_, n) =>
+      part === "#" ? n >= first : n > 0 && before[n - 1] && (part === "*" || part === words[n - 1]),
+    );
   }
   return matched[words.length];
 }
@@ -19,7 +21,8 @@ export function topicMatches(topic: string, routingKey: string): boolean {
 /** Returns whether any routing key matches both topics. */
 export function topicsOverlap(one: string, other: string): boolean {
   const [a, b] = [one.split("."), other.split(".")];
-  // The pairs of positions that the same words can lead to. The iterator of a set also visits those that are added meanwhile.
+  // The pairs of positions that the same words can lead to. The iterator of a set also visits those that are added
+  // meanwhile.
   const width = b.length + 1;
   const reached = new Set([0]);
   for (const pair of reached) {
@@ -60,9 +63,12 @@ export class Router {
   overlaps(): string[] {
     return [...this.#byQueue].flatMap(([queue, topics]) =>
       topics.flatMap(({ topic, handler }, index) => {
-        const rival = topics.slice(0, index).find((other) => other.handler !== handler && topicsOverlap(other.topic, topic));
+        const rival = topics
+          .slice(0, index)
+          .find((other) => other.handler !== handler && topicsOverlap(other.topic, topic));
         if (!rival) return [];
-        const rule = "only the handler with the exact name, or else with the longest topic, gets it; use two queues if both need it";
+        const rule =
+          "only the handler with the exact name, or else with the longest topic, gets it; use two queues if both need it";
         return `the topics ${rival.topic} and ${topic} of the queue ${queue} can match the same message, and ${rule}`;
       }),
     );

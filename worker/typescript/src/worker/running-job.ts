@@ -37,7 +37,10 @@ type Ending = { error: unknown } | "compensated";
 export function linkTo(call: JobCall): JobLink {
   return {
     progress: (lease, percent, message) => call("progress", lease, percent, message),
-    steps: (job) => serverSteps(job.delivery, (request) => job.waitForServer(call("request", job.lease, request)).then(parseResponse<never>)),
+    steps: (job) =>
+      serverSteps(job.delivery, (request) =>
+        job.waitForServer(call("request", job.lease, request)).then(parseResponse<never>),
+      ),
   };
 }
 
@@ -59,7 +62,10 @@ export class RunningJob implements JobContext {
   telemetry: Telemetry | undefined;
   /** Whether the worker has killed a subprocess that the handler may have been waiting for. */
   mayHaveLostSubprocess = false;
-  /** Whether this run has saved a step under a new name, or a turn of a loop. The server then counts it as the first attempt. */
+  /**
+   * Whether this run has saved a step under a new name, or a turn of a loop. The server then counts it as the first
+   * attempt.
+   */
   hasAdvanced = false;
   /** Whether this run has enqueued or published something since it last advanced. */
   hasEnqueued = false;
@@ -130,7 +136,10 @@ export class RunningJob implements JobContext {
     return this.mayBeCutShort || this.#hasThrownStopReason;
   }
 
-  /** Whether the run has ended at a suspension, a misuse of steps or a compensation, although the handler has not returned. */
+  /**
+   * Whether the run has ended at a suspension, a misuse of steps or a compensation, although the handler has not
+   * returned.
+   */
   get isInterrupted(): boolean {
     return this.#interruption !== undefined;
   }
@@ -257,7 +266,10 @@ export class RunningJob implements JobContext {
 
   #method<Name extends keyof typeof stepMethods>(name: Name, parameters: number): JobContext[Name] {
     const method = (...args: unknown[]): unknown => {
-      if (!this.#run) throw new TypeError(`${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`);
+      if (!this.#run)
+        throw new TypeError(
+          `${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`,
+        );
       noOptions(`${name}()`, args[parameters]);
       this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this));
       return Reflect.apply(stepMethods[name], undefined, [this.#steps, ...args]);
@@ -279,7 +291,9 @@ export class RunningJob implements JobContext {
         if (!unwinding || !isRunning) return settle(ending);
         unwinding.begin();
         timer = setTimeout(() => {
-          warn(`has not ended ${UNWIND_MS} ms after its run; do not retry RunEnded, and pass job.signal to a library that retries`);
+          warn(
+            `has not ended ${UNWIND_MS} ms after its run; do not retry RunEnded, and pass job.signal to a library that retries`,
+          );
           settle(ending);
         }, UNWIND_MS);
       };
@@ -289,14 +303,17 @@ export class RunningJob implements JobContext {
         clearTimeout(timer);
         // Other branches of a `Promise.all` may still hold something.
         unwinding?.begin();
-        const advice = unwinding ? "throw RunEnded again where it is caught, also after Promise.allSettled" : "do not use a wait in Promise.race";
+        const advice = unwinding
+          ? "throw RunEnded again where it is caught, also after Promise.allSettled"
+          : "do not use a wait in Promise.race";
         if (hasReturned && this.isSuspended) warn(`went on after the job was suspended; ${advice}`);
         if (this.#interruption) settle(this.#interruption);
         else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
         else conclude();
       };
       const onError = (error: unknown): void => {
-        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason) warn(`has failed after the end of its run: ${describe(error)}`);
+        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason)
+          warn(`has failed after the end of its run: ${describe(error)}`);
         onEnd(false, () => reject(error));
       };
       run().then((result) => onEnd(true, () => resolve(result)), onError);
@@ -377,7 +394,10 @@ export class RunningJob implements JobContext {
     if (this.hasReturned) return;
     const blockedMs = this.#timeout?.blockedByOthersMs ?? 0;
     if (!this.stopReason && blockedMs > EXCUSED_BLOCKING_MS_MAX) {
-      this.log(`other code has blocked the event loop for ${Math.round(blockedMs)} ms; run handlers that block with the option isolate`, "warn");
+      this.log(
+        `other code has blocked the event loop for ${Math.round(blockedMs)} ms; run handlers that block with the option isolate`,
+        "warn",
+      );
     }
     this.abort(new TimedOut(this.#delivery.timeout_ms as number));
   }
@@ -385,7 +405,8 @@ export class RunningJob implements JobContext {
   abort(reason: Error): void {
     const isFirst = !this.stopReason;
     this.firstStopReason ??= reason;
-    if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended)) this.stopReason = reason;
+    if (isFirst || reason instanceof Suspended || (reason instanceof LeaseLost && !this.isSuspended))
+      this.stopReason = reason;
     if (this.context && !this.isSuspended && !this.context.wasStopped) {
       this.context.wasStopped = true;
       this.context.subprocesses?.rememberDescendants();
@@ -397,7 +418,8 @@ export class RunningJob implements JobContext {
 
   /** Aborts the signal after a failure, so that the other branches of a `Promise.all` do not run beside the retry. */
   abortLeftovers(): void {
-    if (!this.stopReason) this.#notify((this.#controller ??= new AbortController()), new Error("the attempt has failed"));
+    if (!this.stopReason)
+      this.#notify((this.#controller ??= new AbortController()), new Error("the attempt has failed"));
   }
 
   /** Tells the handler that the worker is stopping. */
@@ -411,13 +433,19 @@ export class RunningJob implements JobContext {
     if (!this.stopReason && this.isWorkerStopping !== this.#hasSubprocessFailed(thrown)) await sleep(SIGNAL_LAG_MS);
   }
 
-  /** Returns whether this is the error of an operation that `stopping` has aborted, or may be that of a subprocess that got the signal. */
+  /**
+   * Returns whether this is the error of an operation that `stopping` has aborted, or may be that of a subprocess that
+   * got the signal.
+   */
   isCausedByStopping(thrown: unknown): boolean {
     if (!this.isWorkerStopping) return false;
     const signal = this.#stoppingController?.signal;
     if (signal && causesOf(thrown).includes(signal.reason)) return true;
     if (!this.#hasSubprocessFailed(thrown)) return false;
-    this.log(`a subprocess has failed while the worker was stopping, and the handler has thrown ${describe(thrown).split("\n")[0]}`, "warn");
+    this.log(
+      `a subprocess has failed while the worker was stopping, and the handler has thrown ${describe(thrown).split("\n")[0]}`,
+      "warn",
+    );
     return true;
   }
 

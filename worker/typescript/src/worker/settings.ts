@@ -3,13 +3,24 @@
 import { basename, resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { Handler } from "../client/handler.js";
-import { bytes, checkKeys, type Duration, flag, milliseconds, nameList, optional, type Size, trimmedName, wholeNumber } from "../common.js";
+import {
+  bytes,
+  checkKeys,
+  type Duration,
+  flag,
+  milliseconds,
+  nameList,
+  optional,
+  type Size,
+  trimmedName,
+  wholeNumber,
+} from "../common.js";
 
 /** The options of `work`. */
 export interface WorkOptions {
   /**
-   * The number of jobs that run at once; the worker fetches no more than that. Defaults to 10. Each handler from `handleMany` has
-   * its own concurrency in addition.
+   * The number of jobs that run at once; the worker fetches no more than that. Defaults to 10. Each handler from
+   * `handleMany` has its own concurrency in addition.
    */
   concurrency?: number | undefined;
   /** The queues to serve, optionally with weights: `{ urgent: 10, mail: 1 }`. Defaults to those of the handlers. */
@@ -21,21 +32,25 @@ export interface WorkOptions {
   /** The name in the list of workers. Defaults to `"typescript"`. */
   name?: string | undefined;
   /**
-   * How long running jobs may continue after a stop before they are interrupted. Keep it 5 s below the limit of your process
-   * manager. Defaults to 25 s; `"never"` sets no limit.
+   * How long running jobs may continue after a stop before they are interrupted. Keep it 5 s below the limit of your
+   * process manager. Defaults to 25 s; `"never"` sets no limit.
    */
   stopTimeout?: Duration | undefined;
-  /** Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts twice. */
+  /**
+   * Releases an interrupted job even if it has only one attempt. By default such a job is dead, so that it never starts
+   * twice.
+   */
   releaseOnStop?: boolean | undefined;
   /**
-   * How long a job stays with this worker without a heartbeat, from 1 s to 1 h. A longer lease outlasts a longer outage of a
-   * proxy, but the jobs of a killed worker wait as long. Defaults to the server's `--lease`, usually 8 s.
+   * How long a job stays with this worker without a heartbeat, from 1 s to 1 h. A longer lease outlasts a longer outage
+   * of a proxy, but the jobs of a killed worker wait as long. Defaults to the server's `--lease`, usually 8 s.
    */
   lease?: Duration | undefined;
   /**
-   * Interrupts a job, as at a stop, if the server has not renewed its lease for half of the lease's time, usually about 4 s. The
-   * job then does not run beside its retry when only this worker is cut off. The worker cannot tell that from an outage of the
-   * server, and so interrupts its jobs then too. Defaults to `false`: the worker logs a warning and continues.
+   * Interrupts a job, as at a stop, if the server has not renewed its lease for half of the lease's time, usually about
+   * 4 s. The job then does not run beside its retry when only this worker is cut off. The worker cannot tell that from
+   * an outage of the server, and so interrupts its jobs then too. Defaults to `false`: the worker logs a warning and
+   * continues.
    */
   stopUnconfirmed?: boolean | undefined;
   /**
@@ -44,41 +59,42 @@ export interface WorkOptions {
    */
   stuckTimeout?: Duration | undefined;
   /**
-   * Runs each job in a process that runs no other job meanwhile. A call of `handleMany` runs in one process. A handler's own
-   * option `isolate` takes precedence. Defaults to `false`.
+   * Runs each job in a process that runs no other job meanwhile. A call of `handleMany` runs in one process. A
+   * handler's own option `isolate` takes precedence. Defaults to `false`.
    *
-   * A timeout or crash also kills the job's subprocesses, on Linux including those in other process groups. A process that has
-   * not reached `work` is logged after 10 s, and killed after 120 s.
+   * A timeout or crash also kills the job's subprocesses, on Linux including those in other process groups. A process
+   * that has not reached `work` is logged after 10 s, and killed after 120 s.
    */
   isolate?: boolean | undefined;
   /**
-   * The path or URL of the file that the processes for isolated jobs run. It must call `work` with the same handlers, and `work`
-   * rejects if the first process runs to its end without that call. A process that fails before the call is logged, and its job
-   * is tried again after 5 s without using an attempt; with `untilEmpty`, `work` rejects if no process has started yet. Defaults to
-   * the main file of this process. It is a `TypeError` if no handler is isolated.
+   * The path or URL of the file that the processes for isolated jobs run. It must call `work` with the same handlers,
+   * and `work` rejects if the first process runs to its end without that call. A process that fails before the call is
+   * logged, and its job is tried again after 5 s without using an attempt; with `untilEmpty`, `work` rejects if no
+   * process has started yet. Defaults to the main file of this process. It is a `TypeError` if no handler is isolated.
    */
   isolateProgram?: string | URL | undefined;
   /**
    * The resident memory at which the process of an isolated job is killed. It is checked every 100 ms, and leaves out
-   * subprocesses. Memory that earlier jobs have left does not count; a process is replaced when that exceeds a tenth of the
-   * limit. By default there is no limit. It is a `TypeError` if no handler is isolated.
+   * subprocesses. Memory that earlier jobs have left does not count; a process is replaced when that exceeds a tenth of
+   * the limit. By default there is no limit. It is a `TypeError` if no handler is isolated.
    */
   maxMemory?: Size | undefined;
   /** Stops the worker gracefully when it is aborted. */
   signal?: AbortSignal | undefined;
   /**
-   * Whether the worker stops at SIGTERM and SIGINT, and in Node at a SIGHUP for which the application has no listener. With `false`,
-   * it installs no listeners for them. Defaults to `true`.
+   * Whether the worker stops at SIGTERM and SIGINT, and in Node at a SIGHUP for which the application has no listener.
+   * With `false`, it installs no listeners for them. Defaults to `true`.
    */
   handleSignals?: boolean | undefined;
   /**
-   * Stops as soon as no job that this worker can run is ready or running. It waits for jobs that a rate limit holds back only if
-   * its token may read queues, which the role `worker` may not. Defaults to `false`.
+   * Stops as soon as no job that this worker can run is ready or running. It waits for jobs that a rate limit holds
+   * back only if its token may read queues, which the role `worker` may not. Defaults to `false`.
    */
   untilEmpty?: boolean | undefined;
   /**
-   * Loads the development checks, which refuse a step inside a database transaction and a result that is unfinished work. They then
-   * apply to the whole process. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether the program runs with `--watch`.
+   * Loads the development checks, which refuse a step inside a database transaction and a result that is unfinished
+   * work. They then apply to the whole process. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether the program
+   * runs with `--watch`.
    */
   checks?: boolean | undefined;
   /** With `false`, the package wraps no function of the runtime in this process. Defaults to `true`. */
@@ -109,12 +125,35 @@ export interface Settings {
   /** The queues in which the handlers expect their jobs. */
   handlerQueues: string[];
   /** The keys that all fetch requests share. */
-  fetch: { queues: string[]; weights: Readonly<Record<string, number>>; strict: boolean; labels: string[]; name: string; lease_ms?: number };
+  fetch: {
+    queues: string[];
+    weights: Readonly<Record<string, number>>;
+    strict: boolean;
+    labels: string[];
+    name: string;
+    lease_ms?: number;
+  };
 }
 
 const KEYS = [
-  "concurrency", "queues", "strict", "labels", "name", "stopTimeout", "releaseOnStop", "stopUnconfirmed", "stuckTimeout",
-  "lease", "isolate", "isolateProgram", "maxMemory", "signal", "handleSignals", "untilEmpty", "checks", "patches",
+  "concurrency",
+  "queues",
+  "strict",
+  "labels",
+  "name",
+  "stopTimeout",
+  "releaseOnStop",
+  "stopUnconfirmed",
+  "stuckTimeout",
+  "lease",
+  "isolate",
+  "isolateProgram",
+  "maxMemory",
+  "signal",
+  "handleSignals",
+  "untilEmpty",
+  "checks",
+  "patches",
 ];
 
 export function checkHandlers(handlers: readonly Handler[]): void {
@@ -135,10 +174,15 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
   if (options.strict && !isList) throw new TypeError("give strict or weights, not both");
   const labels = nameList("labels", options.labels ?? []);
   const { stopTimeout, stuckTimeout, lease } = options;
-  const ownLease = lease !== undefined && { lease_ms: wholeNumber("lease in milliseconds", milliseconds("lease", lease), 1_000, 3_600_000) };
+  const ownLease = lease !== undefined && {
+    lease_ms: wholeNumber("lease in milliseconds", milliseconds("lease", lease), 1_000, 3_600_000),
+  };
   return {
     concurrency: wholeNumber("concurrency", options.concurrency ?? 10, 1, 100_000),
-    stopTimeoutMs: stopTimeout === "never" || stopTimeout === Infinity ? Infinity : milliseconds("stopTimeout", stopTimeout ?? "25s"),
+    stopTimeoutMs:
+      stopTimeout === "never" || stopTimeout === Infinity
+        ? Infinity
+        : milliseconds("stopTimeout", stopTimeout ?? "25s"),
     releaseOnStop: flag("releaseOnStop", options.releaseOnStop ?? false),
     stopUnconfirmed: flag("stopUnconfirmed", options.stopUnconfirmed ?? false),
     handleSignals: options.handleSignals !== false,
@@ -147,20 +191,35 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     isolation: readIsolation(handlers, options),
     untilEmpty: options.untilEmpty ?? false,
     handlerQueues,
-    fetch: { queues, weights, strict: options.strict ?? false, labels, name: trimmedName("name", options.name ?? "typescript"), ...ownLease },
+    fetch: {
+      queues,
+      weights,
+      strict: options.strict ?? false,
+      labels,
+      name: trimmedName("name", options.name ?? "typescript"),
+      ...ownLease,
+    },
   };
 }
 
-function readIsolation(all: readonly Handler[], { isolate, isolateProgram, maxMemory }: WorkOptions): Isolation | undefined {
+function readIsolation(
+  all: readonly Handler[],
+  { isolate, isolateProgram, maxMemory }: WorkOptions,
+): Isolation | undefined {
   const isDefault = flag("isolate", isolate ?? false);
   const handlers = new Set(all.filter((handler) => handler.isolate ?? isDefault));
   if (handlers.size === 0) {
     if ((isolateProgram ?? maxMemory) === undefined) return undefined;
-    throw new TypeError("isolateProgram and maxMemory apply only to isolated jobs; set isolate for the worker or for a handler");
+    throw new TypeError(
+      "isolateProgram and maxMemory apply only to isolated jobs; set isolate for the worker or for a handler",
+    );
   }
   const given = isolateProgram ?? mainFile();
-  if (given === undefined) throw new TypeError("this process has no main file, so isolate needs the option isolateProgram");
-  const program = String(given).startsWith("file:") ? fileURLToPath(given) : resolve(trimmedName("isolateProgram", given as string));
+  if (given === undefined)
+    throw new TypeError("this process has no main file, so isolate needs the option isolateProgram");
+  const program = String(given).startsWith("file:")
+    ? fileURLToPath(given)
+    : resolve(trimmedName("isolateProgram", given as string));
   return { handlers, program, maxMemoryBytes: optional(bytes, "maxMemory", maxMemory) };
 }
 

@@ -2,7 +2,10 @@
 
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-/** Abandoned calls still use memory and connections. Beyond this number for each slot, they keep their slots for some time. */
+/**
+ * Abandoned calls still use memory and connections. Beyond this number for each slot, they keep their slots for some
+ * time.
+ */
 const ABANDONED_PER_SLOT_MAX = 10;
 
 interface Waiter {

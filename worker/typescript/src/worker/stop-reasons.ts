@@ -41,7 +41,9 @@ export class EndedByStop extends Interrupted {
   override readonly event = "was interrupted by the worker's stop";
 }
 
-/** With `stopUnconfirmed`, the server has not renewed the lease in time, and may soon give the job to another worker. */
+/**
+ * With `stopUnconfirmed`, the server has not renewed the lease in time, and may soon give the job to another worker.
+ */
 export class Unconfirmed extends Interrupted {
   override readonly why = "the worker could not renew the job's lease and interrupted it";
   override readonly event = "was interrupted without a confirmed lease";
@@ -61,7 +63,10 @@ export class Suspended extends Snooze {
   }
 }
 
-/** The job returns to its queue, because the worker is stopping or to compensate. As with `Suspended`, it has not failed. */
+/**
+ * The job returns to its queue, because the worker is stopping or to compensate. As with `Suspended`, it has not
+ * failed.
+ */
 export class Released extends Snooze {
   override name = "Released";
   override message = "the worker has released the job between two steps";

@@ -41,7 +41,11 @@ export class Telemetry {
   /** Runs the handler of these jobs in the scope and the span of the call. */
   inside(jobs: RunningJob[], run: () => unknown): unknown {
     const { spans } = this.#producer;
-    if (spans && this.#isMany) this.#batch = spans.batch(jobs[0], jobs.map((job) => this.#open.get(job) as Span));
+    if (spans && this.#isMany)
+      this.#batch = spans.batch(
+        jobs[0],
+        jobs.map((job) => this.#open.get(job) as Span),
+      );
     return this.#within(this.#batch ?? this.#open.get(jobs[0]), run);
   }
 

@@ -14,12 +14,18 @@ function laterCallback(): Promise<void> {
   return new Promise((resolve) => waiting.push(resolve) === 1 && setImmediate(resumeWaiting));
 }
 
-/** Resolves once the runtime has reported the pending unhandled rejections. Bun does so only after all callbacks of a turn. */
+/**
+ * Resolves once the runtime has reported the pending unhandled rejections. Bun does so only after all callbacks of a
+ * turn.
+ */
 export function rejectionsReported(): Promise<void> {
   return IS_BUN ? new Promise((resolve) => setImmediate(resolve)) : laterCallback();
 }
 
-/** Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may block. */
+/**
+ * Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may
+ * block.
+ */
 export function runOneByOne(tasks: (() => void)[]): Promise<void> {
   for (const task of tasks) {
     setImmediate(task);

@@ -35,7 +35,8 @@ function setListeners(method: "on" | "off"): void {
   events[method]("uncaughtExceptionMonitor", onFatalError);
   events[method]("newListener", onListenerChange);
   events[method]("removeListener", onListenerChange);
-  for (const stream of [process.stdout, process.stderr] as NodeJS.EventEmitter[]) stream[method]("error", onOutputError);
+  for (const stream of [process.stdout, process.stderr] as NodeJS.EventEmitter[])
+    stream[method]("error", onOutputError);
   followApplication();
 }
 
@@ -43,7 +44,9 @@ function setListeners(method: "on" | "off"): void {
 function onOutputError(error: Error): void {
   if (hasLostOutput) return;
   hasLostOutput = true;
-  console.error(`windlass: cannot write the output of this process (${error.message}); the jobs continue, and their output is lost`);
+  console.error(
+    `windlass: cannot write the output of this process (${error.message}); the jobs continue, and their output is lost`,
+  );
 }
 
 function onFatalError(error: unknown, origin: string): void {
@@ -61,7 +64,9 @@ function onListenerChange(event: string, listener: unknown): void {
   if (event === "unhandledRejection" && listener !== onRejection) queueMicrotask(followApplication);
 }
 
-/** Rejections do not reach the monitor while the application listens for them, so this file listens for just as long. */
+/**
+ * Rejections do not reach the monitor while the application listens for them, so this file listens for just as long.
+ */
 function followApplication(): void {
   // In Bun they never reach it.
   const isNeeded = watchers > 0 && (IS_BUN || isApplicationListening());
@@ -93,7 +98,8 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
     }
     culprits = suspects;
   }
-  if (culprits.length === 0) log("error", `${call.subject} has already ended or stopped, but has caused ${what}: ${describe(thrown)}`);
+  if (culprits.length === 0)
+    log("error", `${call.subject} has already ended or stopped, but has caused ${what}: ${describe(thrown)}`);
   for (const job of culprits) {
     job.log(`the error is ${what}`, "error");
     job.abort(isError(thrown) ? thrown : new Error(describe(thrown)));
@@ -101,7 +107,10 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
   return true;
 }
 
-/** The callbacks of a connection or interval run in the context of the call that has started it, whichever call they serve. */
+/**
+ * The callbacks of a connection or interval run in the context of the call that has started it, whichever call they
+ * serve.
+ */
 function isSharedCallback(): boolean {
   // Bun does not reveal the resource. A job process is meant to keep only the connections of earlier calls.
   if (IS_BUN) return isJobProcess;

@@ -45,8 +45,8 @@ const SLOT_WAIT_MS_MAX = 1_000;
 const DECLARE_AGAIN_MS = 5_000;
 
 /**
- * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its own,
- * so that gathering takes no jobs of other kinds.
+ * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its
+ * own, so that gathering takes no jobs of other kinds.
  */
 interface Lane {
   kinds: string[];
@@ -56,8 +56,8 @@ interface Lane {
 }
 
 /**
- * The sequence of fetches for one lane in one namespace. The server handles the fetches of one worker one after another,
- * so each feed registers as a worker.
+ * The sequence of fetches for one lane in one namespace. The server handles the fetches of one worker one after
+ * another, so each feed registers as a worker.
  */
 interface Feed {
   lane: Lane;
@@ -123,7 +123,10 @@ export class Worker {
   stop(): void {
     const { stopTimeoutMs } = this.#settings;
     if (!this.#isStopping && this.#dispatcher?.size > 0) {
-      this.#log("info", `stopping; ${this.#dispatcher.size} running jobs have ${stopTimeoutMs === Infinity ? "unlimited time" : `${stopTimeoutMs} ms`} to finish`);
+      this.#log(
+        "info",
+        `stopping; ${this.#dispatcher.size} running jobs have ${stopTimeoutMs === Infinity ? "unlimited time" : `${stopTimeoutMs} ms`} to finish`,
+      );
       if (!this.#failure) this.#network.call("announceStop").catch(() => {});
     }
     this.#dispatcher?.announceStop();
@@ -154,7 +157,10 @@ export class Worker {
     }
     const { handlerQueues } = this.#settings;
     if (!handlerQueues.some((queue) => queues.includes(queue))) {
-      this.#log("warn", `the option queues (${queues.join(", ")}) has none of the handlers' queues (${handlerQueues.join(", ")})`);
+      this.#log(
+        "warn",
+        `the option queues (${queues.join(", ")}) has none of the handlers' queues (${handlerQueues.join(", ")})`,
+      );
     }
     for (const warning of this.#router.overlaps()) this.#log("warn", warning);
     // A namespace that is away must not keep the worker from serving the others.
@@ -171,12 +177,27 @@ export class Worker {
       this.#overdue.abort();
     };
     const onDeleted = (namespace: number): void => {
-      if (!this.#restoring.has(namespace)) this.#restoring.set(namespace, this.#declare(members[namespace], namespace, true).then(() => void this.#restoring.delete(namespace)));
+      if (!this.#restoring.has(namespace))
+        this.#restoring.set(
+          namespace,
+          this.#declare(members[namespace], namespace, true).then(() => void this.#restoring.delete(namespace)),
+        );
     };
     const { handleSignals, stopTimeoutMs, releaseOnStop, stopUnconfirmed } = this.#settings;
     this.#network = new Network(
-      { endpoints, stopTimeoutMs: handleSignals && patches.areAllowed ? stopTimeoutMs : undefined, releaseOnStop, stopUnconfirmed },
-      { log: this.#log, onLease: (lease, state) => this.#dispatcher.applyState(lease, state), onDeleted, onOverdue, onCrash },
+      {
+        endpoints,
+        stopTimeoutMs: handleSignals && patches.areAllowed ? stopTimeoutMs : undefined,
+        releaseOnStop,
+        stopUnconfirmed,
+      },
+      {
+        log: this.#log,
+        onLease: (lease, state) => this.#dispatcher.applyState(lease, state),
+        onDeleted,
+        onOverdue,
+        onCrash,
+      },
     );
     this.#dispatcher = new Dispatcher(this.#network, this.#settings, this.#log, (error) => this.#fail(error));
     const stopWatching = watchUncaught(this.#log);
@@ -184,7 +205,8 @@ export class Worker {
     const stopWatchingExit = addSharedListener("exit", (status: number) => this.#onExit(status));
     try {
       this.#feeds = this.#lanes.flatMap((lane) => members.map((_, namespace) => this.#feed(lane, namespace)));
-      const serve = (feed: Feed): Promise<void> => declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
+      const serve = (feed: Feed): Promise<void> =>
+        declared[feed.namespace].then(() => this.#serve(feed, members.length > 1));
       const feeds = Promise.all(this.#feeds.map((feed) => serve(feed).catch((error) => this.#fail(error))));
       if (!this.#isStopping) await new Promise((resolve) => this.#stopping.signal.addEventListener("abort", resolve));
       await this.#drain(feeds);
@@ -200,7 +222,8 @@ export class Worker {
 
   #onExit(status: number): void {
     void this.#dispatcher.killProcesses();
-    if (!this.#isStopping || currentCall.getStore() || this.#dispatcher.size === 0) return this.#network.reportExit(exitReason(status));
+    if (!this.#isStopping || currentCall.getStore() || this.#dispatcher.size === 0)
+      return this.#network.reportExit(exitReason(status));
     // A framework's own listener for the signal has usually ended the process, which is no fault of the jobs.
     const reason = `the process exited with status ${status} while the worker was stopping; await work() before process.exit(), and in Next.js set NEXT_MANUAL_SIG_HANDLE=true`;
     this.#network.reportExit(reason, { isInterruption: true });
@@ -209,19 +232,30 @@ export class Worker {
 
   #feed(lane: Lane, namespace: number): Feed {
     const { kinds, name } = lane;
-    const request = { ...this.#settings.fetch, worker: crypto.randomUUID(), kinds, name, host: hostname(), pid: process.pid };
+    const request = {
+      ...this.#settings.fetch,
+      worker: crypto.randomUUID(),
+      kinds,
+      name,
+      host: hostname(),
+      pid: process.pid,
+    };
     return { lane, namespace, request, hasBacklog: true, emptyAt: -1 };
   }
 
   /**
-   * Stores the declarations in one namespace, and waits for the server if necessary. Those for which it has no room follow in the
-   * background, because room may come only from running jobs. With `wasDeleted`, it also waits until the namespace exists again.
+   * Stores the declarations in one namespace, and waits for the server if necessary. Those for which it has no room
+   * follow in the background, because room may come only from running jobs. With `wasDeleted`, it also waits until the
+   * namespace exists again.
    */
   #declare(backend: Backend, namespace: number, wasDeleted = false): Promise<void> {
     const { signal } = this.#stopping;
     const warn = warningsOnce(this.#log);
     const when = (error: unknown): boolean => {
-      const isAway = isTransient(error) || (this.#hasBeenServed && isForeign(error)) || (wasDeleted && hasCode(error, "unknown_namespace"));
+      const isAway =
+        isTransient(error) ||
+        (this.#hasBeenServed && isForeign(error)) ||
+        (wasDeleted && hasCode(error, "unknown_namespace"));
       if (isAway) warn(`${messageOf(error)}; retrying`, "retrying");
       return isAway;
     };
@@ -245,8 +279,10 @@ export class Worker {
           return signal.aborted || (only && hasCode(error, "unknown_namespace")) ? undefined : this.#fail(error);
         }
       }
-      if (denied.length > 0) warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
-      for (const name of refused) warn(`the server has no room for ${name}; the worker takes jobs, and stores it when there is room`);
+      if (denied.length > 0)
+        warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
+      for (const name of refused)
+        warn(`the server has no room for ${name}; the worker takes jobs, and stores it when there is room`);
       if (refused.length > 0) void sleep(DECLARE_AGAIN_MS, signal).then(() => store(refused));
     };
     return store();
@@ -258,7 +294,7 @@ export class Worker {
     const { untilEmpty } = this.#settings;
     // A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
     const most = lane.many ? 1 : Math.ceil(lane.slots.size / (isShared ? 2 : 1));
-    for (let reserved; (reserved = await lane.slots.reserve(most)) > 0; ) {
+    for (let reserved; (reserved = await lane.slots.reserve(most)) > 0;) {
       const { activity } = this.#dispatcher;
       // Shared slots are reserved only for fetches that do not wait, so that an idle namespace blocks none.
       const isIdle = isShared && !feed.hasBacklog;
@@ -298,10 +334,15 @@ export class Worker {
     if (backlog !== "rate_limited") this.#unlimitedAt = activity;
   }
 
-  /** Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle. */
+  /**
+   * Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle.
+   */
   async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
     // An older server counts the wait towards the job's timeout, so it takes at most a tenth of it.
-    const reserved = await lane.slots.reserve(1, Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)));
+    const reserved = await lane.slots.reserve(
+      1,
+      Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)),
+    );
     if (reserved === 0) this.#dispatcher.release(job);
     return reserved;
   }
@@ -341,18 +382,30 @@ export class Worker {
     return jobs;
   }
 
-  /** Starts the jobs, and frees the reserved slots. This is a separate method so that the fetching loop keeps no ended job in memory. */
+  /**
+   * Starts the jobs, and frees the reserved slots. This is a separate method so that the fetching loop keeps no ended
+   * job in memory.
+   */
   async #startFetched(feed: Feed, fetched: Fetched, reserved: number): Promise<void> {
     const { lane } = feed;
-    const jobs = lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
+    const jobs =
+      lane.many && !fetched.jobs.every(runsAlone) ? await this.#gather(feed, lane.many, fetched) : fetched.jobs;
     await this.#start(lane, lane.many ? jobs.filter((job) => !runsAlone(job)) : jobs);
     lane.slots.unreserve(reserved);
     if (lane.many) for (const job of jobs.filter(runsAlone)) await this.#startAlone(lane, job);
   }
 
-  /** Starts one call at a time, because a handler that blocks the event loop would delay the reports of those before it. */
+  /**
+   * Starts one call at a time, because a handler that blocks the event loop would delay the reports of those before it.
+   */
   #start(lane: Lane, jobs: RunningJob[]): Promise<void> {
-    return runOneByOne(this.#callsFor(jobs).map(([handler, own]) => () => void this.#dispatcher.call(lane.slots, handler, own)));
+    return runOneByOne(
+      this.#callsFor(jobs).map(
+        ([handler, own]) =>
+          () =>
+            void this.#dispatcher.call(lane.slots, handler, own),
+      ),
+    );
   }
 
   /** The job needs a slot of its own. The network thread releases it if that takes too long. */
@@ -369,7 +422,10 @@ export class Worker {
       // A topic of one lane may match a kind whose handler has another lane, so every job is routed.
       const handler = this.#router.find(job.queue, job.kind);
       if (!handler) {
-        this.#log("warn", `no handler for the kind ${job.kind} in the queue ${job.queue}; job ${job.id} waits for a worker that has one`);
+        this.#log(
+          "warn",
+          `no handler for the kind ${job.kind} in the queue ${job.queue}; job ${job.id} waits for a worker that has one`,
+        );
         this.#dispatcher.end(job, { ok: false, error: new Snooze(NO_HANDLER_DELAY_MS) });
         continue;
       }
@@ -392,7 +448,11 @@ export class Worker {
     const dispatcher = this.#dispatcher;
     const flush = (): Promise<void> => this.#network.call("flush");
     try {
-      await within(Promise.all([feeds, dispatcher.allEnded()]).then(flush), this.#settings.stopTimeoutMs, this.#overdue.signal);
+      await within(
+        Promise.all([feeds, dispatcher.allEnded()]).then(flush),
+        this.#settings.stopTimeoutMs,
+        this.#overdue.signal,
+      );
       // A fetch that is still pending would receive the released jobs again.
       await within(feeds, 2 * FETCH_WAIT_MS);
       await within(dispatcher.interruptAll(), CLEAN_UP_MS, this.#stoppingNow.signal);

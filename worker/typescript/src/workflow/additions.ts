@@ -42,7 +42,9 @@ export function keysByContent(scope: string): Keys {
 function contentKeys(scope: string, encode: (json: string) => string): (drafts: Draft[]) => Promise<string> {
   const seen = new Map<string, number>();
   return async (drafts) => {
-    const lines = drafts.map(({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${encode(json)}`);
+    const lines = drafts.map(
+      ({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${encode(json)}`,
+    );
     const digest = await derivedId(JSON.stringify(scope) + lines.join(""));
     const count = (seen.get(digest) ?? 0) + 1;
     seen.set(digest, count);
@@ -68,7 +70,12 @@ export async function checkedJob(request: JobRequest): Promise<Draft> {
 }
 
 /** Returns the number of jobs in `source`. `check` may be replaced if the jobs have already been checked. */
-export async function addAll(to: Destination, source: JobSource, keys: Keys, check: (request: JobRequest) => Draft | Promise<Draft> = checkedJob): Promise<number> {
+export async function addAll(
+  to: Destination,
+  source: JobSource,
+  keys: Keys,
+  check: (request: JobRequest) => Draft | Promise<Draft> = checkedJob,
+): Promise<number> {
   if (typeof source !== "object" || source === null || !(Symbol.iterator in source || Symbol.asyncIterator in source)) {
     throw new TypeError("the jobs of a batch must be an array or another iterable, as in [send.job(payload)]");
   }
@@ -76,7 +83,11 @@ export async function addAll(to: Destination, source: JobSource, keys: Keys, che
   let [count, bytes] = [0, 0];
   const flush = async (): Promise<void> => {
     const identity = await keys(drafts);
-    await to.producer.sendToWorkflow(to.name ?? to.workflow, drafts, async (jobs) => (await wasAddedWithOldKey(to, jobs, identity)) || addInParts(to, jobs, identity));
+    await to.producer.sendToWorkflow(
+      to.name ?? to.workflow,
+      drafts,
+      async (jobs) => (await wasAddedWithOldKey(to, jobs, identity)) || addInParts(to, jobs, identity),
+    );
     [drafts, bytes] = [[], 0];
   };
   for await (const request of source) {

@@ -37,7 +37,9 @@ export interface Parent {
 export interface Addition {
   /** An idempotency key. */
   key?: string | undefined;
-  /** The position of the first job among those with this key, or without a key in the whole batch. A gap is a conflict. */
+  /**
+   * The position of the first job among those with this key, or without a key in the whole batch. A gap is a conflict.
+   */
   offset?: number | undefined;
 }
 
@@ -75,11 +77,20 @@ export type WorkflowBackend = Pick<ServerWorkflows, keyof ServerWorkflows>;
 export type Call = <Response>(request: Request) => Promise<Response>;
 
 /** Requests all pages of a list. `query` has the parameters other than the cursor and the limit. */
-export async function allPages<Item>(call: Call, path: string, key: string, query: Record<string, string> = {}): Promise<Item[]> {
+export async function allPages<Item>(
+  call: Call,
+  path: string,
+  key: string,
+  query: Record<string, string> = {},
+): Promise<Item[]> {
   const items: Item[] = [];
   let cursor: string | null = null;
   do {
-    const parameters: URLSearchParams = new URLSearchParams({ ...query, limit: "1000", ...(cursor !== null && { cursor }) });
+    const parameters: URLSearchParams = new URLSearchParams({
+      ...query,
+      limit: "1000",
+      ...(cursor !== null && { cursor }),
+    });
     const page: Record<string, unknown> = await call({ method: "GET", path: `${path}?${parameters}`, expects: key });
     items.push(...(page[key] as Item[]));
     cursor = page.next as string | null;
@@ -87,7 +98,8 @@ export async function allPages<Item>(call: Call, path: string, key: string, quer
   return items;
 }
 
-const pathOf = (workflow: string, node?: string): string => `/workflows/${segment(workflow)}${node === undefined ? "" : `/nodes/${segment(node)}`}`;
+const pathOf = (workflow: string, node?: string): string =>
+  `/workflows/${segment(workflow)}${node === undefined ? "" : `/nodes/${segment(node)}`}`;
 
 function encodeNode(node: NodeSpec<Fields>): string {
   if (node.batch) return JSON.stringify({ batch: node.batch });
@@ -97,7 +109,11 @@ function encodeNode(node: NodeSpec<Fields>): string {
 
 /** Returns the body of `POST /workflows`. `rest` has its keys other than `nodes`. */
 export function encodeWorkflow(nodes: NodeSpec<Fields>[], rest: object): string {
-  return withMember(rest, "nodes", `{${nodes.map((node) => `${JSON.stringify(node.name)}:${encodeNode(node)}`).join(",")}}`);
+  return withMember(
+    rest,
+    "nodes",
+    `{${nodes.map((node) => `${JSON.stringify(node.name)}:${encodeNode(node)}`).join(",")}}`,
+  );
 }
 
 export class ServerWorkflows implements WorkflowBackend {
@@ -105,22 +121,40 @@ export class ServerWorkflows implements WorkflowBackend {
   readonly #wait: Pool["wait"];
 
   /** A running job needs no `wait`, because it is suspended instead. */
-  constructor(call: Call, wait: Pool["wait"] = () => Promise.reject(new Error("a running job cannot wait for a workflow here"))) {
+  constructor(
+    call: Call,
+    wait: Pool["wait"] = () => Promise.reject(new Error("a running job cannot wait for a workflow here")),
+  ) {
     this.#call = call;
     this.#wait = wait;
   }
 
   start({ nodes, ...rest }: WorkflowSpec): Promise<{ id: string; duplicate: boolean }> {
-    return this.#call({ method: "POST", path: "/workflows", body: encodeWorkflow(nodes, rest), expects: "id", mayRace: true, reportsDuplicate: true, feature: rest.parent ? undefined : "a deadline or onFailure()" });
+    return this.#call({
+      method: "POST",
+      path: "/workflows",
+      body: encodeWorkflow(nodes, rest),
+      expects: "id",
+      mayRace: true,
+      reportsDuplicate: true,
+      feature: rest.parent ? undefined : "a deadline or onFailure()",
+    });
   }
 
   get(workflow: string): Promise<WorkflowJson> {
     return this.#call({ method: "GET", path: pathOf(workflow), expects: "state" });
   }
 
-  /** Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may be infinite, or earlier. */
+  /**
+   * Returns the workflow once it has stopped running. Throws an error with the code `timeout` after `waitMs`, which may
+   * be infinite, or earlier.
+   */
   wait(workflow: string, waitMs: number, signal: AbortSignal | undefined): Promise<WorkflowJson> {
-    return this.#wait((ms) => ({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${ms}`, expects: "state" }), waitMs, signal);
+    return this.#wait(
+      (ms) => ({ method: "GET", path: `${pathOf(workflow)}/wait?timeout_ms=${ms}`, expects: "state" }),
+      waitMs,
+      signal,
+    );
   }
 
   async cancel(workflow: string): Promise<void> {
@@ -128,20 +162,43 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   async terminate(workflow: string): Promise<void> {
-    await this.#call({ method: "POST", path: `${pathOf(workflow)}/terminate`, expects: "state", feature: "terminate()" });
+    await this.#call({
+      method: "POST",
+      path: `${pathOf(workflow)}/terminate`,
+      expects: "state",
+      feature: "terminate()",
+    });
   }
 
   async delete(workflow: string): Promise<void> {
-    await this.#call({ method: "DELETE", path: pathOf(workflow), expects: "count", isOnceOnly: true, feature: "delete()" });
+    await this.#call({
+      method: "DELETE",
+      path: pathOf(workflow),
+      expects: "count",
+      isOnceOnly: true,
+      feature: "delete()",
+    });
   }
 
   signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.#call({ method: "POST", path: `${pathOf(workflow, node)}/signals/${segment(name)}`, body: json, expects: "duplicate" });
+    return this.#call({
+      method: "POST",
+      path: `${pathOf(workflow, node)}/signals/${segment(name)}`,
+      body: json,
+      expects: "duplicate",
+    });
   }
 
   /** Returns the number of retried jobs. */
   async retry(workflow: string): Promise<number> {
-    return (await this.#call<{ count: number }>({ method: "POST", path: `${pathOf(workflow)}/retry`, expects: "count", isOnceOnly: true })).count;
+    return (
+      await this.#call<{ count: number }>({
+        method: "POST",
+        path: `${pathOf(workflow)}/retry`,
+        expects: "count",
+        isOnceOnly: true,
+      })
+    ).count;
   }
 
   /** Returns the one result of a job, or those of a batch. Throws `conflict` for a batch that keeps none. */
@@ -153,7 +210,14 @@ export class ServerWorkflows implements WorkflowBackend {
   async add(workflow: string, node: string, jobs: NodeJob[], { key, offset }: Addition): Promise<void> {
     const body = `[${jobs.map(({ fields, payload }) => withPayload(fields, payload)).join(",")}]`;
     const [method, end] = offset === undefined ? ["POST", ""] : ["PUT", `/${offset}`];
-    await this.#call({ method, path: `${pathOf(workflow, node)}/jobs${end}`, body, idempotencyKey: key, expects: "total", mayRace: true });
+    await this.#call({
+      method,
+      path: `${pathOf(workflow, node)}/jobs${end}`,
+      body,
+      idempotencyKey: key,
+      expects: "total",
+      mayRace: true,
+    });
   }
 
   async close(workflow: string, node: string): Promise<void> {

@@ -4,11 +4,33 @@ import { checkPayload, type Draft, draftOf, type JobRequest, UNSENT } from "../c
 import { JobType } from "../client/job-type.js";
 import { JOB_KEYS, type JobOptions } from "../client/options.js";
 import { checkNodeOptions, type Producer } from "../client/producer.js";
-import { boundedDuration, brand, checkKeys, type Duration, flag, milliseconds, nodeName, optional, SchemaError, tagOf, text, withoutOptions, workflowName } from "../common.js";
+import {
+  boundedDuration,
+  brand,
+  checkKeys,
+  type Duration,
+  flag,
+  milliseconds,
+  nodeName,
+  optional,
+  SchemaError,
+  tagOf,
+  text,
+  withoutOptions,
+  workflowName,
+} from "../common.js";
 import { markedBy } from "../declarations/pruning.js";
 import { type Edge, encodeWorkflow, type NodeSpec, type WorkflowSpec } from "./backend.js";
 import { WorkflowHandle } from "./handle.js";
-import { type BatchCounts, BatchNode, Dependency, edgeTo, type Inputs, JobNode, type WorkflowFailure } from "./nodes.js";
+import {
+  type BatchCounts,
+  BatchNode,
+  Dependency,
+  edgeTo,
+  type Inputs,
+  JobNode,
+  type WorkflowFailure,
+} from "./nodes.js";
 
 /** The server's limit. */
 const NODES_MAX = 1_000;
@@ -18,7 +40,10 @@ const NODE_KEYS = ["name", ...JOB_KEYS.filter((key) => key !== "idempotencyKey")
 export interface WorkflowOptions {
   /** How long the workflow and its results are kept after it has succeeded or was cancelled. Defaults to a day. */
   retention?: Duration | undefined;
-  /** The time from the start after which the workflow is cancelled, or its node of `onFailure` starts. By default there is none. */
+  /**
+   * The time from the start after which the workflow is cancelled, or its node of `onFailure` starts. By default there
+   * is none.
+   */
   deadline?: Duration | undefined;
 }
 
@@ -52,9 +77,9 @@ export type LastNode<Result, Returned, Rest> = Rest extends readonly []
 export type AnyLinks = readonly Link[];
 
 /**
- * A graph of up to 1,000 nodes that has not been started yet. {@link Windlass.workflow} returns it. A node in a payload is a
- * dependency: the job starts when that node has succeeded, and gets its result in that place. tsc checks that the result fits.
- * Changing a workflow after `start` or `schedule` is a `TypeError`.
+ * A graph of up to 1,000 nodes that has not been started yet. {@link Windlass.workflow} returns it. A node in a payload
+ * is a dependency: the job starts when that node has succeeded, and gets its result in that place. tsc checks that the
+ * result fits. Changing a workflow after `start` or `schedule` is a `TypeError`.
  *
  * @typeParam Final The result of the last job, if the workflow is from {@link Windlass.chain}.
  *
@@ -86,8 +111,13 @@ export type AnyLinks = readonly Link[];
  * ```
  */
 export class Workflow<Final = unknown> {
-  static { brand(this, "Workflow"); }
-  /** The name that was given, or a random one. With `spread`, it decides the namespace of all jobs, whatever their groups. */
+  static {
+    brand(this, "Workflow");
+  }
+  /**
+   * The name that was given, or a random one. With `spread`, it decides the namespace of all jobs, whatever their
+   * groups.
+   */
   readonly name: string;
   /** @internal The node whose result `result()` returns by default. */
   final: JobNode | undefined;
@@ -113,10 +143,11 @@ export class Workflow<Final = unknown> {
   }
 
   /**
-   * Adds a job and returns its node. The job waits for the nodes in its payload, and gets their results in their places.
+   * Adds a job and returns its node. The job waits for the nodes in its payload, and gets their results in their
+   * places.
    *
-   * A node can be the whole payload or one of its top-level fields. Deeper in the payload it is a `TypeError`. `start` checks the
-   * other fields against the schema, and the worker checks the complete payload.
+   * A node can be the whole payload or one of its top-level fields. Deeper in the payload it is a `TypeError`. `start`
+   * checks the other fields against the schema, and the worker checks the complete payload.
    */
   add<Payload, Result, Parsed, Returned>(
     type: JobType<Payload, Result, Parsed, Returned>,
@@ -125,20 +156,23 @@ export class Workflow<Final = unknown> {
       : [payload: NoInfer<Inputs<Payload>>, options?: NodeOptions]
   ): JobNode<Result, Returned>;
   add(type: JobType<unknown>, payload?: unknown, options: NodeOptions = {}): JobNode {
-    if (!(type instanceof JobType)) throw new TypeError("add() takes a job type and its payload, as in add(charge, { order: 7 })");
+    if (!(type instanceof JobType))
+      throw new TypeError("add() takes a job type and its payload, as in add(charge, { order: 7 })");
     checkKeys("add()", options, NODE_KEYS);
     const { name, ...own } = options;
-    if (payload instanceof Dependency) return this.#addJob(draftOf(type.job(null, own)), name, false, [edgeTo(this, payload)]);
+    if (payload instanceof Dependency)
+      return this.#addJob(draftOf(type.job(null, own)), name, false, [edgeTo(this, payload)]);
     const fields = tagOf(payload) === "Object" ? Object.entries(payload as object) : [];
     const edges = fields.flatMap(([field, value]) => (value instanceof Dependency ? [edgeTo(this, value, field)] : []));
-    const known = edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
+    const known =
+      edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
     return this.#addJob(draftOf(type.job(known, own)), name, true, edges);
   }
 
   /**
-   * Adds the one job that runs if the workflow fails, is cancelled or passes its deadline. The first dead or cancelled node
-   * without an `end` or `death` edge fails it, even while other nodes run. The other jobs are cancelled first, and the workflow
-   * ends as `cancelled`. Without a payload, the job gets a {@link WorkflowFailure}.
+   * Adds the one job that runs if the workflow fails, is cancelled or passes its deadline. The first dead or cancelled
+   * node without an `end` or `death` edge fails it, even while other nodes run. The other jobs are cancelled first, and
+   * the workflow ends as `cancelled`. Without a payload, the job gets a {@link WorkflowFailure}.
    */
   onFailure<Payload, Result, Parsed, Returned>(
     type: JobType<Payload, Result, Parsed, Returned>,
@@ -149,9 +183,13 @@ export class Workflow<Final = unknown> {
         : [payload: NoInfer<Payload>, options?: NodeOptions]
   ): JobNode<Result, Returned>;
   onFailure(type: JobType<unknown>, payload?: unknown, options: NodeOptions = {}): JobNode {
-    if (!(type instanceof JobType)) throw new TypeError("onFailure() takes a job type and its payload, as in onFailure(refund, { order: 7 })");
+    if (!(type instanceof JobType))
+      throw new TypeError("onFailure() takes a job type and its payload, as in onFailure(refund, { order: 7 })");
     checkKeys("onFailure()", options, NODE_KEYS);
-    if (this.failureNode) throw new TypeError(`the workflow already has ${this.failureNode.name} for its failure; undo everything in that job`);
+    if (this.failureNode)
+      throw new TypeError(
+        `the workflow already has ${this.failureNode.name} for its failure; undo everything in that job`,
+      );
     const { name, ...own } = options;
     return (this.failureNode = this.#addJob(draftOf(type.job(payload ?? null, own)), name, payload !== undefined, []));
   }
@@ -165,12 +203,15 @@ export class Workflow<Final = unknown> {
     if (first instanceof JobType || !rest.every((type) => type instanceof JobType)) {
       throw new TypeError("a chain is a job followed by job types, as in chain(resize.job(photo), upload, notify)");
     }
-    return rest.reduce<JobNode>((before, type) => this.add(type, before), this.#addJob(draftOf(first), undefined, true, []));
+    return rest.reduce<JobNode>(
+      (before, type) => this.add(type, before),
+      this.#addJob(draftOf(first), undefined, true, []),
+    );
   }
 
   /**
-   * Adds a batch, which is a node with any number of jobs. Add them after the start, with {@link WorkflowHandle.fill}. The result
-   * of the batch is its counts.
+   * Adds a batch, which is a node with any number of jobs. Add them after the start, with {@link WorkflowHandle.fill}.
+   * The result of the batch is its counts.
    *
    * @example
    * The example of {@link Workflow} has the file `shop.ts`.
@@ -210,9 +251,9 @@ export class Workflow<Final = unknown> {
   }
 
   /**
-   * Stores the whole workflow or nothing, and returns its handle. While the server keeps a workflow with this name, nothing is
-   * started, and the handle has `duplicate`. It throws the errors of {@link JobType.enqueue}. It has no option `tx`; in a
-   * transaction, enqueue a job that starts the workflow.
+   * Stores the whole workflow or nothing, and returns its handle. While the server keeps a workflow with this name,
+   * nothing is started, and the handle has `duplicate`. It throws the errors of {@link JobType.enqueue}. It has no
+   * option `tx`; in a transaction, enqueue a job that starts the workflow.
    */
   @withoutOptions(0)
   async start(): Promise<WorkflowHandle<Final>> {
@@ -224,7 +265,14 @@ export class Workflow<Final = unknown> {
       backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }),
     );
     // If the server already knows a name that was generated for this call, only a response was lost.
-    return new WorkflowHandle(this.#producer, backend, this.name, duplicate && !(this.#hasRandomName && isFirstStart), this.final, id);
+    return new WorkflowHandle(
+      this.#producer,
+      backend,
+      this.name,
+      duplicate && !(this.#hasRandomName && isFirstStart),
+      this.final,
+      id,
+    );
   }
 
   /** @internal */
@@ -237,12 +285,18 @@ export class Workflow<Final = unknown> {
     return this.#jobNodes().map(({ draft }) => draft);
   }
 
-  /** @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook. */
+  /**
+   * @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook.
+   */
   encodeForSchedule(isDeclared: boolean): string {
-    if (!this.#hasRandomName) throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
+    if (!this.#hasRandomName)
+      throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
     const jobs = this.drafts.map((draft) => {
       checkNodeOptions(draft.kind, draft.options);
-      return { fields: draft.fieldsWith(markedBy(isDeclared ? this.#producer.name : undefined, draft.options)), payload: draft.json };
+      return {
+        fields: draft.fieldsWith(markedBy(isDeclared ? this.#producer.name : undefined, draft.options)),
+        payload: draft.json,
+      };
     });
     this.#isScheduled = true;
     return encodeWorkflow(this.#specs(jobs), this.#settings());
@@ -256,7 +310,10 @@ export class Workflow<Final = unknown> {
   /** @internal */
   checkNotStarted(): void {
     if (this.#isScheduled) throw new TypeError("a workflow cannot be changed after schedule(); add all nodes first");
-    if (this.#starts > 0) throw new TypeError(`the workflow ${this.name} cannot be changed after start(); use a batch for jobs that are added later`);
+    if (this.#starts > 0)
+      throw new TypeError(
+        `the workflow ${this.name} cannot be changed after start(); use a batch for jobs that are added later`,
+      );
   }
 
   #settings(): Omit<WorkflowSpec, "nodes"> {
@@ -280,7 +337,9 @@ export class Workflow<Final = unknown> {
 
   #addJob(draft: Draft, name: string | undefined, hasPayload: boolean, edges: Edge[]): JobNode {
     if (draft.options.queue === undefined) throw new TypeError("a workflow takes jobs; send a message with publish()");
-    return this.#insert(new JobNode(this, name === undefined ? this.#freeName(draft.kind) : nodeName(name), draft, hasPayload, edges));
+    return this.#insert(
+      new JobNode(this, name === undefined ? this.#freeName(draft.kind) : nodeName(name), draft, hasPayload, edges),
+    );
   }
 
   #freeName(kind: string): string {
@@ -292,8 +351,10 @@ export class Workflow<Final = unknown> {
 
   #insert<Node extends JobNode | BatchNode>(node: Node): Node {
     this.checkNotStarted();
-    if (this.#nodes.has(node.name)) throw new TypeError(`the workflow already has a node named ${node.name}; give each node its own name`);
-    if (this.#nodes.size >= NODES_MAX) throw new TypeError(`a workflow may have ${NODES_MAX} nodes; put more jobs into a batch`);
+    if (this.#nodes.has(node.name))
+      throw new TypeError(`the workflow already has a node named ${node.name}; give each node its own name`);
+    if (this.#nodes.size >= NODES_MAX)
+      throw new TypeError(`a workflow may have ${NODES_MAX} nodes; put more jobs into a batch`);
     this.#nodes.set(node.name, node);
     return node;
   }
@@ -309,7 +370,10 @@ async function checkKnownFields({ draft, hasPayload, edges }: JobNode): Promise<
     if (later.length === 0) throw error;
     // A schema's own code may fail because of the absent fields, and so may a rule about the whole payload.
     if (!(error instanceof SchemaError)) return;
-    const issues = error.issues.filter(({ path: [step] = [] }) => step !== undefined && !later.includes(String(typeof step === "object" ? step.key : step)));
+    const issues = error.issues.filter(
+      ({ path: [step] = [] }) =>
+        step !== undefined && !later.includes(String(typeof step === "object" ? step.key : step)),
+    );
     if (issues.length > 0) throw new SchemaError(draft.kind, "payload", issues);
   }
 }

@@ -1,4 +1,5 @@
-// Describes the jobs of `runAll` in parts, so that a later run notices other jobs, but accepts a new field, kind or queue.
+// Describes the jobs of `runAll` in parts, so that a later run notices other jobs, but accepts a new field, kind or
+// queue.
 //
 // A digest is `name:value` pairs, joined by commas. The server compares two digests in the same way as `digestsAgree`.
 
@@ -36,11 +37,18 @@ export function digestOf(drafts: readonly Draft[]): string {
     ...paths,
   ];
   // If the short names of two parts collide, only one stays. Otherwise the digest would disagree with itself.
-  const pairs = new Map(parts.map(([name, value]) => [newHash().update(name).digest("hex").slice(0, NAME_DIGITS), value.digest("hex").slice(0, VALUE_DIGITS)]));
+  const pairs = new Map(
+    parts.map(([name, value]) => [
+      newHash().update(name).digest("hex").slice(0, NAME_DIGITS),
+      value.digest("hex").slice(0, VALUE_DIGITS),
+    ]),
+  );
   return [...pairs].map((pair) => pair.join(":")).join(",");
 }
 
-/** Returns whether every name that both digests have has the same value. The digest of an older version has no pairs. */
+/**
+ * Returns whether every name that both digests have has the same value. The digest of an older version has no pairs.
+ */
 export function digestsAgree(stored: string, current: string): boolean {
   const values = new Map(pairsOf(current));
   return pairsOf(stored).every(([name, value]) => (values.get(name) ?? value) === value);
@@ -52,7 +60,10 @@ function pairsOf(digest: string): [name: string, value: string][] {
 
 /** Visits members in sorted order. The positions in an array are not part of a path. */
 function visitScalars(value: unknown, path: string, visit: (path: string, json: string) => void): void {
-  if (typeof value !== "object" || value === null) visit(path, typeof value === "bigint" ? String(value) : JSON.stringify(value));
+  if (typeof value !== "object" || value === null)
+    visit(path, typeof value === "bigint" ? String(value) : JSON.stringify(value));
   else if (Array.isArray(value)) for (const element of value) visitScalars(element, path, visit);
-  else for (const key of Object.keys(value).sort()) visitScalars(Reflect.get(value, key), path + JSON.stringify(key), visit);
+  else
+    for (const key of Object.keys(value).sort())
+      visitScalars(Reflect.get(value, key), path + JSON.stringify(key), visit);
 }

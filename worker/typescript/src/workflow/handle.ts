@@ -3,21 +3,36 @@
 import type { Backend } from "../client/backend.js";
 import { awaitEnd, type ResultOptions } from "../client/handle.js";
 import type { Producer } from "../client/producer.js";
-import { checkKeys, hasCode, received, stepName, stepValue, text, trimmedName, validate, WindlassError, withoutOptions, WorkflowFailed } from "../common.js";
+import {
+  checkKeys,
+  hasCode,
+  received,
+  stepName,
+  stepValue,
+  text,
+  trimmedName,
+  validate,
+  WindlassError,
+  withoutOptions,
+  WorkflowFailed,
+} from "../common.js";
 import { lacksRoute, tooOld } from "../transport.js";
 import { addAll, type JobSource, keysByContent } from "./additions.js";
 import type { NodeJson, WorkflowJson } from "./backend.js";
 import { type BatchCounts, BatchNode, Dependency, JobNode, WorkflowNode } from "./nodes.js";
 
 /**
- * The state of a workflow. It is `running` while one of its nodes runs. A `dead` workflow has a dead node and no running one, and
- * continues if it is retried.
+ * The state of a workflow. It is `running` while one of its nodes runs. A `dead` workflow has a dead node and no
+ * running one, and continues if it is retried.
  */
 export type WorkflowState = "running" | "succeeded" | "dead" | "cancelled";
 
 /** The state of one node of a workflow. */
 export interface NodeStatus {
-  /** A `held` node waits for earlier nodes. A `skipped` one never starts, as after a `death` edge from a node that has succeeded. */
+  /**
+   * A `held` node waits for earlier nodes. A `skipped` one never starts, as after a `death` edge from a node that has
+   * succeeded.
+   */
   state: WorkflowState | "held" | "skipped";
   /** Why the node is in its state, for example its job's error or the nodes that it waits for. */
   reason: string;
@@ -40,8 +55,8 @@ type BatchOf<Member> = BatchNode<unknown, unknown, unknown, Member> | string;
 
 /**
  * Refers to a started workflow. Its methods take a node or the name of one. To keep it, store its `name` for
- * {@link Windlass.getWorkflow}. If the name is used again, the handle from `start` still refers to its own workflow, and the one
- * from `getWorkflow` to the new one.
+ * {@link Windlass.getWorkflow}. If the name is used again, the handle from `start` still refers to its own workflow,
+ * and the one from `getWorkflow` to the new one.
  */
 export class WorkflowHandle<Final = unknown> {
   /** The workflow's name. */
@@ -73,13 +88,20 @@ export class WorkflowHandle<Final = unknown> {
   result<Result>(node: WorkflowNode<Result, unknown>, options?: ResultOptions): Promise<Result>;
   /** With the name of a node, the result has no type, and no schema checks it. */
   result(node: string, options?: ResultOptions): Promise<unknown>;
-  /** Without a node, it returns the result of the last job of {@link Windlass.chain}. For any other workflow it throws a `TypeError`. */
+  /**
+   * Without a node, it returns the result of the last job of {@link Windlass.chain}. For any other workflow it throws a
+   * `TypeError`.
+   */
   result(options?: ResultOptions): Promise<Final>;
   async result(first?: WorkflowNode | string | ResultOptions, second?: ResultOptions): Promise<unknown> {
     const hasNode = typeof first === "string" || first instanceof Dependency;
-    const [given, options = {}] = hasNode ? [first as WorkflowNode | string, second] : [this.#final, first as ResultOptions | undefined];
-    if (!hasNode && second !== undefined) throw new TypeError("result() takes a node or its name, and then the options");
-    if (given === undefined) throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
+    const [given, options = {}] = hasNode
+      ? [first as WorkflowNode | string, second]
+      : [this.#final, first as ResultOptions | undefined];
+    if (!hasNode && second !== undefined)
+      throw new TypeError("result() takes a node or its name, and then the options");
+    if (given === undefined)
+      throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
     const name = this.#nameOf(given);
     const workflow = await this.#stopped("result()", options);
     const node = this.#find(workflow, name);
@@ -90,9 +112,16 @@ export class WorkflowHandle<Final = unknown> {
     const counts = node.batch && countsOf(node.batch);
     if (given instanceof BatchNode && !given.results) return counts;
     // Only the server knows whether a batch that is given by its name keeps results.
-    const results = await this.#backend.workflows.results(this.#address, name).catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
+    const results = await this.#backend.workflows
+      .results(this.#address, name)
+      .catch((error) => (counts && hasCode(error, "conflict") ? undefined : Promise.reject(error)));
     if (!results) return counts;
-    const schema = given instanceof JobNode ? given.draft.type.resultSchema : given instanceof BatchNode ? given.results?.resultSchema : undefined;
+    const schema =
+      given instanceof JobNode
+        ? given.draft.type.resultSchema
+        : given instanceof BatchNode
+          ? given.results?.resultSchema
+          : undefined;
     for (const [index, result] of results.entries()) {
       const value = received(`${name}: result`, result, this.#producer.options);
       results[index] = schema ? await validate(schema, value, name, "result") : value;
@@ -100,7 +129,9 @@ export class WorkflowHandle<Final = unknown> {
     return counts ? results : results[0];
   }
 
-  /** Waits until the workflow stops running, and returns its status, also if it has failed. Throws {@link TimeoutError}. */
+  /**
+   * Waits until the workflow stops running, and returns its status, also if it has failed. Throws {@link TimeoutError}.
+   */
   async wait(options: ResultOptions = {}): Promise<WorkflowStatus> {
     return statusOf(await this.#stopped("wait()", options));
   }
@@ -112,8 +143,8 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Cancels the workflow, which cannot be undone. It needs an operator's token, and throws an error with the code `conflict` if
-   * the workflow has succeeded.
+   * Cancels the workflow, which cannot be undone. It needs an operator's token, and throws an error with the code
+   * `conflict` if the workflow has succeeded.
    */
   @withoutOptions(0)
   async cancel(): Promise<void> {
@@ -127,8 +158,9 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Deletes a workflow that has succeeded or was cancelled, so that its name is free. In any other state the error has the code
-   * `conflict`. It needs an operator's token. After {@link Unreachable}, the workflow may or may not have been deleted.
+   * Deletes a workflow that has succeeded or was cancelled, so that its name is free. In any other state the error has
+   * the code `conflict`. It needs an operator's token. After {@link Unreachable}, the workflow may or may not have been
+   * deleted.
    */
   @withoutOptions(0)
   async delete(): Promise<void> {
@@ -136,27 +168,33 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Retries the dead jobs, and returns their number. The nodes that wait for them then go on. It needs an operator's token. After
-   * {@link Unreachable}, the retry may or may not have taken effect.
+   * Retries the dead jobs, and returns their number. The nodes that wait for them then go on. It needs an operator's
+   * token. After {@link Unreachable}, the retry may or may not have taken effect.
    */
   @withoutOptions(0)
   async retry(): Promise<number> {
     return this.#backend.workflows.retry(this.#address);
   }
 
-  /** Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code `conflict` if the job cannot run. */
+  /**
+   * Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code
+   * `conflict` if the job cannot run.
+   */
   @withoutOptions(3)
   async signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }> {
     const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
-    return this.#backend.workflows.signal(this.#address, own, name, json).catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
+    return this.#backend.workflows
+      .signal(this.#address, own, name, json)
+      .catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
   }
 
   /**
    * Adds the jobs of any iterable to a batch, closes it, and returns their number. It holds up to 1,000 jobs in memory.
    *
-   * After an error, such as {@link QueueFull}, the batch stays open. Call it again with the same jobs in the same order, and it
-   * adds only those that are missing. Jobs are compared by queue, group, kind and payload, a whole request at a time. The order
-   * of a payload's keys does not matter. If the list has changed, some jobs may be added twice, but none is left out.
+   * After an error, such as {@link QueueFull}, the batch stays open. Call it again with the same jobs in the same
+   * order, and it adds only those that are missing. Jobs are compared by queue, group, kind and payload, a whole
+   * request at a time. The order of a payload's keys does not matter. If the list has changed, some jobs may be added
+   * twice, but none is left out.
    */
   @withoutOptions(2)
   async fill<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>): Promise<number> {
@@ -166,12 +204,20 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /**
-   * Like {@link fill}, but does not close the batch. A repeated call adds its jobs again. With the same `idempotencyKey`, it adds
-   * only those that are missing.
+   * Like {@link fill}, but does not close the batch. A repeated call adds its jobs again. With the same
+   * `idempotencyKey`, it adds only those that are missing.
    */
-  async add<Member>(batch: BatchOf<Member>, jobs: JobSource<NoInfer<Member>>, options: { idempotencyKey?: string | undefined } = {}): Promise<number> {
+  async add<Member>(
+    batch: BatchOf<Member>,
+    jobs: JobSource<NoInfer<Member>>,
+    options: { idempotencyKey?: string | undefined } = {},
+  ): Promise<number> {
     checkKeys("add()", options, ["idempotencyKey"]);
-    return this.#add(batch, jobs, `add ${trimmedName("idempotencyKey", options.idempotencyKey ?? crypto.randomUUID())}`);
+    return this.#add(
+      batch,
+      jobs,
+      `add ${trimmedName("idempotencyKey", options.idempotencyKey ?? crypto.randomUUID())}`,
+    );
   }
 
   /** Closes a batch, so that it ends when its jobs have ended. Closing it again has no effect. */
@@ -185,16 +231,32 @@ export class WorkflowHandle<Final = unknown> {
     const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.#address), node);
     if (job !== null) return this.#backend.signal(job, queues[0], name, json);
     const hint = state === "held" ? `; ${tooOld("an early signal")}` : "";
-    throw new WindlassError("conflict", `the node ${node} has no job that could get the signal, because it is ${batch ? "a batch" : state}${hint}`);
+    throw new WindlassError(
+      "conflict",
+      `the node ${node} has no job that could get the signal, because it is ${batch ? "a batch" : state}${hint}`,
+    );
   }
 
   #add(batch: BatchNode | string, jobs: JobSource, scope: string): Promise<number> {
-    return addAll({ producer: this.#producer, backend: this.#backend.workflows, workflow: this.#address, name: this.name, node: this.#nameOf(batch) }, jobs, keysByContent(scope));
+    return addAll(
+      {
+        producer: this.#producer,
+        backend: this.#backend.workflows,
+        workflow: this.#address,
+        name: this.name,
+        node: this.#nameOf(batch),
+      },
+      jobs,
+      keysByContent(scope),
+    );
   }
 
   #nameOf(node: WorkflowNode | string): string {
     if (!(node instanceof WorkflowNode)) return text("a node or its name", node);
-    if (node.workflow.name !== this.name) throw new TypeError(`the node ${node.name} belongs to another workflow (${node.workflow.name}), not to ${this.name}`);
+    if (node.workflow.name !== this.name)
+      throw new TypeError(
+        `the node ${node.name} belongs to another workflow (${node.workflow.name}), not to ${this.name}`,
+      );
     return node.name;
   }
 
@@ -205,11 +267,21 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   #stopped(method: string, options: ResultOptions): Promise<WorkflowJson> {
-    return awaitEnd(method, options, (ms) => this.#backend.workflows.wait(this.#address, ms, options.signal), `the workflow ${this.name} has not stopped`);
+    return awaitEnd(
+      method,
+      options,
+      (ms) => this.#backend.workflows.wait(this.#address, ms, options.signal),
+      `the workflow ${this.name} has not stopped`,
+    );
   }
 }
 
-export const countsOf = ({ total, succeeded, dead, cancelled }: BatchCounts): BatchCounts => ({ total, succeeded, dead, cancelled });
+export const countsOf = ({ total, succeeded, dead, cancelled }: BatchCounts): BatchCounts => ({
+  total,
+  succeeded,
+  dead,
+  cancelled,
+});
 
 function statusOf({ state, nodes }: WorkflowJson): WorkflowStatus {
   const own = ({ state, reason, job, batch }: NodeJson): NodeStatus => ({
@@ -225,13 +297,17 @@ function statusOf({ state, nodes }: WorkflowJson): WorkflowStatus {
 function causeOf(node: NodeJson, { nodes }: WorkflowJson): NodeJson {
   const byName = new Map(nodes.map((other) => [other.name, other]));
   // After a failure, the reason of each cancelled node begins with the name of the node at fault.
-  const blamed = node.state === "cancelled" && nodes.find(({ name, reason }) => reason === node.reason && reason.startsWith(`${name}: `));
+  const blamed =
+    node.state === "cancelled" &&
+    nodes.find(({ name, reason }) => reason === node.reason && reason.startsWith(`${name}: `));
   if (blamed) return blamed;
-  for (let cause = node; ; ) {
+  for (let cause = node; ;) {
     if (cause.job !== null || !["held", "cancelled"].includes(cause.state)) return cause;
     const blocking = cause.state === "held" ? ["dead", "held"] : ["cancelled"];
     const stateOf = (name: string): string => byName.get(name)?.state ?? "";
-    const edge = cause.after.find(({ node: name, on }) => stateOf(name) === "held" || (on === "success" && blocking.includes(stateOf(name))));
+    const edge = cause.after.find(
+      ({ node: name, on }) => stateOf(name) === "held" || (on === "success" && blocking.includes(stateOf(name))),
+    );
     if (!edge) return cause;
     cause = byName.get(edge.node) as NodeJson;
   }

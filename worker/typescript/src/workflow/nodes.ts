@@ -42,11 +42,17 @@ export interface WorkflowFailure {
 export type Inputs<Payload> =
   | Payload
   | Dependency<Payload>
-  | (Payload extends readonly unknown[] ? never : Payload extends object ? { [Key in keyof Payload]: Payload[Key] | Dependency<Payload[Key]> } : never);
+  | (Payload extends readonly unknown[]
+      ? never
+      : Payload extends object
+        ? { [Key in keyof Payload]: Payload[Key] | Dependency<Payload[Key]> }
+        : never);
 
 /** A node, or the return value of its method `on`. In a payload it stands for a `Value`. */
 export class Dependency<Value = unknown> {
-  static { brand(this, "Dependency"); }
+  static {
+    brand(this, "Dependency");
+  }
   /** @hidden This property exists only as a type. */
   declare readonly "~value": { value: Value };
   /** @internal */
@@ -81,7 +87,9 @@ export class Dependency<Value = unknown> {
  * @typeParam Died The value that later nodes get through `on("death")`.
  */
 export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Died = unknown> extends Dependency<Value> {
-  static { brand(this, "WorkflowNode"); }
+  static {
+    brand(this, "WorkflowNode");
+  }
   /** @hidden This property exists only as a type. */
   declare readonly "~result": Result;
   /** The node's name, which is unique within its workflow. */
@@ -96,7 +104,10 @@ export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Die
     this.name = name;
   }
 
-  /** For a payload or `after`: the later node starts when this one has succeeded. This is the same as passing the node itself. */
+  /**
+   * For a payload or `after`: the later node starts when this one has succeeded. This is the same as passing the node
+   * itself.
+   */
   on(outcome: "success"): Dependency<Value>;
   /** The later node starts however this one has ended. The value of a job is `null` unless it has succeeded. */
   on(outcome: "end"): Dependency<Ended>;
@@ -110,7 +121,9 @@ export class WorkflowNode<Result = unknown, Value = Result, Ended = unknown, Die
 
 /** A node with one job. {@link Workflow.add} returns it. */
 export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Result, Value, Value | null, DeadJob> {
-  static { brand(this, "JobNode"); }
+  static {
+    brand(this, "JobNode");
+  }
   /** @internal Its payload lacks the fields that other nodes give. */
   readonly draft: Draft;
   /** @internal False if another node gives the whole payload. */
@@ -127,17 +140,20 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
   }
 
   /**
-   * Makes the job also wait for these nodes, without taking their results. Returns this node. Throws a `TypeError` if another
-   * node gives the job's whole payload, or if this is the node of `onFailure`.
+   * Makes the job also wait for these nodes, without taking their results. Returns this node. Throws a `TypeError` if
+   * another node gives the job's whole payload, or if this is the node of `onFailure`.
    */
   after(...nodes: Dependency[]): this {
     this.workflow.checkNotStarted();
-    if (this === this.workflow.failureNode) throw new TypeError(`${this.name} starts when the workflow fails, so it cannot wait for a node`);
+    if (this === this.workflow.failureNode)
+      throw new TypeError(`${this.name} starts when the workflow fails, so it cannot wait for a node`);
     for (const edge of nodes.map((node) => edgeTo(this.workflow, node))) {
       if (this.edges.some(({ node, on }) => node === edge.node && on === edge.on)) continue;
       // With a second edge, the server would pass an object with both results.
       if (!this.hasPayload) {
-        throw new TypeError(`${this.name} gets its whole payload from ${this.edges[0].node}, so it cannot wait for another node; take that result as a field`);
+        throw new TypeError(
+          `${this.name} gets its whole payload from ${this.edges[0].node}, so it cannot wait for another node; take that result as a field`,
+        );
       }
       this.edges.push(edge);
     }
@@ -146,8 +162,15 @@ export class JobNode<Result = unknown, Value = Result> extends WorkflowNode<Resu
 }
 
 /** A node with any number of jobs, each with a result of the type `Member`. {@link Workflow.batch} returns it. */
-export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member = unknown> extends WorkflowNode<Result, Value, Ended, BatchCounts> {
-  static { brand(this, "BatchNode"); }
+export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member = unknown> extends WorkflowNode<
+  Result,
+  Value,
+  Ended,
+  BatchCounts
+> {
+  static {
+    brand(this, "BatchNode");
+  }
   /** @hidden This property exists only as a type. */
   declare readonly "~member": Member;
   /** @internal Undefined unless the batch keeps results. */
@@ -162,11 +185,15 @@ export class BatchNode<Result = unknown, Value = Result, Ended = unknown, Member
 
 /** Returns the edge for a dependency of a node of `workflow`. */
 export function edgeTo(workflow: Workflow, dependency: Dependency, field?: string): Edge {
-  if (!(dependency instanceof Dependency)) throw new TypeError('after() takes nodes, as in after(paid, sent.on("death"))');
+  if (!(dependency instanceof Dependency))
+    throw new TypeError('after() takes nodes, as in after(paid, sent.on("death"))');
   const { node, kind } = dependency;
   if (node.workflow !== workflow) {
-    throw new TypeError(`the node ${node.name} belongs to another workflow (${node.workflow.name}); a node can depend only on nodes of its own`);
+    throw new TypeError(
+      `the node ${node.name} belongs to another workflow (${node.workflow.name}); a node can depend only on nodes of its own`,
+    );
   }
-  if (node === workflow.failureNode) throw new TypeError(`${node.name} ends the workflow after a failure, so no node can wait for it`);
+  if (node === workflow.failureNode)
+    throw new TypeError(`${node.name} ends the workflow after a failure, so no node can wait for it`);
   return { node: node.name, on: kind, as: field };
 }

@@ -10,7 +10,9 @@ import { launch, server, until } from "../support/server.js";
 it("in Bun, an unhandled rejection fails its job, and is still reported if it belongs to no job", async (t) => {
   const { site, jobs, job, errorOf } = await incidents(t);
   const [, bad] = await jobs.enqueueMany([job("act", "healthy"), job("act", "rejection")]);
-  const worker = launch(t, "bun", [join(import.meta.dirname, "../programs/incidents.js"), "{}"], { env: { WINDLASS_URL: site.url } });
+  const worker = launch(t, "bun", [join(import.meta.dirname, "../programs/incidents.js"), "{}"], {
+    env: { WINDLASS_URL: site.url },
+  });
   assert.match(await errorOf(bad), /^Error: no await[^]*missing await/);
   await until(() => count(worker, "healthy") > 0);
   worker.kill("SIGHUP");
@@ -29,15 +31,21 @@ it("in Bun, a handler that returns at once fails for the rejection that it has l
   await assert.rejects(handle.result(), /no await/);
 });
 
-it("in Bun, an isolated job leaves no subprocess, and no timer after a failure", { skip: process.platform !== "linux" }, async (t) => {
-  const { site, jobs, job, errorOf } = await incidents(t);
-  const worker = launch(t, "bun", [join(import.meta.dirname, "../programs/incidents.js"), '{"concurrency":1}'], { env: { WINDLASS_URL: site.url } });
-  const enqueue = async (action) => (await jobs.enqueueMany([job("isolated", action)]))[0];
-  for (const [index, action] of ["leaveSubprocess", "leftovers"].entries()) {
-    await enqueue(action);
-    await gone(await subprocessOf(worker, index));
-  }
-  const pid = await (await enqueue("pid")).result();
-  await errorOf(await enqueue("timer"));
-  await gone(pid);
-});
+it(
+  "in Bun, an isolated job leaves no subprocess, and no timer after a failure",
+  { skip: process.platform !== "linux" },
+  async (t) => {
+    const { site, jobs, job, errorOf } = await incidents(t);
+    const worker = launch(t, "bun", [join(import.meta.dirname, "../programs/incidents.js"), '{"concurrency":1}'], {
+      env: { WINDLASS_URL: site.url },
+    });
+    const enqueue = async (action) => (await jobs.enqueueMany([job("isolated", action)]))[0];
+    for (const [index, action] of ["leaveSubprocess", "leftovers"].entries()) {
+      await enqueue(action);
+      await gone(await subprocessOf(worker, index));
+    }
+    const pid = await (await enqueue("pid")).result();
+    await errorOf(await enqueue("timer"));
+    await gone(pid);
+  },
+);

@@ -9,14 +9,27 @@ import { launch, server, temporaryFolder, TIMEOUT_MS, until } from "../support/s
 
 it("the NestJS example passes its tests in Jest, runs a job, and stops at SIGTERM", async (t) => {
   const folder = temporaryFolder(t);
-  cpSync(join(REPOSITORY, "examples/nestjs"), folder, { recursive: true, dereference: true, filter: (path) => !/nestjs.(node_modules|dist)$/.test(path) });
-  const npm = launch(t, "npm", ["ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"], { cwd: folder });
+  cpSync(join(REPOSITORY, "examples/nestjs"), folder, {
+    recursive: true,
+    dereference: true,
+    filter: (path) => !/nestjs.(node_modules|dist)$/.test(path),
+  });
+  const npm = launch(t, "npm", ["ci", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"], {
+    cwd: folder,
+  });
   assert.deepEqual(await npm.ended, [0, null], npm.errors.join("\n"));
-  for (const name of ["package.json", "dist"]) cpSync(join(PACKAGE, name), join(folder, "node_modules/windlass-queue", name), { recursive: true });
-  await Promise.all([node(t, folder, ["node_modules/typescript/bin/tsc"]), node(t, folder, ["node_modules/jest/bin/jest.js", "--no-cache"], { TMPDIR: folder })]);
+  for (const name of ["package.json", "dist"])
+    cpSync(join(PACKAGE, name), join(folder, "node_modules/windlass-queue", name), { recursive: true });
+  await Promise.all([
+    node(t, folder, ["node_modules/typescript/bin/tsc"]),
+    node(t, folder, ["node_modules/jest/bin/jest.js", "--no-cache"], { TMPDIR: folder }),
+  ]);
 
   const site = await server(t);
-  const app = launch(t, process.execPath, ["dist/main.js"], { cwd: folder, env: { WINDLASS_URL: site.url, PORT: "0" } });
+  const app = launch(t, process.execPath, ["dist/main.js"], {
+    cwd: folder,
+    env: { WINDLASS_URL: site.url, PORT: "0" },
+  });
   const url = await until(() => /listening on (\S+)/.exec(app.lines.join("\n"))?.[1]);
   const { job } = await (await fetch(`${url}/orders/7/receipt`, { method: "POST" })).json();
   assert.equal(await site.client().define("send_receipt").byId(job).result({ timeout: TIMEOUT_MS }), "sent receipt 7");

@@ -57,14 +57,22 @@ const ENCODER = "trap 'exit 255' TERM INT; echo subprocess $$; for n in $(seq 60
 
 const actions = {
   pid: () => process.pid,
-  healthy: (job) => (say("healthy"), job.stopping.aborted || Promise.race([allowed, once(job.stopping, "abort")]).then(() => "done")),
+  healthy: (job) => (
+    say("healthy"),
+    job.stopping.aborted || Promise.race([allowed, once(job.stopping, "abort")]).then(() => "done")
+  ),
   rejection: (job) => (sleep(1).then(() => raise("no await")), aborted(job.signal)),
   immediateRejection: () => void Promise.reject(new Dead("left behind")),
   exception: (job) => (setTimeout(raise, 1, "in a timer"), aborted(job.signal)),
   exceptionInStep: (job) => job.step("a", () => (setTimeout(raise, 1, "in a step"), aborted(job.signal))),
   exceptionAndHang: () => new Promise(() => setTimeout(raise, 1, "before resolve")),
   exceptionInMicrotask: (job) => (queueMicrotask(() => raise("in a microtask")), aborted(job.signal)),
-  exceptionOfOwnSocket: (job, port) => (connect(port, "127.0.0.1").on("data", () => raise("of its own socket")).write("x"), aborted(job.signal)),
+  exceptionOfOwnSocket: (job, port) => (
+    connect(port, "127.0.0.1")
+      .on("data", () => raise("of its own socket"))
+      .write("x"),
+    aborted(job.signal)
+  ),
   query: (_, port) => new Promise((resolve) => query(port, resolve)),
   healthyQuery: (job, port) => actions.query(job, port).then(() => actions.healthy(job)),
   badQuery: (job, port) => (query(port, () => raise("in a callback")), aborted(job.signal)),
@@ -76,7 +84,8 @@ const actions = {
   leaveTimer: () => (setTimeout(() => {}, 600_000), process.pid),
   leaveExit: () => (setTimeout(() => process.exit(1), 200), process.pid),
   /** Like ffmpeg, the subprocess handles a signal and exits with a status of its own. */
-  encode: () => once(spawn("sh", ["-c", ENCODER], { stdio: "inherit" }), "exit").then(([status]) => raise(`status ${status}`)),
+  encode: () =>
+    once(spawn("sh", ["-c", ENCODER], { stdio: "inherit" }), "exit").then(([status]) => raise(`status ${status}`)),
   encodeInTryStep: (job) => job.tryStep("encode", actions.encode),
   async exitAtSignal() {
     process.on("SIGTERM", () => process.exit(143));
@@ -84,7 +93,12 @@ const actions = {
     await sleep(600_000);
   },
   finishAfterStop: (job) => (say(`subprocess ${process.pid}`), aborted(job.stopping).then(() => sleep(300, "done"))),
-  stepWithSubprocess: ({ step }) => step("convert", () => new Promise((resolve) => say(`subprocess ${spawn("sleep", ["600"]).on("exit", () => resolve("partial")).pid}`))),
+  stepWithSubprocess: ({ step }) =>
+    step(
+      "convert",
+      () =>
+        new Promise((resolve) => say(`subprocess ${spawn("sleep", ["600"]).on("exit", () => resolve("partial")).pid}`)),
+    ),
   async outlive(job) {
     const child = spawn("sleep", ["2"]);
     say(`subprocess ${child.pid}`);
@@ -115,7 +129,11 @@ const actions = {
   crash: () => spawnSleeper().then(() => (process.kill(process.pid, "SIGALRM"), sleep(600_000))),
   /** GNU `timeout` starts a process group, and `setsid` a session. Without a prefix, the shell is detached. */
   async leaveGroup(job, [prefix, end]) {
-    const shell = spawn(`${prefix} sh -c 'echo $$; exec sleep 600'; true`, { shell: true, signal: job.signal, detached: prefix === "" });
+    const shell = spawn(`${prefix} sh -c 'echo $$; exec sleep 600'; true`, {
+      shell: true,
+      signal: job.signal,
+      detached: prefix === "",
+    });
     const [pid] = await once(shell.on("error", () => {}).stdout, "data");
     say(`subprocess ${String(pid).trim()}`);
     if (end === "crash") process.kill(process.pid, "SIGALRM");
@@ -123,7 +141,10 @@ const actions = {
     await sleep(200);
   },
   message: () => (process.send({ type: "done" }), sleep(50, "done")),
-  leftovers: (job) => (job.signal.addEventListener("abort", () => say("aborted")), spawnSleeper().then(() => raise("failed"))),
+  leftovers: (job) => (
+    job.signal.addEventListener("abort", () => say("aborted")),
+    spawnSleeper().then(() => raise("failed"))
+  ),
   timer: () => (setTimeout(() => {}, 600_000), raise("failed")),
   /** The timer fires while the process waits for the leftovers of the failed handler. */
   deadWithLeftover(_, leftover) {
@@ -165,17 +186,25 @@ const act = ([action, argument], job) => actions[action](job, argument);
 const handlers = [
   jobs.define("act").handle(act),
   jobs.define("isolated").handle(act, { isolate: true }),
-  jobs.define("many").handleMany((payloads, all) => Promise.all(payloads.map((payload, index) => act(payload, all[index]))), { maxJobs: 2, maxWait: "1m" }),
+  jobs
+    .define("many")
+    .handleMany((payloads, all) => Promise.all(payloads.map((payload, index) => act(payload, all[index]))), {
+      maxJobs: 2,
+      maxWait: "1m",
+    }),
 ];
 
 // These run outside of any job.
-process.on("SIGHUP", () => (extras.includes("throw") ? raise("not of a job") : void Promise.reject(new Error("not of a job"))));
+process.on("SIGHUP", () =>
+  extras.includes("throw") ? raise("not of a job") : void Promise.reject(new Error("not of a job")),
+);
 if (extras.includes("listener")) process.on("unhandledRejection", ({ message }) => say(`application saw ${message}`));
 if (extras.includes("server")) createServer().listen(0, "127.0.0.1");
 if (extras.includes("exitInJobProcess") && process.send) process.on("SIGTERM", () => process.exit(0));
 if (extras.includes("shutdown")) process.once("SIGTERM", () => setTimeout(() => process.exit(7), 8_000));
 
-if (process.send) for (const extra of extras) if (extra.startsWith("needs=")) readFileSync(extra.slice("needs=".length));
+if (process.send)
+  for (const extra of extras) if (extra.startsWith("needs=")) readFileSync(extra.slice("needs=".length));
 
 if (extras.includes("slowStart") && process.send) {
   say(`subprocess ${process.pid}`);

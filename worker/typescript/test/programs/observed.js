@@ -15,7 +15,16 @@ const usesSentry = process.argv[3] === "sentry";
 if (usesSentry) {
   const transport = () => ({
     async send([, items]) {
-      for (const [{ type }, event] of items) if (type === "event") say({ handled: event.exception.values.at(-1).mechanism.handled || undefined, fingerprint: event.fingerprint, job: event.contexts.job?.id, user: event.user?.id, kind: event.tags?.["windlass.kind"], error: event.exception.values.at(-1).value });
+      for (const [{ type }, event] of items)
+        if (type === "event")
+          say({
+            handled: event.exception.values.at(-1).mechanism.handled || undefined,
+            fingerprint: event.fingerprint,
+            job: event.contexts.job?.id,
+            user: event.user?.id,
+            kind: event.tags?.["windlass.kind"],
+            error: event.exception.values.at(-1).value,
+          });
       return {};
     },
     flush: async () => true,
@@ -24,7 +33,13 @@ if (usesSentry) {
 } else {
   const exporter = {
     export(spans, done) {
-      for (const { attributes, status } of spans) if (status.message) say({ job: attributes["messaging.message.id"], server: `${attributes["server.address"]}:${attributes["server.port"]}`, error: status.message });
+      for (const { attributes, status } of spans)
+        if (status.message)
+          say({
+            job: attributes["messaging.message.id"],
+            server: `${attributes["server.address"]}:${attributes["server.port"]}`,
+            error: status.message,
+          });
       done({ code: 0 });
     },
     shutdown: async () => {},
@@ -41,7 +56,12 @@ const actions = {
   fail: () => Promise.reject(new Error("failed")),
   constant: () => constant,
   rejection: () => void Promise.reject(new Error("no await")),
-  exceptionAndHang: () => new Promise(() => setTimeout(() => { throw new Error("in a timer"); }, 1)),
+  exceptionAndHang: () =>
+    new Promise(() =>
+      setTimeout(() => {
+        throw new Error("in a timer");
+      }, 1),
+    ),
   late: (job) => sleep(600_000, undefined, { signal: job.signal }).catch(() => "too late"),
   hang: () => new Promise(() => {}),
   crash: () => process.kill(process.pid, "SIGKILL"),

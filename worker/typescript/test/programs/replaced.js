@@ -6,13 +6,19 @@ import pg from "pg";
 import postgres from "postgres";
 
 const modules = builtinModules.filter((name) => !/^(_|node:|sys|domain|repl|wasi|punycode)/.test(name));
-const roots = { globalThis, pg, postgres, ...Object.fromEntries(modules.map((name) => [name, process.getBuiltinModule(name)])) };
+const roots = {
+  globalThis,
+  pg,
+  postgres,
+  ...Object.fromEntries(modules.map((name) => [name, process.getBuiltinModule(name)])),
+};
 const owners = new Map(Object.entries(roots).map(([name, owner]) => [owner, name]));
 const functions = [];
 for (const [owner, path] of owners) {
   for (const [key, { value }] of Object.entries(Object.getOwnPropertyDescriptors(owner))) {
     if (typeof value === "function") functions.push({ owner, key, value, name: `${path}.${key}` });
-    if (Object(value) === value && key !== "_events" && !owners.has(value) && path.split(".").length < 3) owners.set(value, `${path}.${key}`);
+    if (Object(value) === value && key !== "_events" && !owners.has(value) && path.split(".").length < 3)
+      owners.set(value, `${path}.${key}`);
   }
 }
 

@@ -15,5 +15,7 @@ async function send(n, signal) {
 }
 
 const jobs = new Windlass();
-const digest = jobs.define("digest").handleMany((payloads, all) => payloads.map((n, index) => send(n, all[index].signal)));
+const digest = jobs
+  .define("digest")
+  .handleMany((payloads, all) => payloads.map((n, index) => send(n, all[index].signal)));
 await work(jobs, [jobs.define("log").handle(log), digest], { concurrency: 1, isolate: process.argv[2] === "isolated" });

@@ -8,7 +8,8 @@ export async function incidents(t, options = {}, ...extras) {
   const site = await server(t);
   const jobs = site.client();
   const program = join(import.meta.dirname, "../programs/incidents.js");
-  const start = (more) => launch(t, RUNTIME, [program, JSON.stringify(options), ...extras], { env: { WINDLASS_URL: site.url }, ...more });
+  const start = (more) =>
+    launch(t, RUNTIME, [program, JSON.stringify(options), ...extras], { env: { WINDLASS_URL: site.url }, ...more });
   return {
     site,
     jobs,

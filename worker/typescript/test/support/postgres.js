@@ -13,7 +13,8 @@ export async function postgres(t) {
   const folder = temporaryFolder(t);
   const programs = existsSync(DEBIAN) ? join(DEBIAN, String(Math.max(...readdirSync(DEBIAN))), "bin") : "";
   // PostgreSQL refuses to run as root.
-  const account = process.getuid() === 0 ? ["setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups"] : [];
+  const account =
+    process.getuid() === 0 ? ["setpriv", "--reuid", "postgres", "--regid", "postgres", "--clear-groups"] : [];
   if (account.length > 0) execFileSync("chown", ["postgres", folder]);
   const run = (program, ...args) => {
     const [command, ...rest] = [...account, join(programs, program), "-D", join(folder, "data"), ...args];

@@ -15,8 +15,10 @@ export function project(t, files = {}) {
   const folder = temporaryFolder(t);
   mkdirSync(join(folder, "node_modules"));
   symlinkSync(PACKAGE, join(folder, "node_modules/windlass-queue"));
-  for (const name of ["@opentelemetry", "@sentry", "@types", "express", "pg", "postgres", "zod"]) symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
-  for (const [name, text] of Object.entries({ "package.json": '{"type":"module"}', ...files })) writeFileSync(join(folder, name), text);
+  for (const name of ["@opentelemetry", "@sentry", "@types", "express", "pg", "postgres", "zod"])
+    symlinkSync(join(PACKAGE, "node_modules", name), join(folder, "node_modules", name));
+  for (const [name, text] of Object.entries({ "package.json": '{"type":"module"}', ...files }))
+    writeFileSync(join(folder, name), text);
   return folder;
 }
 

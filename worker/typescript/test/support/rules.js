@@ -12,14 +12,22 @@ export const HELPERS = {
     t.after(queue.restore);
     // The fake stops at each error of a handler, and the server does not.
     const runAll = (handlers, expected) =>
-      queue.runAll(handlers).catch((error) => (error instanceof Dead || expected?.test(error.message) ? runAll(handlers, expected) : Promise.reject(error)));
+      queue
+        .runAll(handlers)
+        .catch((error) =>
+          error instanceof Dead || expected?.test(error.message) ? runAll(handlers, expected) : Promise.reject(error),
+        );
     return { runAll, advance: (time) => queue.advance(time) };
   },
   async server(t) {
     const server = await startServer();
     t.after(() => server.stop());
-    return { runAll: (handlers) => server.runAll(handlers, { concurrency: 20 }), advance: (time) => server.advance(time) };
+    return {
+      runAll: (handlers) => server.runAll(handlers, { concurrency: 20 }),
+      advance: (time) => server.advance(time),
+    };
   },
 };
 
-export const statesOf = ({ nodes }) => Object.fromEntries(Object.entries(nodes).map(([name, { state }]) => [name, state]));
+export const statesOf = ({ nodes }) =>
+  Object.fromEntries(Object.entries(nodes).map(([name, { state }]) => [name, state]));

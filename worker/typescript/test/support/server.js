@@ -56,7 +56,10 @@ export async function until(condition) {
 
 /** Starts a process. `lines` collects its stdout and `errors` its stderr. */
 export function launch(t, command, args, options = {}) {
-  const child = spawn(command, args, { ...options, env: { ...process.env, NODE_TEST_CONTEXT: undefined, ...options.env } });
+  const child = spawn(command, args, {
+    ...options,
+    env: { ...process.env, NODE_TEST_CONTEXT: undefined, ...options.env },
+  });
   Object.assign(child, { lines: [], errors: [], ended: once(child, "close") });
   createInterface(child.stdout).on("line", (line) => child.lines.push(line));
   createInterface(child.stderr).on("line", (line) => child.errors.push(line));
@@ -65,18 +68,29 @@ export function launch(t, command, args, options = {}) {
 }
 
 /** Starts a server with a running clock. Unlike `startServer` it redirects nothing, so tests can run concurrently. */
-export async function server(t, { args = [], env = {}, onDisk = false, dataDir = onDisk && join(temporaryFolder(t), "data") } = {}) {
+export async function server(
+  t,
+  { args = [], env = {}, onDisk = false, dataDir = onDisk && join(temporaryFolder(t), "data") } = {},
+) {
   const store = dataDir ? ["--data-dir", dataDir] : ["--store", "memory"];
-  const fixed = "--json server --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn".split(" ");
+  const fixed = "--json server --http 127.0.0.1:0 --native 127.0.0.1:0 --faktory off --gossip off --log warn".split(
+    " ",
+  );
   const site = {
     logged: [],
     async start() {
       site.child = launch(t, process.env.WINDLASS_BINARY, [...fixed, ...store, ...args], { env });
-      await until(() => site.child.lines.length > 0 || (site.child.exitCode !== null && assert.fail(site.child.errors.join("\n"))));
+      await until(
+        () =>
+          site.child.lines.length > 0 || (site.child.exitCode !== null && assert.fail(site.child.errors.join("\n"))),
+      );
       site.url = `http://${JSON.parse(site.child.lines[0]).http}`;
     },
     async api(method, path, body) {
-      const headers = { ...FRESH_CONNECTION, ...(env.WINDLASS_ADMIN_TOKEN && { authorization: `Bearer ${env.WINDLASS_ADMIN_TOKEN}` }) };
+      const headers = {
+        ...FRESH_CONNECTION,
+        ...(env.WINDLASS_ADMIN_TOKEN && { authorization: `Bearer ${env.WINDLASS_ADMIN_TOKEN}` }),
+      };
       const response = await fetch(`${site.url}/api/v1${path}`, { method, headers, body: JSON.stringify(body) });
       assert.ok(response.ok, `${method} ${path}: ${await response.clone().text()}`);
       return response.json();
@@ -86,7 +100,12 @@ export async function server(t, { args = [], env = {}, onDisk = false, dataDir =
     state: (handle, state) => until(() => site.job(handle).then((job) => job.state === state && job)),
     client(options) {
       const log = (line) => site.logged.push(line);
-      return new Windlass({ url: site.url, giveUpAfter: TIMEOUT_MS, logger: { info: log, warn: log, error: log }, ...options });
+      return new Windlass({
+        url: site.url,
+        giveUpAfter: TIMEOUT_MS,
+        logger: { info: log, warn: log, error: log },
+        ...options,
+      });
     },
   };
   await site.start();
@@ -96,7 +115,12 @@ export async function server(t, { args = [], env = {}, onDisk = false, dataDir =
 /** Runs a worker in this process, and returns a function that stops it. */
 export function startWorker(t, jobs, handlers, options) {
   const controller = new AbortController();
-  const running = work(jobs, handlers, { handleSignals: false, stopTimeout: "1s", signal: controller.signal, ...options });
+  const running = work(jobs, handlers, {
+    handleSignals: false,
+    stopTimeout: "1s",
+    signal: controller.signal,
+    ...options,
+  });
   const stop = () => (controller.abort(), running);
   defer(t, stop);
   return stop;
@@ -118,9 +142,17 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
     const request = { path: incoming.url.replace("/api/v1", ""), body: String(await buffer(incoming).catch(() => "")) };
     requests.push(request);
     const forward = async () => {
-      const url = site.namespaces ? incoming.url.replace(/^\/n\/([^/]+)/, (_, name) => site.namespaces[name].url) : site.url + incoming.url;
-      const passed = Object.entries(incoming.headers).filter(([name]) => ["idempotency-key", "windlass-timeouts"].includes(name));
-      const response = await fetch(url, { method: incoming.method, headers: { ...FRESH_CONNECTION, ...Object.fromEntries(passed) }, body: request.body || undefined });
+      const url = site.namespaces
+        ? incoming.url.replace(/^\/n\/([^/]+)/, (_, name) => site.namespaces[name].url)
+        : site.url + incoming.url;
+      const passed = Object.entries(incoming.headers).filter(([name]) =>
+        ["idempotency-key", "windlass-timeouts"].includes(name),
+      );
+      const response = await fetch(url, {
+        method: incoming.method,
+        headers: { ...FRESH_CONNECTION, ...Object.fromEntries(passed) },
+        body: request.body || undefined,
+      });
       return { status: response.status, body: await response.text() };
     };
     const response = await intercept(request, () => forward().catch(() => null));

@@ -9,7 +9,9 @@ import { work } from "windlass-queue/worker";
 import { z } from "zod";
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
-declare function typeOf<Actual>(value: Actual): { is<Expected>(...proof: Same<Actual, Expected> extends true ? [] : [never]): void };
+declare function typeOf<Actual>(value: Actual): {
+  is<Expected>(...proof: Same<Actual, Expected> extends true ? [] : [never]): void;
+};
 declare const pool: pg.Pool;
 
 const jobs = new Windlass({ beforeEnqueue: (job) => (job.headers.tenant = job.group = "acme") });
@@ -90,11 +92,20 @@ meeting.handle((payload) => {
   return { until: new Date() };
 });
 typeOf(await (await meeting.enqueue({ at: new Date(), guests: [] })).result()).is<{ until: string }>();
-declare const delivered: Delivered<{ id: bigint; seen: Set<string>; pair: [number, Date]; any: unknown; total(): number }>;
+declare const delivered: Delivered<{
+  id: bigint;
+  seen: Set<string>;
+  pair: [number, Date];
+  any: unknown;
+  total(): number;
+}>;
 typeOf(delivered).is<{ id: number | bigint; seen: never; pair: [number, string]; any: unknown }>();
 
 type Json = string | number | null | Json[] | { [key: string]: Json };
-jobs.define<{ value: Json }, Json>("recursive").asJson().handle(({ value }) => value);
+jobs
+  .define<{ value: Json }, Json>("recursive")
+  .asJson()
+  .handle(({ value }) => value);
 jobs.define<{ value: Json }, Json>("recursive").handle(({ value }, job) => job.step("copy", () => value));
 declare const lists: Delivered<{ fixed: readonly Date[]; open: [Date?, ...number[]] }>;
 typeOf(lists).is<{ fixed: readonly string[]; open: [string?, ...number[]] }>();

@@ -1,10 +1,19 @@
 // Must pass the type check. A line below a directive that expects an error must be refused.
 
-import { type BatchCounts, type DeadJob, type Job, type StepMethods, Windlass, type WorkflowFailure } from "windlass-queue";
+import {
+  type BatchCounts,
+  type DeadJob,
+  type Job,
+  type StepMethods,
+  Windlass,
+  type WorkflowFailure,
+} from "windlass-queue";
 import { z } from "zod";
 
 type Same<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
-declare function typeOf<Actual>(value: Actual): { is<Expected>(...proof: Same<Actual, Expected> extends true ? [] : [never]): void };
+declare function typeOf<Actual>(value: Actual): {
+  is<Expected>(...proof: Same<Actual, Expected> extends true ? [] : [never]): void;
+};
 
 const jobs = new Windlass();
 const count = jobs.define<string, number>("count");
@@ -45,7 +54,13 @@ cleanUp.handle(async (_, job) => {
   typeOf(await job.waitFor<number>("d")).is<number>();
   typeOf(await job.waitFor("e", { timeout: "1d", schema: z.string() })).is<string | undefined>();
   typeOf(await job.runAll("f", [count.job("a"), show.job(1)])).is<[number, string]>();
-  typeOf(await job.runAll("g", ["a"].map((text) => count.job(text)), { on: "end" })).is<(number | null)[]>();
+  typeOf(
+    await job.runAll(
+      "g",
+      ["a"].map((text) => count.job(text)),
+      { on: "end" },
+    ),
+  ).is<(number | null)[]>();
   typeOf(await job.runAll("h", [count.job("a")], { on: "end", results: false })).is<void>();
   typeOf(await job.tryStep("i", async () => new Date(), { attempts: 3, backoff: "1s" })).is<string>();
   typeOf((await job.waitForFirst("j", ["yes", "no"])).name).is<"yes" | "no">();
@@ -53,8 +68,12 @@ cleanUp.handle(async (_, job) => {
   typeOf(await job.receive<string>("l")).is<string>();
   typeOf(await job.receive("m", { timeout: "1d", schema: z.string() })).is<string | undefined>();
   typeOf(await job.loop("n", async (page) => (page < 3 ? page + 1 : undefined), 0)).is<number>();
-  typeOf(await job.loop("o", ({ at }) => (at.length > 0 ? null : { at: new Date() }), { at: new Date() })).is<{ at: string }>();
-  typeOf(await job.loop("q", async (seen: number[]) => (seen.length < 3 ? [...seen, 1] : undefined), [])).is<number[]>();
+  typeOf(await job.loop("o", ({ at }) => (at.length > 0 ? null : { at: new Date() }), { at: new Date() })).is<{
+    at: string;
+  }>();
+  typeOf(await job.loop("q", async (seen: number[]) => (seen.length < 3 ? [...seen, 1] : undefined), [])).is<
+    number[]
+  >();
   // @ts-expect-error: a date arrives as a string
   await job.loop("r", (seen: Date[]) => [...seen, new Date()], []);
   // @ts-expect-error: a turn returns the next state
@@ -66,7 +85,20 @@ cleanUp.handle(async (_, job) => {
 });
 
 // A mock that was written for version 0.1.1 has only these members, and still fits a handler of that time.
-type Released = "id" | "queue" | "kind" | "attempt" | "maxAttempts" | "enqueuedAt" | "group" | "tags" | "headers" | "token" | "signal" | "progress" | "log";
+type Released =
+  | "id"
+  | "queue"
+  | "kind"
+  | "attempt"
+  | "maxAttempts"
+  | "enqueuedAt"
+  | "group"
+  | "tags"
+  | "headers"
+  | "token"
+  | "signal"
+  | "progress"
+  | "log";
 typeOf({} as keyof StepMethods).is<"step" | "save" | "saved" | "sleep" | "waitFor" | "runAll" | "addToBatch">();
 typeOf({} as keyof Job).is<Released | keyof StepMethods>();
 cleanUp.handle((_, job: Job) => job.id);

@@ -9,7 +9,17 @@ import { type Report, STOP_SIGNALS } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
-import { type Assignment, ASSIGNMENT_VARIABLE, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type ToProcess } from "./protocol.js";
+import {
+  type Assignment,
+  ASSIGNMENT_VARIABLE,
+  type Envelope,
+  type FromProcess,
+  type JobCall,
+  keyOf,
+  LEFTOVERS_WAIT_MS,
+  REASON_FD,
+  type ToProcess,
+} from "./protocol.js";
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -23,7 +33,9 @@ export class JobProcess {
   readonly #child: ChildProcess;
   readonly #call: JobCall;
   #jobs: RunningJob[] = [];
-  /** The subprocesses that may be outside of the process's session, and may lose their parent before they are killed. */
+  /**
+   * The subprocesses that may be outside of the process's session, and may lose their parent before they are killed.
+   */
   #remembered: ProcessInfo[] = [];
   #onReady!: () => void;
   #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
@@ -40,9 +52,15 @@ export class JobProcess {
     this.#call = call;
     this.ready = new Promise((resolve) => (this.#onReady = resolve));
     const env = { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) };
-    // A detached process leads a session and a process group, which its subprocesses join, and which Ctrl-C does not reach.
+    // A detached process leads a session and a process group, which its subprocesses join, and which Ctrl-C does not
+    // reach.
     const detached = process.platform !== "win32";
-    const child = fork(program, process.argv.slice(2), { env, detached, serialization: "advanced", stdio: ["ignore", "inherit", "inherit", "ipc", "pipe"] });
+    const child = fork(program, process.argv.slice(2), {
+      env,
+      detached,
+      serialization: "advanced",
+      stdio: ["ignore", "inherit", "inherit", "ipc", "pipe"],
+    });
     this.#child = child;
     // The streams are missing if the process could not be created.
     child.stdio?.[REASON_FD]?.on("data", (text) => (this.#reason += text)).on("error", () => {});
@@ -54,7 +72,11 @@ export class JobProcess {
     });
     this.ended = new Promise((resolve) => {
       child.on("error", (error) => resolve(`its process could not be created (${error.message})`));
-      child.on("close", (status, signal) => resolve(`${this.#reason && `${this.#reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`));
+      child.on("close", (status, signal) =>
+        resolve(
+          `${this.#reason && `${this.#reason}; `}its process ${signal ? `was ended by signal ${signal}` : `exited with status ${status}`}`,
+        ),
+      );
     });
     void this.ended.then((how) => this.#onCallEnd?.(how));
     guard(child);
@@ -64,7 +86,10 @@ export class JobProcess {
     return this.#isAlive;
   }
 
-  /** Whether the process has ended as a listener for a stop signal would end it: with `process.exit`, or with that signal. */
+  /**
+   * Whether the process has ended as a listener for a stop signal would end it: with `process.exit`, or with that
+   * signal.
+   */
   get mayHaveObeyedSignal(): boolean {
     return this.#child.exitCode !== null || STOP_SIGNALS.some((signal) => signal === this.#child.signalCode);
   }
@@ -75,21 +100,28 @@ export class JobProcess {
   }
 
   /**
-   * Whether the process has ended while it was idle after an earlier call, so that the current call never began. That excludes the
-   * first call, because its own payload may end every process, and the job would then be delivered for ever.
+   * Whether the process has ended while it was idle after an earlier call, so that the current call never began. That
+   * excludes the first call, because its own payload may end every process, and the job would then be delivered for
+   * ever.
    */
   get hasMissedCall(): boolean {
     return this.#begunCalls > 0 && this.#begunCalls < this.#sentCalls;
   }
 
   /** Returns the reports by lease, or how the process has ended without them. */
-  async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Map<string, Report | undefined> | string> {
+  async run(
+    handler: Handler,
+    jobs: RunningJob[],
+    isStopping: boolean,
+  ): Promise<Map<string, Report | undefined> | string> {
     this.#jobs = jobs;
     this.recorded.clear();
     this.decided.clear();
     this.#sentCalls++;
     this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
-    const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>((resolve) => (this.#onCallEnd = resolve));
+    const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>(
+      (resolve) => (this.#onCallEnd = resolve),
+    );
     this.#jobs = [];
     if (typeof result === "string") return result;
     // The next attempt must not begin while subprocesses of this one are running.
@@ -97,7 +129,10 @@ export class JobProcess {
     return result.reports;
   }
 
-  /** Waits for the work that the last call has left, and kills the process if it goes on, so that it cannot harm the next job. */
+  /**
+   * Waits for the work that the last call has left, and kills the process if it goes on, so that it cannot harm the
+   * next job.
+   */
   async awaitLeftovers(): Promise<void> {
     if (!this.#idle) return;
     const limit = new Countdown(LEFTOVERS_WAIT_MS, () => void this.kill());
@@ -111,7 +146,8 @@ export class JobProcess {
     if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
     else if (reason instanceof Cancelled) this.#send({ type: "stop", lease, cause: "cancellation" });
     else if (reason instanceof Unconfirmed) this.#send({ type: "stop", lease, cause: "silence" });
-    else if (reason instanceof LeaseLost) this.#send({ type: "stop", lease, cause: reason instanceof Interrupted ? "interruption" : "loss" });
+    else if (reason instanceof LeaseLost)
+      this.#send({ type: "stop", lease, cause: reason instanceof Interrupted ? "interruption" : "loss" });
   }
 
   announceStop(): void {
@@ -145,7 +181,9 @@ export class JobProcess {
     } else if (message?.type === "subprocesses") {
       this.#remembered = [...this.#remembered.filter(isAlive), ...message.found];
     } else if (message?.type === "uncaught") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+      this.#jobs
+        .find(({ lease }) => lease === message.lease)
+        ?.abort(Object.assign(new Error(message.error), { stack: message.error }));
     } else if (message?.type === "suspended") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.suspend();
     } else if (message?.type === "recorded") {

@@ -40,20 +40,25 @@ export class Pool {
       if (idle.isAlive) return idle;
     }
     const changedAt = orElse(() => statSync(this.#program).ctimeMs, 0);
-    if (changedAt > this.#checkedAt) this.#log("warn", `${this.#program} has changed, and new isolated jobs run the new code; restart the worker`);
+    if (changedAt > this.#checkedAt)
+      this.#log("warn", `${this.#program} has changed, and new isolated jobs run the new code; restart the worker`);
     this.#checkedAt = Date.now();
     const started = new JobProcess(this.#program, this.#assignment, this.#call);
     this.#all.add(started);
     void started.ended.then(() => this.#all.delete(started));
     const limit = new Countdown(START_TIMEOUT_MS, () => void started.kill());
     const slow = `a process for isolated jobs has not reached work() in ${this.#program} after ${SLOW_START_MS} ms`;
-    const warning = new Countdown(SLOW_START_MS, () => this.#log("warn", `${slow}; its job waits, and the process is killed after ${START_TIMEOUT_MS} ms`));
+    const warning = new Countdown(SLOW_START_MS, () =>
+      this.#log("warn", `${slow}; its job waits, and the process is killed after ${START_TIMEOUT_MS} ms`),
+    );
     const how = await Promise.race([started.ready, started.ended]);
     limit.cancel();
     warning.cancel();
     if (how !== undefined) {
       const rule = `${this.#program} must call work() with the same handlers within ${START_TIMEOUT_MS} ms and keep running`;
-      throw new (started.hasEndedOnPurpose ? WrongProgram : Error)(`cannot run an isolated job: ${rule}, but ${how}; if the program also listens on a port, for example, set isolateProgram to a file that only calls work()`);
+      throw new (started.hasEndedOnPurpose ? WrongProgram : Error)(
+        `cannot run an isolated job: ${rule}, but ${how}; if the program also listens on a port, for example, set isolateProgram to a file that only calls work()`,
+      );
     }
     this.hasWorked = true;
     return started;

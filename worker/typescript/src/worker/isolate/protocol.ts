@@ -7,7 +7,10 @@ import type { Reply } from "../replies.js";
 
 /** The environment variable that makes a program a job process. It holds an `Assignment` as JSON. */
 export const ASSIGNMENT_VARIABLE = "WINDLASS_JOB_PROCESS";
-/** The file descriptor to which a job process writes why it kills itself. Its messages need the event loop, which may be blocked. */
+/**
+ * The file descriptor to which a job process writes why it kills itself. Its messages need the event loop, which may be
+ * blocked.
+ */
 export const REASON_FD = 4;
 /** How long the timers, requests and subprocesses that a handler has left may go on before its process is killed. */
 export const LEFTOVERS_WAIT_MS = 1_000;
@@ -26,7 +29,10 @@ export function keyOf({ source: { isSubscription, queue, kinds } }: Handler): st
 }
 
 /** The calls of the network thread that a running job makes. */
-export type JobCall = <Name extends "progress" | "request">(name: Name, ...args: Parameters<Calls[Name]>) => ReturnType<Calls[Name]>;
+export type JobCall = <Name extends "progress" | "request">(
+  name: Name,
+  ...args: Parameters<Calls[Name]>
+) => ReturnType<Calls[Name]>;
 
 export type StopCause = "timeout" | "cancellation" | "interruption" | "silence" | "loss";
 
@@ -42,19 +48,28 @@ export type FromProcess =
   | { type: "begun" }
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
-  /** The worker kills these when the process ends. It could not find them itself once they have left the session and lost their parent. */
+  /**
+   * The worker kills these when the process ends. It could not find them itself once they have left the session and
+   * lost their parent.
+   */
   | { type: "subprocesses"; found: ProcessInfo[] }
   | { type: "suspended"; lease: string }
   | { type: "uncaught"; lease: string; error: string }
-  /** The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process. */
+  /**
+   * The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process.
+   */
   | { type: "recorded"; lease: string }
-  /** The reports of the jobs that were not stopped. They count even if the process is killed or crashes before `done`. */
+  /**
+   * The reports of the jobs that were not stopped. They count even if the process is killed or crashes before `done`.
+   */
   | { type: "decided"; reports: Map<string, Report | undefined> }
   | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean; hasLeftovers: boolean }
   /** Follows a `done` with `hasLeftovers` once that work has ended. */
   | { type: "idle" };
 
-/** A message on the channel, which the program can use too, as with the `process.send("ready")` for a process manager. */
+/**
+ * A message on the channel, which the program can use too, as with the `process.send("ready")` for a process manager.
+ */
 export interface Envelope<Message> {
   windlass?: Message;
 }

@@ -16,7 +16,18 @@ import { type JobLink, linkTo, RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, isUncaught, Suspended } from "../stop-reasons.js";
 import { flushTelemetry } from "../telemetry.js";
 import { watchUncaught } from "../uncaught.js";
-import { type Assignment, ASSIGNMENT_VARIABLE, type Envelope, type FromProcess, type JobCall, keyOf, LEFTOVERS_WAIT_MS, REASON_FD, type StopCause, type ToProcess } from "./protocol.js";
+import {
+  type Assignment,
+  ASSIGNMENT_VARIABLE,
+  type Envelope,
+  type FromProcess,
+  type JobCall,
+  keyOf,
+  LEFTOVERS_WAIT_MS,
+  REASON_FD,
+  type StopCause,
+  type ToProcess,
+} from "./protocol.js";
 import { startWatchdog } from "./watchdog.js";
 
 /** A process is replaced if its jobs have left more than this share of the memory limit in it. */
@@ -35,7 +46,9 @@ export function readAssignment(): Assignment | undefined {
   return ownAssignment;
 }
 
-/** Takes the place of `work` in a job process. It never resolves, because the code after `work` is meant for the worker. */
+/**
+ * Takes the place of `work` in a job process. It never resolves, because the code after `work` is meant for the worker.
+ */
 export function serveWorker(assignment: Assignment, handlers: readonly Handler[]): Promise<never> {
   const byKey = new Map(handlers.map((handler) => [keyOf(handler), handler]));
   if (!isServing && assignment.handlers.every((key) => byKey.has(key))) {
@@ -84,19 +97,24 @@ class Runner {
     process.on("message", ({ windlass: message }: Envelope<ToProcess>) => {
       if (!message) return;
       if (message.type === "reply") this.#replies.settle(message);
-      else if (message.type === "run") void this.#run(this.#handlers.get(message.handler) as Handler, message.deliveries, message.isStopping);
+      else if (message.type === "run")
+        void this.#run(this.#handlers.get(message.handler) as Handler, message.deliveries, message.isStopping);
       else if (message.type === "stopping") announceStop();
       else this.#jobs.filter(({ lease }) => lease === message.lease).forEach((job) => stop(job, message.cause));
     });
     // Measure after the watchdog has started, so that its memory is not counted as a leak of the first job.
     await isWatched;
     // The program's shutdown is meant for the worker. Here it would exit or close connections during a job.
-    for (const signal of STOP_SIGNALS) for (const listener of process.listeners(signal)) if (listener !== announceStop) process.off(signal, listener);
+    for (const signal of STOP_SIGNALS)
+      for (const listener of process.listeners(signal)) if (listener !== announceStop) process.off(signal, listener);
     this.#freshBytes = process.memoryUsage.rss();
     const { maxMemoryBytes = Infinity } = this.#assignment;
     if (this.#freshBytes <= maxMemoryBytes) return send({ type: "ready" });
     // The watchdog would otherwise fail every job for the memory of the program.
-    writeSync(REASON_FD, `the program uses ${this.#freshBytes} bytes before its first job, so maxMemory must be higher than that`);
+    writeSync(
+      REASON_FD,
+      `the program uses ${this.#freshBytes} bytes before its first job, so maxMemory must be higher than that`,
+    );
     process.exit(1);
   }
 
@@ -126,7 +144,10 @@ class Runner {
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
     if (wasStopped || hasFailed) {
       // The flush and the wait for leftovers may outlast the timeout, which must not replace a handler's own outcome.
-      send({ type: "decided", reports: new Map(jobs.filter(({ stopReason }) => !stopReason).map(({ lease }) => [lease, reports.get(lease)])) });
+      send({
+        type: "decided",
+        reports: new Map(jobs.filter(({ stopReason }) => !stopReason).map(({ lease }) => [lease, reports.get(lease)])),
+      });
       await flushTelemetry(handler.source);
     }
     // In Bun the handler may have left timers and connections that cannot be seen.
@@ -145,8 +166,8 @@ class Runner {
 }
 
 /**
- * Records an uncaught error before the handler ends, which it may never do. Sentry's own listener sends that error from this
- * process in any case, so an event of the worker would be a second one.
+ * Records an uncaught error before the handler ends, which it may never do. Sentry's own listener sends that error from
+ * this process in any case, so an event of the worker would be a second one.
  */
 async function recordEarly(handler: Handler, job: RunningJob): Promise<void> {
   if (!job.telemetry || job.hasReturned) return;
@@ -165,11 +186,17 @@ function activeResources(): string[] {
   return IS_BUN ? descendantsOf([process.pid]).map(() => "ProcessWrap") : process.getActiveResourcesInfo();
 }
 
-/** A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections would be reused. */
+/**
+ * A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections
+ * would be reused.
+ */
 function hasMoreWork(before: string[]): boolean {
   const now = activeResources();
-  const added = (type: string): number => Math.max(0, now.filter((other) => other === type).length - before.filter((other) => other === type).length);
-  return now.some((type) => type !== "TCPSocketWrap" && added(type) > (type === "Timeout" ? added("TCPSocketWrap") : 0));
+  const added = (type: string): number =>
+    Math.max(0, now.filter((other) => other === type).length - before.filter((other) => other === type).length);
+  return now.some(
+    (type) => type !== "TCPSocketWrap" && added(type) > (type === "Timeout" ? added("TCPSocketWrap") : 0),
+  );
 }
 
 /** Returns whether the event loop soon has no more work than before the call. */

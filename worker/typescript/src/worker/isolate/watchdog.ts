@@ -5,7 +5,10 @@ import { Worker as Thread } from "node:worker_threads";
 import { type Assignment, REASON_FD } from "./protocol.js";
 
 const CHECK_EVERY_MS = 100;
-/** The worker's exit guard goes first, because it finds the subprocesses outside of the process group only while their parents live. */
+/**
+ * The worker's exit guard goes first, because it finds the subprocesses outside of the process group only while their
+ * parents live.
+ */
 const CHECKS_WITHOUT_WORKER = 10;
 
 /** This is text for the same reason as the network thread: bundlers do not copy the file of a thread. */

@@ -1,13 +1,14 @@
-// Kills job processes and the subprocesses of handlers if the worker's process ends without doing so, as after `kill -9`.
-// Their jobs run again elsewhere, and must not do so beside them.
+// Kills job processes and the subprocesses of handlers if the worker's process ends without doing so, as after
+// `kill -9`. Their jobs run again elsewhere, and must not do so beside them.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import type { Socket } from "node:net";
 import { type CallContext, currentCall } from "../call-context.js";
 
 /**
- * Each line of the input lists all guarded ids, and the input ends when the worker does. With Linux's /proc, the script then adds
- * their descendants and the members of their sessions. In a line of /proc, the parent and the session follow the name.
+ * Each line of the input lists all guarded ids, and the input ends when the worker does. With Linux's /proc, the script
+ * then adds their descendants and the members of their sessions. In a line of /proc, the parent and the session follow
+ * the name.
  */
 const SCRIPT = `
   trap '' TERM INT HUP
@@ -47,13 +48,21 @@ export function guard(child: ChildProcess): void {
 
 function sendIds(): void {
   // The shell and its pipe must not count as those of the handler that is running.
-  currentCall.run(undefined as unknown as CallContext, () => (shell ??= startShell()).stdin?.write(`${[...guarded].join(" ")}\n`));
+  currentCall.run(undefined as unknown as CallContext, () =>
+    (shell ??= startShell()).stdin?.write(`${[...guarded].join(" ")}\n`),
+  );
 }
 
-/** The guard is a shell, because it stays for the life of the process, and a second runtime would need far more memory. */
+/**
+ * The guard is a shell, because it stays for the life of the process, and a second runtime would need far more memory.
+ */
 function startShell(): ChildProcess {
   // It is detached so that a signal to the worker's process group does not end it too.
-  const started = spawn("/bin/sh", ["-c", SCRIPT, "windlass-guard"], { cwd: "/", detached: true, stdio: ["pipe", "ignore", "ignore"] });
+  const started = spawn("/bin/sh", ["-c", SCRIPT, "windlass-guard"], {
+    cwd: "/",
+    detached: true,
+    stdio: ["pipe", "ignore", "ignore"],
+  });
   // An image without a shell runs its jobs without the guard.
   started.on("error", () => {}).on("exit", () => (shell = undefined));
   (started.stdin as Socket | null)?.on("error", () => {}).unref?.();

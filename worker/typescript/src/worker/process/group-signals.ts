@@ -13,15 +13,25 @@ export function failedSubprocesses(): number {
   return failures;
 }
 
-/** Any status other than 0 counts, because a program that handles the signal chooses its own, such as 255 for ffmpeg. */
+/**
+ * Any status other than 0 counts, because a program that handles the signal chooses its own, such as 255 for ffmpeg.
+ */
 export function countIfFailed(child: ChildProcess): void {
-  child.once("exit", (status, signal) => void (status !== 0 && !isKilled(status, signal) && !child.killed && failures++));
+  child.once(
+    "exit",
+    (status, signal) => void (status !== 0 && !isKilled(status, signal) && !child.killed && failures++),
+  );
 }
 
 /** Synchronous calls such as `execSync` announce no subprocess, but their errors have its process id and its end. */
 export function isErrorOfSubprocess(error: unknown): boolean {
   const { pid, status, signal, code } = Object(error) as Record<string, unknown>;
-  return typeof pid === "number" && code !== "ETIMEDOUT" && !isKilled(status, signal) && (typeof status === "number" || STOP_SIGNALS.some((name) => name === signal));
+  return (
+    typeof pid === "number" &&
+    code !== "ETIMEDOUT" &&
+    !isKilled(status, signal) &&
+    (typeof status === "number" || STOP_SIGNALS.some((name) => name === signal))
+  );
 }
 
 /** SIGKILL usually means a lack of memory, which a released job would cause again. A shell reports it as 137. */

@@ -23,5 +23,7 @@ export function addSharedListener(event: ProcessEvent, listener: Listener): () =
 
 /** Returns whether the application listens for a signal. */
 export function hasOtherListener(signal: NodeJS.Signals): boolean {
-  return (process as NodeJS.EventEmitter).listeners(signal).some((listener) => listener !== shared.get(signal)?.dispatch);
+  return (process as NodeJS.EventEmitter)
+    .listeners(signal)
+    .some((listener) => listener !== shared.get(signal)?.dispatch);
 }

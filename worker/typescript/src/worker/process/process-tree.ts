@@ -26,7 +26,10 @@ export function descendantsOf(roots: number[]): ProcessInfo[] {
   return found;
 }
 
-/** Returns the living processes in the session of `leader`. They stay in it when they lose their parent or change their group. */
+/**
+ * Returns the living processes in the session of `leader`. They stay in it when they lose their parent or change their
+ * group.
+ */
 export function sessionOf(leader: number): ProcessInfo[] {
   return allProcesses().filter(({ session }) => session === leader);
 }
@@ -52,7 +55,10 @@ export function kill(id: number): void {
 }
 
 function allProcesses(): ProcessInfo[] {
-  return orElse(() => readdirSync("/proc"), []).map(Number).filter(Number.isInteger).flatMap((pid) => infoOf(pid) ?? []);
+  return orElse(() => readdirSync("/proc"), [])
+    .map(Number)
+    .filter(Number.isInteger)
+    .flatMap((pid) => infoOf(pid) ?? []);
 }
 
 /** Returns undefined for a process that has ended, even if its parent has not collected it. */
@@ -60,7 +66,9 @@ export function infoOf(pid: number): ProcessInfo | undefined {
   const stat = orElse(() => readFileSync(`/proc/${pid}/stat`, "utf8"), "");
   // The fields follow the name, which is in parentheses and may contain any character.
   const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  return stat === "" || fields[0] === "Z" ? undefined : { pid, parent: Number(fields[1]), session: Number(fields[3]), startedAt: fields[19] };
+  return stat === "" || fields[0] === "Z"
+    ? undefined
+    : { pid, parent: Number(fields[1]), session: Number(fields[3]), startedAt: fields[19] };
 }
 
 export function orElse<Value>(read: () => Value, fallback: Value): Value {

@@ -7,7 +7,10 @@ import type { Worker } from "../worker.js";
 import { addSharedListener, hasOtherListener } from "./process-events.js";
 import { killLeftSubprocesses } from "./subprocesses.js";
 
-/** How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean up. */
+/**
+ * How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean
+ * up.
+ */
 const EXIT_DELAY_MS = 5_000;
 
 /** Node resets an ignored SIGHUP at its start. Bun does not, so a listener would undo `nohup` there. */
@@ -24,7 +27,8 @@ export function listenForSignals(worker: Worker, log: Log): () => void {
   let wasRaisedAgain = false;
   const onApplicationDone = (): void => void (wasRaisedAgain = true);
   const listener = (signal: NodeJS.Signals): void => {
-    // An application may use SIGHUP to reload its settings. A closing terminal and systemd send it in addition to other signals.
+    // An application may use SIGHUP to reload its settings. A closing terminal and systemd send it in addition to other
+    // signals.
     if (signal === "SIGHUP" && (last || hasOtherListener(signal))) return;
     if (last && performance.now() - last.at < SIGNAL_REPEAT_MS) return;
     isForced = last !== undefined;

@@ -14,7 +14,10 @@ import { descendantsOf, isAlive, killTrees, leadsGroup, type ProcessInfo } from 
 
 /** How long subprocesses may take to react to `job.signal`. */
 const REACT_MS = 1_000;
-/** How long they hold back the retry of a stopped job, unless `stuckTimeout` is shorter. The server takes a job back 60 s after its timeout. */
+/**
+ * How long they hold back the retry of a stopped job, unless `stuckTimeout` is shorter. The server takes a job back 60
+ * s after its timeout.
+ */
 const HOLD_MS_MAX = 30_000;
 const CHECK_EVERY_MS = 50;
 
@@ -45,12 +48,15 @@ export class Subprocesses {
   }
 
   #livingIds(isWanted: (child: ChildProcess) => boolean = () => true): number[] {
-    return [...this.#children].flatMap(([child, descendants]) => (isWanted(child) ? [...idOf(child), ...descendants.filter(isAlive).map(({ pid }) => pid)] : []));
+    return [...this.#children].flatMap(([child, descendants]) =>
+      isWanted(child) ? [...idOf(child), ...descendants.filter(isAlive).map(({ pid }) => pid)] : [],
+    );
   }
 
   /** Call this before `job.signal` is aborted. That may end a shell, whose commands can then no longer be found. */
   rememberDescendants(): void {
-    for (const [child, earlier] of this.#children) if (earlier.length === 0) this.#children.set(child, descendantsOf(idOf(child)));
+    for (const [child, earlier] of this.#children)
+      if (earlier.length === 0) this.#children.set(child, descendantsOf(idOf(child)));
   }
 
   /** Waits for the subprocesses after the handler has ended, and then does the same as `endNow`. */
@@ -74,20 +80,32 @@ export class Subprocesses {
     while (this.#mayHold && performance.now() < deadline && this.#livingIds().length > 0) await sleep(CHECK_EVERY_MS);
   }
 
-  /** Kills the subprocesses that the handler has tried to end. The errors of `jobs` name these and the ones that stay. */
+  /**
+   * Kills the subprocesses that the handler has tried to end. The errors of `jobs` name these and the ones that stay.
+   */
   endNow(jobs: RunningJob[]): void {
     this.stopHolding();
     const killed = this.#killSignalled(jobs);
     const left = this.#livingIds().filter((pid) => !killed.includes(pid));
     if (left.length === 0) return;
-    this.#warn(jobs, `subprocess ${left.join(", ")} was left running, because other jobs may use it; pass job.signal to it, or set the option isolate`);
+    this.#warn(
+      jobs,
+      `subprocess ${left.join(", ")} was left running, because other jobs may use it; pass job.signal to it, or set the option isolate`,
+    );
   }
 
   #killSignalled(jobs: RunningJob[]): number[] {
-    return this.#kill(this.#livingIds(({ killed }) => killed), jobs, "it had outlived the signal that the handler sent");
+    return this.#kill(
+      this.#livingIds(({ killed }) => killed),
+      jobs,
+      "it had outlived the signal that the handler sent",
+    );
   }
 
-  /** For a call that a stopping worker has interrupted, because its jobs are about to run elsewhere. Returns whether any was running. */
+  /**
+   * For a call that a stopping worker has interrupted, because its jobs are about to run elsewhere. Returns whether any
+   * was running.
+   */
   killAll(jobs: RunningJob[]): boolean {
     this.stopHolding();
     return this.#kill(this.#livingIds(), jobs, "the worker is stopping").length > 0;
@@ -95,7 +113,11 @@ export class Subprocesses {
 
   /** A detached subprocess is meant to outlive the process. */
   killAtExit(): void {
-    this.#kill(this.#livingIds((child) => !idOf(child).some(leadsGroup)), [], "the worker's process is ending");
+    this.#kill(
+      this.#livingIds((child) => !idOf(child).some(leadsGroup)),
+      [],
+      "the worker's process is ending",
+    );
   }
 
   #kill(ids: number[], jobs: RunningJob[], why: string): number[] {
@@ -128,7 +150,8 @@ export function killLeftSubprocesses(): void {
 export function watchSubprocesses(owner: object): () => void {
   const onSpawn = (message: unknown): void => {
     const call = currentCall.getStore();
-    if (call?.owner === owner) (call.subprocesses ??= new Subprocesses(call)).add((message as { process: ChildProcess }).process);
+    if (call?.owner === owner)
+      (call.subprocesses ??= new Subprocesses(call)).add((message as { process: ChildProcess }).process);
   };
   subscribe("child_process", onSpawn);
   if (!process.listeners("exit").includes(killLeftSubprocesses)) process.on("exit", killLeftSubprocesses);

@@ -1,8 +1,19 @@
-// Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own batch.
+// Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own
+// batch.
 
 import { createHash } from "node:crypto";
 import { type Draft, draftOf, type JobRequest } from "../../client/draft.js";
-import { byteLength, checkKeys, flag, hasCode, shellWord, STEP_NAME_BYTES_MAX, stepName, validate, WindlassError } from "../../common.js";
+import {
+  byteLength,
+  checkKeys,
+  flag,
+  hasCode,
+  shellWord,
+  STEP_NAME_BYTES_MAX,
+  stepName,
+  validate,
+  WindlassError,
+} from "../../common.js";
 import { lacksKey } from "../../transport.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
 import type { Parent } from "../../workflow/backend.js";
@@ -21,23 +32,38 @@ const UNUSABLE_RESULTS = /^the result of \S+ cannot be passed on|^the results of
 /** The server has a batch for this wait, with other jobs. */
 class OtherChildren extends Error {}
 
-export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], options: { on?: "success" | "end"; results?: boolean } = {}): Promise<unknown[] | undefined> {
+export function runAll(
+  run: StepRun,
+  name: string,
+  jobs: readonly JobRequest[],
+  options: { on?: "success" | "end"; results?: boolean } = {},
+): Promise<unknown[] | undefined> {
   return run.beginWait("runAll", name, async (operation) => {
     const step = run.checked(() => waitNameOf(stepName(name), operation));
     run.claim(operation, "waits", step);
     const drafts = run.checked(() => {
       checkKeys("runAll()", options, ["on", "results"]);
       flag("the option results of runAll()", options.results ?? true);
-      if (![undefined, "success", "end"].includes(options.on)) throw new TypeError('the option on of runAll() must be "success" or "end"');
-      if (!Array.isArray(jobs)) throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
+      if (![undefined, "success", "end"].includes(options.on))
+        throw new TypeError('the option on of runAll() must be "success" or "end"');
+      if (!Array.isArray(jobs))
+        throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
       return jobs.map(draftOf);
     });
     const [on, results] = [options.on ?? "success", options.results ?? true];
     const digest = digestOf(drafts);
-    const failAsChanged = (cause?: unknown): Promise<never> => run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
-    const prepare = (): Promise<void> => startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
-    const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) => (error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error)));
-    const { result, digest: earlier, error = "the signal with this name was not sent by a batch that keeps its results" } = Object(signal);
+    const failAsChanged = (cause?: unknown): Promise<never> =>
+      run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
+    const prepare = (): Promise<void> =>
+      startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
+    const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) =>
+      error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error),
+    );
+    const {
+      result,
+      digest: earlier,
+      error = "the signal with this name was not sent by a batch that keeps its results",
+    } = Object(signal);
     const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
     // A deployment has added the option for a batch that keeps its results.
     if (hasSucceeded && !results) return undefined;
@@ -48,7 +74,9 @@ export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], 
       throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
     }
     if (count !== drafts.length) {
-      run.refuse(`${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`);
+      run.refuse(
+        `${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`,
+      );
     }
     // The batches of older versions have no digest.
     if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
@@ -59,23 +87,34 @@ export function runAll(run: StepRun, name: string, jobs: readonly JobRequest[], 
 export function addToBatch(run: StepRun, jobs: JobSource): Promise<number> {
   return run.begin("addToBatch", undefined, async (operation) => {
     const { job, producer, backend } = run;
-    const [workflow, node] = job.headers["windlass-workflow"]?.split("/") ?? run.refuse("addToBatch() needs a job that is a member of a batch");
+    const [workflow, node] =
+      job.headers["windlass-workflow"]?.split("/") ??
+      run.refuse("addToBatch() needs a job that is a member of a batch");
     const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
     const { batchKeys } = operation.turn ?? run;
     const keys = batchKeys.get(scope) ?? keysByContent(scope);
     batchKeys.set(scope, keys);
-    return run.exclusiveOfWaits(operation, () => addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys));
+    return run.exclusiveOfWaits(operation, () =>
+      addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys),
+    );
   });
 }
 
 /** The server names the children after the wait, so each turn of each loop needs another name. */
 function waitNameOf(name: string, { turn }: Operation): string {
   const whole = name + (turn?.suffix ?? "");
-  return byteLength(whole) <= STEP_NAME_BYTES_MAX ? whole : `runAll@${createHash("sha256").update(whole).digest("hex")}`;
+  return byteLength(whole) <= STEP_NAME_BYTES_MAX
+    ? whole
+    : `runAll@${createHash("sha256").update(whole).digest("hex")}`;
 }
 
 /** Every request can be repeated, so a run continues where a crash has ended the one before. */
-async function startChildren({ producer, backend: { workflows: backend } }: StepRun, parent: Parent, drafts: Draft[], results: boolean): Promise<void> {
+async function startChildren(
+  { producer, backend: { workflows: backend } }: StepRun,
+  parent: Parent,
+  drafts: Draft[],
+  results: boolean,
+): Promise<void> {
   for (const draft of drafts) await checkedJob(draft);
   const nodes = [{ name: NODE, batch: { results } }];
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
@@ -97,7 +136,11 @@ async function checkedResults(results: unknown[], drafts: Draft[], mayFail: bool
   const checked: unknown[] = [];
   for (const [index, { kind, type }] of drafts.entries()) {
     const result = results[index];
-    checked.push(type.resultSchema && !(mayFail && result === null) ? await validate(type.resultSchema, result, kind, "result") : result);
+    checked.push(
+      type.resultSchema && !(mayFail && result === null)
+        ? await validate(type.resultSchema, result, kind, "result")
+        : result,
+    );
   }
   return checked;
 }

@@ -7,8 +7,10 @@ import { RUN_HAS_ENDED, type StepRun } from "./run.js";
 
 export function onCancel(run: StepRun, undo: () => unknown): Promise<void> {
   return run.begin("onCancel", undefined, async (operation) => {
-    if (typeof undo !== "function") run.refuse('onCancel() needs a function, as in onCancel(() => job.step("refund", refund))');
-    if (operation.inside || operation.turn) run.refuse(`onCancel() is inside ${operation.inside?.label ?? "a loop"}, which later runs skip; call it before`);
+    if (typeof undo !== "function")
+      run.refuse('onCancel() needs a function, as in onCancel(() => job.step("refund", refund))');
+    if (operation.inside || operation.turn)
+      run.refuse(`onCancel() is inside ${operation.inside?.label ?? "a loop"}, which later runs skip; call it before`);
     if (run.hasCalledOnCancel) run.refuse("onCancel() is called twice in one run; undo everything in one function");
     run.hasCalledOnCancel = true;
     if (run.onCancelState === "woken") return compensate(run, operation, undo);
@@ -21,7 +23,9 @@ async function register(run: StepRun, operation: Operation): Promise<void> {
   await run.checkAwaited(operation);
   if (run.onCancelState !== undefined) return;
   run.job.throwIfStopped();
-  await run.backend.wakeOnCancel().catch((error) => (lacksRoute(error) ? run.refuse(tooOld(operation.label)) : Promise.reject(error)));
+  await run.backend
+    .wakeOnCancel()
+    .catch((error) => (lacksRoute(error) ? run.refuse(tooOld(operation.label)) : Promise.reject(error)));
   run.onCancelState = "wake";
 }
 
@@ -36,7 +40,10 @@ async function compensate(run: StepRun, operation: Operation, undo: () => unknow
     const error = errorIn(await run.within(operation, { isCompensation: true }, undo));
     if (error) throw error;
     if (hasSteps && run.calls === calls) {
-      run.warnOnce("empty compensation", "the compensation has used no step; the code after onCancel() does not run again and sets no variable, so read its steps with saved()");
+      run.warnOnce(
+        "empty compensation",
+        "the compensation has used no step; the code after onCancel() does not run again and sets no variable, so read its steps with saved()",
+      );
     }
     await run.finish(true, true);
   } catch (error) {

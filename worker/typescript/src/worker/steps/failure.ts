@@ -16,6 +16,9 @@ export function failureIn(json: string | undefined): Failure | undefined {
   if (!json?.startsWith('{"windlass_failed":')) return undefined;
   const { windlass_failed: record, ...others } = JSON.parse(json);
   const { failures, error, wait, due } = Object(record);
-  const isRecord = Number.isInteger(failures) && typeof error === "string" && (wait === null || typeof wait === "string");
-  return isRecord && Object.keys(others).length === 0 ? { failures, error, wait, due: Number.isInteger(due) ? due : undefined } : undefined;
+  const isRecord =
+    Number.isInteger(failures) && typeof error === "string" && (wait === null || typeof wait === "string");
+  return isRecord && Object.keys(others).length === 0
+    ? { failures, error, wait, due: Number.isInteger(due) ? due : undefined }
+    : undefined;
 }

@@ -19,10 +19,12 @@ interface Progress {
 export function loop(run: StepRun, name: string, work: (state: unknown) => unknown, start: unknown): Promise<unknown> {
   return run.begin("loop", name, async (operation) => {
     run.claim(operation, "steps", name);
-    if (typeof work !== "function") run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
+    if (typeof work !== "function")
+      run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
     const record = await run.exclusiveOfWaits(operation, () => savedStep(run, name, operation.turn));
     let progress = record ? decodeProgress(run, name, record.json) : await saveStart(run, operation, name, start);
-    for (const [series, position] of Object.entries(progress.series)) run.names.advance(series, position, operation.turn);
+    for (const [series, position] of Object.entries(progress.series))
+      run.names.advance(series, position, operation.turn);
     while (!progress.done) progress = await runTurn(run, operation, name, work, progress);
     return run.decode(name, progress.state);
   });
@@ -36,7 +38,13 @@ async function saveStart(run: StepRun, operation: Operation, name: string, start
   return { ...rest, state };
 }
 
-async function runTurn(run: StepRun, operation: Operation, name: string, work: (state: unknown) => unknown, before: Progress): Promise<Progress> {
+async function runTurn(
+  run: StepRun,
+  operation: Operation,
+  name: string,
+  work: (state: unknown) => unknown,
+  before: Progress,
+): Promise<Progress> {
   const record = await savedStep(run, name, operation.turn);
   run.checkMayWork(operation);
   const turn = new Turn(operation, name, before.turn, record?.at);
@@ -50,7 +58,8 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
     checkTransactions?.();
   } catch (error) {
     // The handler may catch the error, and the enclosing turn must then delete these names.
-    for (const table of ["steps", "waits"] as const) for (const used of turn.used[table]) run.checked(() => turn.outer?.add(table, used));
+    for (const table of ["steps", "waits"] as const)
+      for (const used of turn.used[table]) run.checked(() => turn.outer?.add(table, used));
     throw error;
   } finally {
     turn.hasEnded = true;
@@ -66,10 +75,14 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
   }
   // The last turn may have changed its state in place.
   const state = encode(run, name, done ? given : next);
-  const series = Object.fromEntries([...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]));
+  const series = Object.fromEntries(
+    [...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]),
+  );
   const rest = { turn: before.turn + 1, done, series };
   const { steps, waits } = turn.used;
-  await run.exclusiveOfWaits(operation, () => store(run, operation, name, withMember(rest, "state", state), { steps: [...steps], waits: [...waits] }));
+  await run.exclusiveOfWaits(operation, () =>
+    store(run, operation, name, withMember(rest, "state", state), { steps: [...steps], waits: [...waits] }),
+  );
   run.names.free("steps", steps);
   run.names.free("waits", waits);
   return { ...rest, state };
@@ -77,7 +90,13 @@ async function runTurn(run: StepRun, operation: Operation, name: string, work: (
 
 function decodeProgress(run: StepRun, name: string, json: string): Progress {
   const { turn, state, done, series = {} } = Object(run.decode(name, json));
-  if (!Number.isInteger(turn) || state === undefined || typeof done !== "boolean" || Object(series) !== series || !Object.values(series).every(isPosition)) {
+  if (
+    !Number.isInteger(turn) ||
+    state === undefined ||
+    typeof done !== "boolean" ||
+    Object(series) !== series ||
+    !Object.values(series).every(isPosition)
+  ) {
     run.refuse(`the step ${quote(name)} was not saved by loop(); give the loop another name`);
   }
   return { turn, state: stringifyExactly(state), done, series };

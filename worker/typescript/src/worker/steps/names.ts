@@ -8,7 +8,8 @@ import type { Known, Table } from "./values.js";
 /** The number of names that the server deletes in one commit. */
 const TURN_NAMES_MAX = 1_000;
 /** The remedy for a call that has the async context of another turn, or of none. */
-export const BIND_ADVICE = "if a limiter or queue calls it, wrap that callback in AsyncResource.bind() of node:async_hooks";
+export const BIND_ADVICE =
+  "if a limiter or queue calls it, wrap that callback in AsyncResource.bind() of node:async_hooks";
 
 /** One call of the function of `loop`. */
 export class Turn {
@@ -43,16 +44,22 @@ export class Turn {
   add(table: Table, name: string): void {
     this.used[table].add(name);
     if (this.used.steps.size + this.used.waits.size <= TURN_NAMES_MAX) return;
-    throw new TypeError(`${quote(name)} exceeds the limit of ${TURN_NAMES_MAX} steps, waits and signals in one turn of a loop; do less in each turn`);
+    throw new TypeError(
+      `${quote(name)} exceeds the limit of ${TURN_NAMES_MAX} steps, waits and signals in one turn of a loop; do less in each turn`,
+    );
   }
 }
 
 /** The number of the last wait of `receive`, and the highest number of a signal that it has returned. */
 export type SeriesPosition = [calls: number, received: number];
 
-export const isPosition = (value: unknown): value is SeriesPosition => Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
+export const isPosition = (value: unknown): value is SeriesPosition =>
+  Array.isArray(value) && value.length === 2 && value.every(Number.isInteger);
 
-export const later = (one: SeriesPosition, other: SeriesPosition): SeriesPosition => [Math.max(one[0], other[0]), Math.max(one[1], other[1])];
+export const later = (one: SeriesPosition, other: SeriesPosition): SeriesPosition => [
+  Math.max(one[0], other[0]),
+  Math.max(one[1], other[1]),
+];
 
 export class Names {
   readonly #series = new Map<string, SeriesPosition>();
@@ -65,7 +72,9 @@ export class Names {
   claim(table: Table, name: string, method: string, turn: Turn | undefined, isDuringLoop: boolean): void {
     const earlier = this.#methods[table].get(stepName(name));
     if (earlier !== undefined && !(earlier === "save" && method === "save")) {
-      throw new TypeError(`the name ${quote(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`);
+      throw new TypeError(
+        `the name ${quote(name)} is used twice in one run; use loop(), or number the names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`,
+      );
     }
     this.#methods[table].set(name, method);
     if (method !== "save") turn?.add(table, name);
@@ -99,7 +108,10 @@ export class Names {
     return this.#series.get(series) ?? [0, 0];
   }
 
-  /** A position never goes back. The record of a loop is behind it if a deployment has added a `receive` before the loop. */
+  /**
+   * A position never goes back. The record of a loop is behind it if a deployment has added a `receive` before the
+   * loop.
+   */
   advance(series: string, position: SeriesPosition, turn: Turn | undefined): void {
     this.#series.set(series, later(this.positionOf(series), position));
     for (let own = turn; own; own = own.outer) own.series.add(series);

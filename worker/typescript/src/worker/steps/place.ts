@@ -25,7 +25,10 @@ export interface Operation extends Place {
   hasFailed?: boolean;
   /** When the next attempt of this `tryStep` is due, while it waits for that. */
   retryAt?: number | undefined;
-  /** Resolves when this step has settled, or when `onFailure` is called. Both are set by the first step that waits for it. */
+  /**
+   * Resolves when this step has settled, or when `onFailure` is called. Both are set by the first step that waits for
+   * it.
+   */
   outcome?: Promise<unknown>;
   onFailure?: () => void;
   /** Whether this is a wait beside a step that has failed. The handler may no longer be awaiting it. */
@@ -36,7 +39,9 @@ export interface Operation extends Place {
   hasNeighbour?: boolean;
 }
 
-/** A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory. */
+/**
+ * A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory.
+ */
 export const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
 
 /** Returns whether an operation was called by the function of `outer`, at any depth. */

@@ -38,7 +38,9 @@ export class StepRun {
   readonly values: StepValues;
   readonly unread: UnreadSignals;
   readonly names = new Names();
-  /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others. */
+  /**
+   * By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others.
+   */
   readonly batchKeys = new Map<string, Keys>();
   /** The turns whose functions are running, in the order of their start. */
   readonly openTurns = new Set<Turn>();
@@ -61,7 +63,9 @@ export class StepRun {
   readonly #pending = new Map<Operation, Promise<unknown>>();
   /** The work that a wait and the end of the run must wait for. The promises never reject. */
   readonly #running = new Map<Operation, Promise<unknown>>();
-  /** No step starts while this set has a promise, because a wait may still suspend the job or prove to lack its `await`. */
+  /**
+   * No step starts while this set has a promise, because a wait may still suspend the job or prove to lack its `await`.
+   */
   readonly #gates = new Set<Promise<unknown>>();
   /** The wait that the handler has called. */
   #wait: Operation | undefined;
@@ -73,10 +77,15 @@ export class StepRun {
   #isCancelled = false;
   #settledAt = 0;
   #misuse: Dead | undefined;
-  /** The error with which a `tryStep` has snoozed the job. Later steps and waits throw it, and it is the outcome of the run. */
+  /**
+   * The error with which a `tryStep` has snoozed the job. Later steps and waits throw it, and it is the outcome of the
+   * run.
+   */
   #snooze: unknown;
   #hasWarnedOfDelay = false;
-  /** Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step. */
+  /**
+   * Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step.
+   */
   #isReleasing = false;
 
   constructor(job: RunningJob, producer: Producer, backend: StepBackend) {
@@ -89,19 +98,37 @@ export class StepRun {
   }
 
   /** Runs a call of the handler. The promise is abandoned if the run ends first. */
-  begin<Value>(method: string, name: string | undefined, run: (operation: Operation) => Promise<Value>): Promise<Value> {
-    const operation: Operation = { method, label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`, ...this.#place() };
+  begin<Value>(
+    method: string,
+    name: string | undefined,
+    run: (operation: Operation) => Promise<Value>,
+  ): Promise<Value> {
+    const operation: Operation = {
+      method,
+      label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`,
+      ...this.#place(),
+    };
     const misplacement = TURNLESS_METHODS.includes(method) ? undefined : this.#findTurn(operation);
     if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
-      this.warn(`${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`);
+      this.warn(
+        `${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`,
+      );
     }
     if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
     this.calls++;
-    if (this.failedSteps.size > 0 && !operation.inside && (method === "step" || method === "tryStep") && !this.failedSteps.has(name ?? "")) this.#stepAfterError ??= operation;
+    if (
+      this.failedSteps.size > 0 &&
+      !operation.inside &&
+      (method === "step" || method === "tryStep") &&
+      !this.failedSteps.has(name ?? "")
+    )
+      this.#stepAfterError ??= operation;
     this.#unawaited.add(operation);
     if (method === "loop") this.#loops.add(operation);
     const refusal = misplacement && (async (): Promise<never> => this.refuse(misplacement));
-    const work = (refusal || run)(operation).catch((error) => (error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error)));
+    const work = (refusal || run)(operation).catch((error) =>
+      error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error),
+    );
     const settle = (): void => {
       this.#pending.delete(operation);
       this.#loops.delete(operation);
@@ -110,7 +137,8 @@ export class StepRun {
     this.#pending.set(operation, work.then(settle, settle));
     const outcome = work.then(
       (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
-      (error) => (error === RUN_HAS_ENDED || this.#isHidden(operation) ? this.#abandon(operation) : Promise.reject(error)),
+      (error) =>
+        error === RUN_HAS_ENDED || this.#isHidden(operation) ? this.#abandon(operation) : Promise.reject(error),
     );
     return watch(outcome, () => this.#unawaited.delete(operation));
   }
@@ -122,7 +150,9 @@ export class StepRun {
       if (this.#wait && this.#unawaited.has(this.#wait)) await Promise.all(this.#gates);
       if (this.#wait) {
         const advice = "use waitForFirst(), the option timeout, or one runAll() for all jobs";
-        this.refuse(`${operation.label} began during ${this.#wait.label}, but a job has one wait at a time, also in Promise.all and Promise.race; ${advice}`);
+        this.refuse(
+          `${operation.label} began during ${this.#wait.label}, but a job has one wait at a time, also in Promise.all and Promise.race; ${advice}`,
+        );
       }
       this.#wait = operation;
       try {
@@ -162,20 +192,24 @@ export class StepRun {
   }
 
   checkNotInStep({ label, inside }: Operation): void {
-    if (inside) this.refuse(`${label} is inside ${inside.label}, but a step cannot be suspended; wait between the steps`);
+    if (inside)
+      this.refuse(`${label} is inside ${inside.label}, but a step cannot be suspended; wait between the steps`);
   }
 
   /** Holds back all steps until it is known whether the handler awaits the operation. */
   checkAwaited(operation: Operation): Promise<void> {
     const check = (): void => {
-      if (this.#unawaited.has(operation) && !this.#hasHandlerEnded) this.refuse(`${operation.label} is not awaited; write await before it`);
+      if (this.#unawaited.has(operation) && !this.#hasHandlerEnded)
+        this.refuse(`${operation.label} is not awaited; write await before it`);
     };
     return this.withGateClosed(nextTurn().then(check));
   }
 
   /** The names of a turn are about to be deleted, so all of its calls must have ended. */
   checkTurnIsComplete(loop: Operation, turn: Turn): void {
-    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find((operation) => operation.turn === turn && !operation.isSetAside);
+    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find(
+      (operation) => operation.turn === turn && !operation.isSetAside,
+    );
     if (forgotten) this.refuse(`${withoutWaiting(`a turn of ${loop.label}`, forgotten)}; ${BIND_ADVICE}`);
   }
 
@@ -187,11 +221,16 @@ export class StepRun {
     return this.track(operation, run());
   }
 
-  /** Sends a wait once no step is running. The retries of `tryStep` go first, because the handler's wait may last for days. */
+  /**
+   * Sends a wait once no step is running. The retries of `tryStep` go first, because the handler's wait may last for
+   * days.
+   */
   async exclusiveOfSteps<Value>(operation: Operation, send: () => Promise<Value>): Promise<Value> {
     const earlier = (): Promise<unknown>[] => [
       ...this.#running.values(),
-      ...[...this.#pending].flatMap(([{ method }, settled]) => (method === "tryStep" && operation.method !== "tryStep" ? [settled] : [])),
+      ...[...this.#pending].flatMap(([{ method }, settled]) =>
+        method === "tryStep" && operation.method !== "tryStep" ? [settled] : [],
+      ),
     ];
     // A step that has finished may start the next one of its branch.
     do {
@@ -200,18 +239,27 @@ export class StepRun {
       while (this.#hasEarlierBackoff(operation) && !this.#isOver(operation)) await sleep(POLL_MS);
     } while (earlier().length > 0);
     this.checkMayWait(operation);
-    checks?.warnIfInTransaction(this, operation, `which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`);
+    checks?.warnIfInTransaction(
+      this,
+      operation,
+      `which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`,
+    );
     return this.withGateClosed(this.track(operation, send()));
   }
 
-  /** Waits while steps run, for at most this time, and returns the rest of it. Returns undefined if they have outlasted it. */
+  /**
+   * Waits while steps run, for at most this time, and returns the rest of it. Returns undefined if they have outlasted
+   * it.
+   */
   async restAfterSteps(timeMs: number): Promise<number | undefined> {
     if (this.#running.size === 0) return timeMs;
     const leftMs = deadlineIn(timeMs);
     return (await within(this.#runningEnded(), timeMs)) ? leftMs() : undefined;
   }
 
-  /** Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo. */
+  /**
+   * Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo.
+   */
   async awaitSiblings(operation: Operation): Promise<void> {
     if (operation.inside) return;
     await nextTurn();
@@ -220,9 +268,14 @@ export class StepRun {
     const steps = [...this.#pending].filter(([{ method }]) => method === "step" || method === "tryStep");
     const own = steps.findIndex(([other]) => other === operation);
     // Failures arrive in the order of the calls, so that every run catches the same one.
-    const outcomes = steps.map(([other, settled], index) => (index < own ? settled : other.hasFailed || (other.outcome ??= outcomeOf(other, settled))));
+    const outcomes = steps.map(([other, settled], index) =>
+      index < own ? settled : other.hasFailed || (other.outcome ??= outcomeOf(other, settled)),
+    );
     let timer: NodeJS.Timeout | undefined;
-    await Promise.race([Promise.all(outcomes), new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref()))]);
+    await Promise.race([
+      Promise.all(outcomes),
+      new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref())),
+    ]);
     clearTimeout(timer);
     await nextTurn();
     this.setWaitAside();
@@ -230,7 +283,10 @@ export class StepRun {
 
   track<Value>(operation: Operation, work: Promise<Value>): Promise<Value> {
     const tracked = work.finally(() => this.#running.delete(operation));
-    this.#running.set(operation, tracked.catch((error) => hasCode(error, "stale_lease") && this.#onStaleLease()));
+    this.#running.set(
+      operation,
+      tracked.catch((error) => hasCode(error, "stale_lease") && this.#onStaleLease()),
+    );
     return tracked;
   }
 
@@ -249,13 +305,18 @@ export class StepRun {
     this.#releaseJob().catch(() => clearTimeout(timer));
   }
 
-  /** Call this before the error of a step reaches the handler. `Promise.all` then rejects, and a suspension would delay the undo. */
+  /**
+   * Call this before the error of a step reaches the handler. `Promise.all` then rejects, and a suspension would delay
+   * the undo.
+   */
   setWaitAside(): void {
     if (this.#wait) this.#wait.isSetAside = true;
     this.#wait = undefined;
   }
 
-  /** The step has no outcome yet, so a handler that catches the error must neither go on without it nor undo its work. */
+  /**
+   * The step has no outcome yet, so a handler that catches the error must neither go on without it nor undo its work.
+   */
   keepSnooze({ inside }: Operation, error: unknown): void {
     if (!inside && !this.#hasHandlerEnded) this.#snooze ??= error;
   }
@@ -267,25 +328,31 @@ export class StepRun {
   }
 
   /**
-   * Call this when the handler has ended, or with `isCompensation` the function of `onCancel`. It lets the running steps
-   * finish, so that the next attempt does not repeat them.
+   * Call this when the handler has ended, or with `isCompensation` the function of `onCancel`. It lets the running
+   * steps finish, so that the next attempt does not repeat them.
    */
   async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
     this.#hasHandlerEnded = true;
-    const long = [...this.#pending.keys()].filter(({ method, hasFailed }) => !hasFailed && LONG_METHODS.includes(method));
-    const open = hasReturned ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long] : [];
+    const long = [...this.#pending.keys()].filter(
+      ({ method, hasFailed }) => !hasFailed && LONG_METHODS.includes(method),
+    );
+    const open = hasReturned
+      ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long]
+      : [];
     const forgotten = open.find((operation) => !operation.isSetAside && (operation.isCompensation || !isCompensation));
     while (this.#running.size > 0) await Promise.all(this.#running.values());
     if (this.#misuse) throw this.#misuse;
     if (this.#isCancelled) this.job.release();
     if (this.#snooze) throw this.#snooze;
     if (!hasReturned) this.#warnOfUndo();
-    if (forgotten) throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
+    if (forgotten)
+      throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
   }
 
   claim(operation: Operation, table: Table, name: string): void {
     this.checked(() => this.names.claim(table, name, operation.method, operation.turn, this.openTurns.size > 0));
-    if (operation.method !== "save") for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
+    if (operation.method !== "save")
+      for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
   }
 
   decode(name: string, json: string): unknown {
@@ -310,7 +377,9 @@ export class StepRun {
     }
   }
 
-  /** Makes the job dead. The handler cannot catch a misuse, because its `catch` block may undo work that has not failed. */
+  /**
+   * Makes the job dead. The handler cannot catch a misuse, because its `catch` block may undo work that has not failed.
+   */
   refuse(message: string): never {
     if (!this.#misuse) void this.#endAfterSteps((this.#misuse = new Dead(message)));
     throw RUN_HAS_ENDED;
@@ -318,7 +387,12 @@ export class StepRun {
 
   /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
   async fail(error: unknown): Promise<never> {
-    this.job.interrupt(await this.finish(false).then(() => error, (earlier: unknown) => earlier));
+    this.job.interrupt(
+      await this.finish(false).then(
+        () => error,
+        (earlier: unknown) => earlier,
+      ),
+    );
     throw RUN_HAS_ENDED;
   }
 
@@ -331,7 +405,10 @@ export class StepRun {
 
   /** A suspension for this backoff would also delay the steps whose next attempt is due sooner. */
   #hasEarlierBackoff({ retryAt = 0 }: Operation): boolean {
-    return retryAt > Date.now() && [...this.#pending.keys()].some((other) => other.retryAt !== undefined && other.retryAt < retryAt);
+    return (
+      retryAt > Date.now() &&
+      [...this.#pending.keys()].some((other) => other.retryAt !== undefined && other.retryAt < retryAt)
+    );
   }
 
   async #quiet(wait: Operation): Promise<void> {
@@ -341,10 +418,14 @@ export class StepRun {
     } while (performance.now() < this.#settledAt + QUIET_MS || this.#wait);
   }
 
-  /** Lets the running steps finish, so that a retry does not repeat them. It skips those that contain an abandoned step, which may never end. */
+  /**
+   * Lets the running steps finish, so that a retry does not repeat them. It skips those that contain an abandoned step,
+   * which may never end.
+   */
   async #endAfterSteps(misuse: Dead): Promise<void> {
     const deadline = performance.now() + SIBLINGS_WAIT_MS;
-    while ([...this.#running.keys()].some(({ wasAbandoned }) => !wasAbandoned) && performance.now() < deadline) await sleep(POLL_MS);
+    while ([...this.#running.keys()].some(({ wasAbandoned }) => !wasAbandoned) && performance.now() < deadline)
+      await sleep(POLL_MS);
     this.job.interrupt(misuse);
   }
 
@@ -354,7 +435,9 @@ export class StepRun {
       const [step] = this.#running.keys();
       if (!step || this.#hasWarnedOfDelay) return;
       this.#hasWarnedOfDelay = true;
-      this.warn(`the run ends once ${step.label} has; that never happens if it needs a lock or connection that a waiting branch holds`);
+      this.warn(
+        `the run ends once ${step.label} has; that never happens if it needs a lock or connection that a waiting branch holds`,
+      );
     };
     const timer = setTimeout(explain, SIBLINGS_WAIT_MS).unref();
     return waiting.finally(() => clearTimeout(timer));
@@ -367,15 +450,20 @@ export class StepRun {
 
   #place(): Place {
     const place = currentPlace.getStore();
-    if (place?.owner !== this.#owner) return { inside: undefined, turn: undefined, isCompensation: this.#isCompensating && this.#isContextLost };
+    if (place?.owner !== this.#owner)
+      return { inside: undefined, turn: undefined, isCompensation: this.#isCompensating && this.#isContextLost };
     let { turn } = place;
     while (turn?.hasEnded) turn = turn.outer;
-    return { inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined, turn, isCompensation: place.isCompensation };
+    return {
+      inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined,
+      turn,
+      isCompensation: place.isCompensation,
+    };
   }
 
   /**
-   * Whether the async context cannot be that of the caller. A limiter such as p-queue runs a callback in the context of an earlier
-   * one, which may be that of another job, or of a turn or step that has ended.
+   * Whether the async context cannot be that of the caller. A limiter such as p-queue runs a callback in the context of
+   * an earlier one, which may be that of another job, or of a turn or step that has ended.
    */
   get #isContextLost(): boolean {
     const place = currentPlace.getStore();
@@ -383,7 +471,10 @@ export class StepRun {
     return !!place.turn?.hasEnded || (!!place.inside && !this.#running.has(place.inside));
   }
 
-  /** Gives the running turn to a call whose context is lost. Returns the misuse if another branch may have made that call. */
+  /**
+   * Gives the running turn to a call whose context is lost. Returns the misuse if another branch may have made that
+   * call.
+   */
   #findTurn(operation: Operation): string | undefined {
     const outside = [...this.openTurns].filter(({ loop }) => !isWithin(operation, loop));
     const innermost = outside.at(-1);
@@ -391,15 +482,21 @@ export class StepRun {
       const hasBranches = outside.some(({ loop }) => loop.hasNeighbour);
       const { label } = innermost.loop;
       if (this.#isContextLost) {
-        if (hasBranches) return `${operation.label} has lost its async context, and may or may not belong to ${label}; ${BIND_ADVICE}`;
+        if (hasBranches)
+          return `${operation.label} has lost its async context, and may or may not belong to ${label}; ${BIND_ADVICE}`;
         operation.turn = innermost;
       } else if (!hasBranches) {
-        // The first call of another branch looks the same as a callback that a limiter runs in the handler's own context.
-        this.warnOnce("outside of a turn", `${operation.label} is not part of the running turn of ${label}, so it runs only once; ${BIND_ADVICE}`);
+        // The first call of another branch looks the same as a callback that a limiter runs in the handler's own
+        // context.
+        this.warnOnce(
+          "outside of a turn",
+          `${operation.label} is not part of the running turn of ${label}, so it runs only once; ${BIND_ADVICE}`,
+        );
       }
     }
     for (const loop of this.#loops) loop.hasNeighbour ||= !isWithin(operation, loop);
-    const isNeighbour = (other: Operation): boolean => other.method !== "onCancel" && !TURNLESS_METHODS.includes(other.method) && !isWithin(operation, other);
+    const isNeighbour = (other: Operation): boolean =>
+      other.method !== "onCancel" && !TURNLESS_METHODS.includes(other.method) && !isWithin(operation, other);
     if (operation.method === "loop") operation.hasNeighbour = [...this.#pending.keys()].some(isNeighbour);
     return undefined;
   }
@@ -407,7 +504,9 @@ export class StepRun {
   /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */
   #checkNotCancelled({ label }: Operation): void {
     if (this.onCancelState !== "woken" || this.#isCompensating) return;
-    this.refuse(`the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`);
+    this.refuse(
+      `the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`,
+    );
   }
 
   #onStaleLease(): void {
@@ -432,7 +531,12 @@ export class StepRun {
   #isHidden({ inside, isCompensation }: Operation): boolean {
     // A step that still runs may need this one's value, or a lock of its caller.
     const isLast = this.#isCancelled && this.#running.size === 0;
-    return this.job.isInterrupted || !!this.#misuse || ((this.#hasLeaseEnded || isLast) && !inside) || (this.#isCompensating && !isCompensation);
+    return (
+      this.job.isInterrupted ||
+      !!this.#misuse ||
+      ((this.#hasLeaseEnded || isLast) && !inside) ||
+      (this.#isCompensating && !isCompensation)
+    );
   }
 
   /** After the end of the handler, only the steps that are still running may begin further ones. */

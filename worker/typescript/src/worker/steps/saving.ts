@@ -14,7 +14,12 @@ export function step(run: StepRun, name: string, work: () => unknown): Promise<u
   return run.begin("step", name, async (operation) => {
     claimStep(run, operation, name, work);
     try {
-      const json = await run.exclusiveOfWaits(operation, async () => checkedNotLoop(run, operation, await savedValue(run, name, operation.turn)) ?? runStep(run, operation, name, work));
+      const json = await run.exclusiveOfWaits(
+        operation,
+        async () =>
+          checkedNotLoop(run, operation, await savedValue(run, name, operation.turn)) ??
+          runStep(run, operation, name, work),
+      );
       run.failedSteps.delete(name);
       return run.decode(name, json);
     } catch (error) {
@@ -50,13 +55,15 @@ export function saved(run: StepRun, name: string): Promise<unknown> {
 
 export function claimStep(run: StepRun, operation: Operation, name: string, work: unknown): void {
   run.claim(operation, "steps", name);
-  if (typeof work !== "function") run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
+  if (typeof work !== "function")
+    run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
 }
 
 /** A deployment may have replaced a loop with a step of the same name. */
 export function checkedNotLoop(run: StepRun, { label }: Operation, json: string | undefined): string | undefined {
   const record = json?.includes('"series":{') ? Object(JSON.parse(json)) : {};
-  if (Object.keys(record).sort().join() === "done,series,state,turn") run.refuse(`${label} has the name of a loop that the job has saved; give the step another name`);
+  if (Object.keys(record).sort().join() === "done,series,state,turn")
+    run.refuse(`${label} has the name of a loop that the job has saved; give the step another name`);
   return json;
 }
 
@@ -76,8 +83,17 @@ async function savedValue(run: StepRun, name: string, turn?: Turn): Promise<stri
   return failureIn(json) ? undefined : json;
 }
 
-/** Calls the function of a step, and saves and returns the JSON of its value. `onError` may return JSON to save instead of throwing. */
-export async function runStep(run: StepRun, operation: Operation, name: string, work: () => unknown, onError?: (error: unknown) => string): Promise<string> {
+/**
+ * Calls the function of a step, and saves and returns the JSON of its value. `onError` may return JSON to save instead
+ * of throwing.
+ */
+export async function runStep(
+  run: StepRun,
+  operation: Operation,
+  name: string,
+  work: () => unknown,
+  onError?: (error: unknown) => string,
+): Promise<string> {
   const { job } = run;
   const retryWait = failureIn(await savedJson(run, name))?.wait;
   run.checked(() => run.values.checkRoom("steps", name, ""));
@@ -97,7 +113,8 @@ export async function runStep(run: StepRun, operation: Operation, name: string, 
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
   json ??= encode(run, name, value);
-  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse their values.
+  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse
+  // their values.
   const inner = operation.turn && !failureIn(json)?.wait ? [...(operation.inner ?? [])] : [];
   await store(run, operation, name, json, { steps: inner, waits: retryWait ? [retryWait] : [] });
   return json;
@@ -107,22 +124,34 @@ export function encode(run: StepRun, name: string, value: unknown): string {
   const unfinished = checks?.unfinishedIn(`${name}: value`, value);
   if (unfinished) run.refuse(unfinished.message);
   const json = run.checked(() => stepValue(name, value, run.producer.options));
-  return failureIn(json) ? run.refuse(`${name}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`) : json;
+  return failureIn(json)
+    ? run.refuse(`${name}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`)
+    : json;
 }
 
 /** Saves a value, and deletes the names in `obsolete` in the same commit. The steps must have been loaded. */
-export async function store(run: StepRun, operation: Operation, name: string, json: string, obsolete?: Forget): Promise<void> {
+export async function store(
+  run: StepRun,
+  operation: Operation,
+  name: string,
+  json: string,
+  obsolete?: Forget,
+): Promise<void> {
   run.checked(() => run.values.checkRoom("steps", name, json));
   const steps = obsolete?.steps.filter((step) => run.values.hasStep(step)) ?? [];
   // The server counts a save with `forget` as progress, so a turn of a loop also sends empty lists.
-  const forget = obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0) ? { steps, waits: obsolete.waits } : undefined;
+  const forget =
+    obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0)
+      ? { steps, waits: obsolete.waits }
+      : undefined;
   const isProgress = forget || !run.values.hasStep(name);
   // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
   if (isProgress && !run.job.keepsAttempts) run.job.hasAdvanced = true;
   // Only these values are never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
   try {
-    if ((await run.backend.save(name, json, { forget, keepsAttempts: run.job.keepsAttempts, mayRace })).cancelled) run.yieldToCancellation();
+    if ((await run.backend.save(name, json, { forget, keepsAttempts: run.job.keepsAttempts, mayRace })).cancelled)
+      run.yieldToCancellation();
   } catch (error) {
     if (forget && lacksKey(error)) {
       // Outside of loops no name is used again, so an old server may keep them all.
@@ -130,7 +159,9 @@ export async function store(run: StepRun, operation: Operation, name: string, js
     }
     // Each further attempt would repeat the step, and be refused again.
     if (!hasCode(error, "http", "too_large")) throw error;
-    run.refuse(`${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`);
+    run.refuse(
+      `${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`,
+    );
   }
   if (isProgress) run.job.hasEnqueued = false;
   if (forget) run.values.forget(forget);

@@ -9,8 +9,15 @@ import { storedPositions } from "./stored-series.js";
 /** The step in which a compensation saves how far each series had come when the job was cancelled. */
 const SERIES_STEP = "windlass:series";
 
-/** A compensation does not replay the earlier calls of `receive`. It saves the position after them, because its own calls change the stored waits. */
-export async function positionInCompensation(run: StepRun, operation: Operation, series: string): Promise<SeriesPosition> {
+/**
+ * A compensation does not replay the earlier calls of `receive`. It saves the position after them, because its own
+ * calls change the stored waits.
+ */
+export async function positionInCompensation(
+  run: StepRun,
+  operation: Operation,
+  series: string,
+): Promise<SeriesPosition> {
   const json = await run.exclusiveOfWaits(operation, async () => {
     const saved = await savedJson(run, SERIES_STEP);
     if (saved !== undefined) return saved;
@@ -22,7 +29,10 @@ export async function positionInCompensation(run: StepRun, operation: Operation,
   return isPosition(skipped) ? later(own, skipped) : own;
 }
 
-/** Returns the number of the next wait after `calls`. It skips the waits that another loop has left before the current turn. */
+/**
+ * Returns the number of the next wait after `calls`. It skips the waits that another loop has left before the current
+ * turn.
+ */
 export async function nextCall(run: StepRun, { turn }: Operation, series: string, calls: number): Promise<number> {
   for (let call = calls + 1; ; call++) {
     const known = await run.values.get("waits", `${series}@${call}`);

@@ -35,7 +35,10 @@ export interface StepBackend {
   load(): Promise<StepJson[]>;
   /** `cancelled` means that the job should be released for its compensation. */
   save(name: string, json: string, options: SaveOptions): Promise<{ cancelled?: boolean }>;
-  /** The state `suspended` means that the lease has ended. With `signals`, the value is `{ signal, value }` of the first. */
+  /**
+   * The state `suspended` means that the lease has ended. With `signals`, the value is `{ signal, value }` of the
+   * first.
+   */
   wait(name: string, timeoutMs: number | undefined, signals?: string[]): Promise<StepJson>;
   wakeOnCancel(): Promise<void>;
 }
@@ -47,11 +50,20 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
     load: () => allPages(call, path, "steps", { queue }),
     save(name, json, { forget, keepsAttempts, mayRace }) {
       const body = withMember({ lease, forget }, "value", json);
-      const keeping = keepsAttempts && { body: withMember({ lease, forget, keep_attempts: true }, "value", json), olderBody: body };
+      const keeping = keepsAttempts && {
+        body: withMember({ lease, forget, keep_attempts: true }, "value", json),
+        olderBody: body,
+      };
       return call({ method: "PUT", path: `${path}/${segment(name)}`, body, ...keeping, expects: "count", mayRace });
     },
     wait: (name, timeoutMs, signals) =>
-      call({ method: "POST", path: `${path}/${segment(name)}/wait`, body: JSON.stringify({ lease, timeout_ms: timeoutMs, signals }), expects: "state" }),
-    wakeOnCancel: () => call({ method: "POST", path: `/jobs/${id}/wake-on-cancel`, body: JSON.stringify({ lease }), expects: "count" }),
+      call({
+        method: "POST",
+        path: `${path}/${segment(name)}/wait`,
+        body: JSON.stringify({ lease, timeout_ms: timeoutMs, signals }),
+        expects: "state",
+      }),
+    wakeOnCancel: () =>
+      call({ method: "POST", path: `/jobs/${id}/wake-on-cancel`, body: JSON.stringify({ lease }), expects: "count" }),
   };
 }

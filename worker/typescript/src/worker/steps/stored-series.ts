@@ -10,7 +10,9 @@ interface Unread {
   highest: number;
 }
 
-/** Finds signals by the stored entries, because a count of the replayed calls is wrong after a deployment or a reset. */
+/**
+ * Finds signals by the stored entries, because a count of the replayed calls is wrong after a deployment or a reset.
+ */
 export class UnreadSignals {
   readonly #values: StepValues;
   readonly #bySeries = new Map<string, Unread>();
@@ -19,7 +21,10 @@ export class UnreadSignals {
     this.#values = values;
   }
 
-  /** Returns the number of the oldest unread signal after `received`, or of the next one to come. The steps must have been loaded. */
+  /**
+   * Returns the number of the oldest unread signal after `received`, or of the next one to come. The steps must have
+   * been loaded.
+   */
   next(series: string, received: number): number {
     const unread = this.#bySeries.get(series) ?? unreadIn(this.#values, series);
     this.#bySeries.set(series, unread);
@@ -55,7 +60,8 @@ function signalIn(json: string): string {
 /** Returns the positions that the stored loops and waits show. */
 export function storedPositions(values: StepValues): Map<string, SeriesPosition> {
   const positions = new Map<string, SeriesPosition>();
-  const raise = (series: string, position: SeriesPosition): unknown => positions.set(series, later(positions.get(series) ?? [0, 0], position));
+  const raise = (series: string, position: SeriesPosition): unknown =>
+    positions.set(series, later(positions.get(series) ?? [0, 0], position));
   for (const [, { json }] of values.entries("steps")) {
     // Other steps may be large, and need not be parsed.
     if (!json.includes('"series"')) continue;

@@ -16,12 +16,15 @@ export class Unwinding {
   #deadline = Infinity;
   #lateCalls = 0;
 
-  /** Returns the promise for a step or wait that will have no outcome in this run. `isNew` means that it has not begun. */
+  /**
+   * Returns the promise for a step or wait that will have no outcome in this run. `isNew` means that it has not begun.
+   */
   async abandon(isNew: boolean): Promise<never> {
     await this.#begun;
     // A handler that catches every error and tries again must neither block the event loop nor go on for ever.
     await nextTurn();
-    if (isNew && performance.now() > this.#deadline) await (++this.#lateCalls > LATE_CALLS_MAX ? never() : sleep(LATE_CALL_DELAY_MS, undefined, { ref: false }));
+    if (isNew && performance.now() > this.#deadline)
+      await (++this.#lateCalls > LATE_CALLS_MAX ? never() : sleep(LATE_CALL_DELAY_MS, undefined, { ref: false }));
     throw new RunEnded();
   }
 

@@ -36,7 +36,11 @@ export class StepValues {
 
   /** Loads all steps at the first call. */
   async get(table: Table, name: string): Promise<Known | undefined> {
-    this.#loading ??= this.#backend.load().then((steps) => steps.forEach(({ name, state, value, at }) => this.set(name, state, stringifyExactly(value), at)));
+    this.#loading ??= this.#backend
+      .load()
+      .then((steps) =>
+        steps.forEach(({ name, state, value, at }) => this.set(name, state, stringifyExactly(value), at)),
+      );
     await this.#loading;
     return this.#known[table].get(name);
   }
@@ -75,10 +79,14 @@ export class StepValues {
   /** Throws a `TypeError` if the job has no room for this value. */
   checkRoom(table: Table, name: string, json: string): void {
     if (this.#isNew(table, name) && this.#count >= STEPS_MAX) {
-      throw new TypeError(`${quote(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`);
+      throw new TypeError(
+        `${quote(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`,
+      );
     }
     if (this.#bytes + this.#growth(table, name, json) > STEPS_BYTES_MAX) {
-      throw new TypeError(`${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
+      throw new TypeError(
+        `${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`,
+      );
     }
   }
 

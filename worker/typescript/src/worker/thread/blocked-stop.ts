@@ -29,7 +29,8 @@ export class BlockedStop {
       for (const session of sessions) void session.announceStop();
       this.#firstSignalAt ??= performance.now();
     };
-    if (!listenInThread(onSignal) && !IS_BUN) post({ type: "log", level: "warn", message: "cannot receive signals while the event loop is blocked" });
+    if (!listenInThread(onSignal) && !IS_BUN)
+      post({ type: "log", level: "warn", message: "cannot receive signals while the event loop is blocked" });
   }
 
   /** Whether a signal has arrived, and neither the stop timeout nor a second signal has followed. */
@@ -48,7 +49,10 @@ export class BlockedStop {
       if (this.#unanswered === 1) this.#post({ type: "overdue" });
       await sleep(CHECK_EVERY_MS);
     }
-    await Promise.race([Promise.all(this.#sessions.map((session) => session.interruptAll(CAUSE))), sleep(REPORT_WAIT_MS)]);
+    await Promise.race([
+      Promise.all(this.#sessions.map((session) => session.interruptAll(CAUSE))),
+      sleep(REPORT_WAIT_MS),
+    ]);
     try {
       // The application's logger lives in the main thread.
       writeSync(2, `windlass: ending the process, because ${CAUSE}\n`);

@@ -11,15 +11,20 @@ import { largestBacklog, Session } from "./session.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
 // With this header the server leaves timeouts to the worker, which knows when a handler starts and when it ends.
-const connect = (endpoint: Endpoint): Connection => new Connection({ ...endpoint, headers: { ...endpoint.headers, "windlass-timeouts": "worker" } });
+const connect = (endpoint: Endpoint): Connection =>
+  new Connection({ ...endpoint, headers: { ...endpoint.headers, "windlass-timeouts": "worker" } });
 const settings = workerData as ThreadSettings;
 if (settings.certificates) Object(tls).setDefaultCACertificates?.(settings.certificates);
-const sessions = settings.endpoints.map((endpoint, namespace) => new Session(connect(endpoint), namespace, post, settings));
-const blockedStop = settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
+const sessions = settings.endpoints.map(
+  (endpoint, namespace) => new Session(connect(endpoint), namespace, post, settings),
+);
+const blockedStop =
+  settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
 
-const inAll = async (run: (session: Session) => Promise<void>): Promise<void> => void (await Promise.all(sessions.map(run)));
+const inAll = async (run: (session: Session) => Promise<void>): Promise<void> =>
+  void (await Promise.all(sessions.map(run)));
 
 const calls: Calls = {
   fetch: (request, options, namespace) => sessions[namespace].fetch(request, options),
@@ -36,7 +41,9 @@ parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
-    await inAll((session) => (message.isInterruption ? session.interruptAll(message.reason) : session.reportExit(message.reason)));
+    await inAll((session) =>
+      message.isInterruption ? session.interruptAll(message.reason) : session.reportExit(message.reason),
+    );
     Atomics.store(message.done, 0, 1);
     return void Atomics.notify(message.done, 0);
   }

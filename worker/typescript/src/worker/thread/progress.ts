@@ -1,5 +1,6 @@
-// Limits each job to one progress request at a time. A handler may report thousands of values without awaiting them, and a
-// connection for each would starve the heartbeats. This runs in the network thread, so that a blocked handler's values arrive.
+// Limits each job to one progress request at a time. A handler may report thousands of values without awaiting them,
+// and a connection for each would starve the heartbeats. This runs in the network thread, so that a blocked handler's
+// values arrive.
 
 import type { LeaseState } from "../protocol.js";
 
@@ -24,7 +25,10 @@ export class ProgressRequests {
   submit(lease: string, send: Send): Promise<LeaseState> {
     const sending = this.#byLease.get(lease);
     if (!sending) return this.#start(lease, send);
-    const next: Waiting = (sending.next ??= { send, response: sending.current.then(() => this.#start(lease, next.send)) });
+    const next: Waiting = (sending.next ??= {
+      send,
+      response: sending.current.then(() => this.#start(lease, next.send)),
+    });
     next.send = send;
     return next.response;
   }

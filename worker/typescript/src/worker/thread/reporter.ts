@@ -82,9 +82,11 @@ export class Reporter {
     return new Promise((resolve) => this.#waiting.push(resolve));
   }
 
-  /** One request is in flight at a time, so the requests grow with the load and with the latency of the server's disk. */
+  /**
+   * One request is in flight at a time, so the requests grow with the load and with the latency of the server's disk.
+   */
   async #sendAll(): Promise<void> {
-    for (let failures = 0; this.#entries.size > 0; ) {
+    for (let failures = 0; this.#entries.size > 0;) {
       const entries = this.#nextEntries();
       const receipts = await this.#send(entries);
       const retried = entries.filter((entry, index) => !this.#settle(entry, receipts[index]));
@@ -115,12 +117,16 @@ export class Reporter {
 
   async #send(entries: Entry[]): Promise<Receipt[]> {
     if (this.#hasReportsRoute) {
-      const reports = entries.map(({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`);
+      const reports = entries.map(
+        ({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`,
+      );
       try {
-        return (await this.#post<{ reports: Receipt[] }>("/reports", `{"reports":[${reports.join(",")}]}`, "reports")).reports;
+        return (await this.#post<{ reports: Receipt[] }>("/reports", `{"reports":[${reports.join(",")}]}`, "reports"))
+          .reports;
       } catch (error) {
         if (shouldRetry(error)) return entries.map(() => receiptOf(error));
-        // An older server lacks the route. Any other refusal, such as a proxy's size limit, may concern only one report.
+        // An older server lacks the route. Any other refusal, such as a proxy's size limit, may concern only one
+        // report.
         if (hasCode(error, "not_found")) this.#hasReportsRoute = false;
       }
     }
@@ -134,11 +140,19 @@ export class Reporter {
   #sendAlone({ id, lease, action, body }: Entry): Promise<Receipt> {
     const withLease = `{"lease":${JSON.stringify(lease)}${body === "{}" ? "" : ","}${body.slice(1)}`;
     const olderBody = action === "snooze" ? JSON.stringify({ ...JSON.parse(withLease), reason: undefined }) : undefined;
-    return this.#post(`/jobs/${id}/${action}`, withLease, "count", olderBody).then(() => ({ code: "recorded" }), receiptOf);
+    return this.#post(`/jobs/${id}/${action}`, withLease, "count", olderBody).then(
+      () => ({ code: "recorded" }),
+      receiptOf,
+    );
   }
 
   async #post<Body>(path: string, body: string, expects: string, olderBody?: string): Promise<Body> {
-    return (await this.#connection.send<Body>({ method: "POST", path, body, olderBody, expects, mayRace: true }, REPORT_TIMEOUT_MS)).body;
+    return (
+      await this.#connection.send<Body>(
+        { method: "POST", path, body, olderBody, expects, mayRace: true },
+        REPORT_TIMEOUT_MS,
+      )
+    ).body;
   }
 
   /** Applies the response to a report. Returns false if the same report must be sent again. */
@@ -147,8 +161,11 @@ export class Reporter {
     if (code === "http") {
       const renewals = this.#leases.renewalsOf(entry.lease);
       entry.renewalsAtRefusal ??= renewals;
-      // If a proxy keeps refusing a report, drop its result or error text. The outcome is retried while the lease lasts.
-      const isGivenUp = renewals === Infinity || ((status === 413 || renewals - entry.renewalsAtRefusal >= RENEWALS_MAX) && simplify(entry, detail));
+      // If a proxy keeps refusing a report, drop its result or error text. The outcome is retried while the lease
+      // lasts.
+      const isGivenUp =
+        renewals === Infinity ||
+        ((status === 413 || renewals - entry.renewalsAtRefusal >= RENEWALS_MAX) && simplify(entry, detail));
       if (!isGivenUp) return false;
     }
     this.#entries.delete(entry);
@@ -157,7 +174,10 @@ export class Reporter {
       this.#log("warn", `job ${entry.id} timed out or lost its lease, so the outcome of this attempt may not count`);
     } else if (code !== "recorded") {
       const simpler = simplify(entry, detail);
-      this.#log("warn", `the server refused the report of job ${entry.id} (${detail})${simpler ? "; sending a simpler one" : ""}`);
+      this.#log(
+        "warn",
+        `the server refused the report of job ${entry.id} (${detail})${simpler ? "; sending a simpler one" : ""}`,
+      );
       if (simpler) {
         this.add(entry.id, entry.lease, simpler);
         return true;
@@ -180,6 +200,7 @@ function simplify({ action, body }: Report, refusal: string): Report | undefined
   if (reason !== undefined) return report({ delay_ms, throttle });
   if (action === "snooze") return throttle ? report({ delay_ms }) : RELEASE;
   if (result !== undefined) return report({ note: `${RESULT_NOT_KEPT}: ${refusal}` });
-  if (action === "fail") return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });
+  if (action === "fail")
+    return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });
   return body === "{}" ? undefined : report({});
 }

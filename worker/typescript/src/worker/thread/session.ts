@@ -1,9 +1,30 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
 import { chunksOf, hasCode, type Log, messageOf, sleep, Unreachable, WindlassError } from "../../common.js";
-import { classify, type Connection, isForeign, isTransient, pauseMs, type Request, retry, segment } from "../../transport.js";
+import {
+  classify,
+  type Connection,
+  isForeign,
+  isTransient,
+  pauseMs,
+  type Request,
+  retry,
+  segment,
+} from "../../transport.js";
 import { type Claim, createCells, take } from "../claim.js";
-import { type Backlog, type Delivery, type FetchOptions, type FetchRequest, type FetchResult, type FromThread, type LeaseState, RELEASE, type Report, startsOnlyOnce, type ThreadSettings } from "../protocol.js";
+import {
+  type Backlog,
+  type Delivery,
+  type FetchOptions,
+  type FetchRequest,
+  type FetchResult,
+  type FromThread,
+  type LeaseState,
+  RELEASE,
+  type Report,
+  startsOnlyOnce,
+  type ThreadSettings,
+} from "../protocol.js";
 import { ProgressRequests } from "./progress.js";
 import { RENEWALS_MAX, Reporter, shouldRetry } from "./reporter.js";
 
@@ -18,9 +39,14 @@ const FETCH_TIMEOUT_MS = 10_000;
 /** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
 const REQUEST_TIMEOUT_MS = 30_000;
 const LEAVE_TIMEOUT_MS = 2_000;
-/** A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked. */
+/**
+ * A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked.
+ */
 const START_WITHIN_MS = 3_000;
-/** The part of a lease, and the longest time, for which a job may be in no heartbeat before a fetch. The server allows 1/4 and 13 s. */
+/**
+ * The part of a lease, and the longest time, for which a job may be in no heartbeat before a fetch. The server allows
+ * 1/4 and 13 s.
+ */
 const UNLISTED_PART_MAX = 1 / 5;
 const UNLISTED_MS_MAX = 10_000;
 
@@ -66,7 +92,12 @@ export class Session {
   /** The value of `performance.now()` at which the last fetch failed whose response may have had jobs. */
   #lostFetchAt = -Infinity;
 
-  constructor(connection: Connection, namespace: number, post: (message: FromThread) => void, settings: ThreadSettings) {
+  constructor(
+    connection: Connection,
+    namespace: number,
+    post: (message: FromThread) => void,
+    settings: ThreadSettings,
+  ) {
     this.#namespace = namespace;
     this.#settings = settings;
     this.#connection = connection;
@@ -86,14 +117,30 @@ export class Session {
     if (!(await this.#confirmArrivals(worker))) return undefined;
     const body = JSON.stringify({ ...request, worker, client: `windlass-queue-typescript/${PACKAGE_VERSION}` });
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
-    if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number") this.#leaseMs = request.lease_ms;
+    if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number")
+      this.#leaseMs = request.lease_ms;
     // The worker has no slots for the jobs of a second response.
-    const onSurplus = ({ jobs }: typeof response.body): void => jobs.forEach(({ id, lease }) => this.#reporter.add(id, lease, RELEASE));
+    const onSurplus = ({ jobs }: typeof response.body): void =>
+      jobs.forEach(({ id, lease }) => this.#reporter.add(id, lease, RELEASE));
     this.#pendingFetches++;
     try {
-      response = await this.#connection.send<typeof response.body>({ method: "POST", path: "/fetch", body, waitMs: request.wait_ms, expects: "heartbeat_ms", mayRace: true, onSurplus }, FETCH_TIMEOUT_MS).finally(() => this.#pendingFetches--);
+      response = await this.#connection
+        .send<typeof response.body>(
+          {
+            method: "POST",
+            path: "/fetch",
+            body,
+            waitMs: request.wait_ms,
+            expects: "heartbeat_ms",
+            mayRace: true,
+            onSurplus,
+          },
+          FETCH_TIMEOUT_MS,
+        )
+        .finally(() => this.#pendingFetches--);
     } catch (error) {
-      if (isForeign(error) || (error instanceof Unreachable && classify(error).effect === "unknown")) this.#lostFetchAt = performance.now();
+      if (isForeign(error) || (error instanceof Unreachable && classify(error).effect === "unknown"))
+        this.#lostFetchAt = performance.now();
       // An id belongs to the old token until the server has removed that token's workers.
       if (hasCode(error, "denied") && token !== this.#token) {
         this.#identities.set(request.worker, { id: crypto.randomUUID(), token: this.#token });
@@ -116,18 +163,32 @@ export class Session {
     for (const [index, job] of fetched.jobs.entries()) {
       const { id, lease, timeout_ms } = job;
       const startBy = now + Math.min(gatherMs, (timeout_ms ?? Infinity) / 2) + START_WITHIN_MS;
-      this.#leases.set(lease, { id, lease, worker, state: "held", renewals: 0, claim: { cells, index }, startBy, confirmedAt: now, isOnceOnly: startsOnlyOnce(job, this.#settings.releaseOnStop), isReported: false });
+      this.#leases.set(lease, {
+        id,
+        lease,
+        worker,
+        state: "held",
+        renewals: 0,
+        claim: { cells, index },
+        startBy,
+        confirmedAt: now,
+        isOnceOnly: startsOnlyOnce(job, this.#settings.releaseOnStop),
+        isReported: false,
+      });
     }
     return { text, cells };
   }
 
   /**
-   * Lists the jobs whose first heartbeat is overdue, and returns whether the worker may fetch. If a worker fetches but has never
-   * listed a job, the server concludes that the job has not arrived, and delivers it again without counting an attempt.
+   * Lists the jobs whose first heartbeat is overdue, and returns whether the worker may fetch. If a worker fetches but
+   * has never listed a job, the server concludes that the job has not arrived, and delivers it again without counting
+   * an attempt.
    */
   async #confirmArrivals(worker: string): Promise<boolean> {
     const limit = performance.now() - Math.min(this.#leaseMs * UNLISTED_PART_MAX, UNLISTED_MS_MAX);
-    const unlisted = [...this.#leases.values()].filter((held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit);
+    const unlisted = [...this.#leases.values()].filter(
+      (held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit,
+    );
     for (const leases of chunksOf(unlisted, HEARTBEAT_LEASES_MAX)) {
       const error = await this.#renew(leases);
       // The fetch reports a refused token or a deleted namespace.
@@ -185,7 +246,13 @@ export class Session {
 
   /** Ends the jobs as a stopping worker does, in place of a main thread that is blocked. */
   async interruptAll(cause: string): Promise<void> {
-    const dead: Report = { action: "fail", body: JSON.stringify({ error: `the worker stopped before the job finished, and the job has only one attempt; ${cause}`, outcome: "dead" }) };
+    const dead: Report = {
+      action: "fail",
+      body: JSON.stringify({
+        error: `the worker stopped before the job finished, and the job has only one attempt; ${cause}`,
+        outcome: "dead",
+      }),
+    };
     for (const { lease, claim, isOnceOnly } of this.#open) {
       this.report(lease, !take(claim, "network") && isOnceOnly ? dead : RELEASE);
       // The first process of a container cannot kill itself, so its handlers may continue.
@@ -210,31 +277,46 @@ export class Session {
 
   /** Errors are ignored, because the server ends the leases in any case. */
   #notify(event: string, body?: string): Promise<unknown> {
-    return Promise.allSettled([...this.#workers].map((id) => this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS)));
+    return Promise.allSettled(
+      [...this.#workers].map((id) =>
+        this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS),
+      ),
+    );
   }
 
   progress(lease: string, percent: number, message: string): Promise<LeaseState> {
-    const request = { method: "POST", path: `/jobs/${this.#leases.get(lease)?.id}/progress`, body: JSON.stringify({ lease, percent, message }) };
+    const request = {
+      method: "POST",
+      path: `/jobs/${this.#leases.get(lease)?.id}/progress`,
+      body: JSON.stringify({ lease, percent, message }),
+    };
     return this.#progress.submit(lease, () => this.#sendProgress(request));
   }
 
   async #sendProgress(request: Request): Promise<LeaseState> {
     try {
-      return (await this.#connection.send<{ state: LeaseState }>({ ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)).body.state;
+      return (
+        await this.#connection.send<{ state: LeaseState }>({ ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)
+      ).body.state;
     } catch (error) {
       // Progress is only information, so other errors must not fail the attempt.
       return hasCode(error, "stale_lease") ? "lost" : "held";
     }
   }
 
-  /** Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the response. */
+  /**
+   * Sends a request of a running job to its namespace, and retries it while the lease lasts. Returns the body of the
+   * response.
+   */
   async request(lease: string, request: Request): Promise<string> {
     let renewalsAtRefusal: number | undefined;
     const send = async (): Promise<string> => {
-      if (this.#renewalsOf(lease) === Infinity) throw new WindlassError("stale_lease", "the worker has lost the job's lease");
+      if (this.#renewalsOf(lease) === Infinity)
+        throw new WindlassError("stale_lease", "the worker has lost the job's lease");
       return (await this.#connection.send(request, REQUEST_TIMEOUT_MS)).text;
     };
-    const isProxyBlocking = (): boolean => this.#renewalsOf(lease) - (renewalsAtRefusal ??= this.#renewalsOf(lease)) >= RENEWALS_MAX;
+    const isProxyBlocking = (): boolean =>
+      this.#renewalsOf(lease) - (renewalsAtRefusal ??= this.#renewalsOf(lease)) >= RENEWALS_MAX;
     // Giving up would run a finished step again, although the lease may outlast the outage.
     return retry(send, { when: (error) => isTransient(error) || (isForeign(error) && !isProxyBlocking()) });
   }
@@ -244,8 +326,15 @@ export class Session {
     const backlogOf = async (queue: string): Promise<Backlog> => {
       try {
         const request = { method: "GET", path: `/queues/${segment(queue)}`, expects: "queue" };
-        const { body } = await this.#connection.send<{ queue: { counts: { ready: number } }; waits_because?: string | null }>(request, FETCH_TIMEOUT_MS);
-        return body.queue.counts.ready === 0 ? "none" : body.waits_because?.includes(" is rate limited ") ? "rate_limited" : "ready";
+        const { body } = await this.#connection.send<{
+          queue: { counts: { ready: number } };
+          waits_because?: string | null;
+        }>(request, FETCH_TIMEOUT_MS);
+        return body.queue.counts.ready === 0
+          ? "none"
+          : body.waits_because?.includes(" is rate limited ")
+            ? "rate_limited"
+            : "ready";
       } catch {
         // The queue does not exist, or the token may not read it.
         return "none";
@@ -264,18 +353,27 @@ export class Session {
     return this.#reporter.flush();
   }
 
-  /** Unregisters, which releases the remaining leases. Retries while the server may hold a job that never arrived, which would otherwise lose an attempt. */
+  /**
+   * Unregisters, which releases the remaining leases. Retries while the server may hold a job that never arrived, which
+   * would otherwise lose an attempt.
+   */
   async leave(mayRetry = () => false): Promise<void> {
     const { unsent } = this.#reporter;
-    if (unsent > 0) this.#log("warn", `the outcomes of ${unsent} jobs could not be reported; they run again, or are dead if that was their last attempt`);
+    if (unsent > 0)
+      this.#log(
+        "warn",
+        `the outcomes of ${unsent} jobs could not be reported; they run again, or are dead if that was their last attempt`,
+      );
     const doubtEndsAt = (this.#pendingFetches > 0 ? performance.now() : this.#lostFetchAt) + this.#leaseMs;
     const isInDoubt = (): boolean => performance.now() < doubtEndsAt;
     const when = (error: unknown, failures: number): boolean => {
       if (!(isTransient(error) || isForeign(error)) || !isInDoubt() || !mayRetry()) return false;
-      if (failures === 1) this.#log("warn", "cannot sign off, and the response to a fetch may have been lost; retrying");
+      if (failures === 1)
+        this.#log("warn", "cannot sign off, and the response to a fetch may have been lost; retrying");
       return true;
     };
-    const remove = (id: string): Promise<unknown> => retry(() => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS), { when });
+    const remove = (id: string): Promise<unknown> =>
+      retry(() => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS), { when });
     // The lost fetch may have been the first of its id.
     const unconfirmed = isInDoubt() ? [...this.#identities.values()].map(({ id }) => id) : [];
     // After a failure, the server removes the worker when its requests stop.
@@ -314,8 +412,12 @@ export class Session {
     if (stopUnconfirmed) {
       for (const held of unconfirmed) if (held.state === "held") this.#update(held, "unconfirmed");
     } else if (unconfirmed.length > 0 && !this.#hasWarnedOfSilence) {
-      const advice = "if only this worker is cut off, they also run elsewhere, which the option stopUnconfirmed prevents";
-      this.#log("warn", `the leases of ${unconfirmed.length} jobs were not renewed for ${this.#leaseMs} ms, and the jobs continue; ${advice}`);
+      const advice =
+        "if only this worker is cut off, they also run elsewhere, which the option stopUnconfirmed prevents";
+      this.#log(
+        "warn",
+        `the leases of ${unconfirmed.length} jobs were not renewed for ${this.#leaseMs} ms, and the jobs continue; ${advice}`,
+      );
     }
     this.#hasWarnedOfSilence = unconfirmed.length > 0;
   }
@@ -335,7 +437,8 @@ export class Session {
       return undefined;
     } catch (error) {
       this.#noteIfDeleted(error);
-      // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may succeed.
+      // The server has given the jobs of a revoked token to other workers. After other errors the next heartbeat may
+      // succeed.
       if (hasCode(error, "unauthenticated")) leases.forEach((held) => this.#update(held, "lost"));
       return error;
     }
