@@ -1,0 +1,1 @@
+"""Interprets the scenarios of `worker/conformance`, whose README describes their format."""

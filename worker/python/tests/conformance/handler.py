@@ -1,0 +1,179 @@
+"""Runs the handler of a scenario."""
+
+import asyncio
+import collections
+import dataclasses
+import json
+
+from windlass_queue import TIMED_OUT, Dead, Retry, Signal, Snooze, StepFailed, Throttle, current_job
+
+from .scenarios import parse
+
+POLL = 0.005
+
+
+class Error(Exception):
+    """Has the same name in the errors of all libraries."""
+
+
+class Program:
+    """The job types of a scenario, and the state that outlasts their runs."""
+
+    def __init__(self, app, queue, handler, is_async):
+        self.is_async, self.version, self.runs, self.is_holding, self.child_id = is_async, 1, 0, False, None
+        self.ledger, self.counts = [], collections.Counter()
+
+        async def main():
+            self.runs += 1
+            return await Scope(self).sequence(handler)
+
+        async def child(code):
+            self.runs += 1
+            self.child_id = current_job().id
+            return await Scope(self).evaluate(json.loads(code))
+
+        self.main = app.job(kind="main", queue=queue)(main if is_async else lambda: finish(main()))
+        self.child = app.job(kind="child", queue=queue)(child if is_async else lambda code: finish(child(code)))
+
+    async def call(self, target, method, *arguments, **options):
+        """Calls the async or the blocking form of a method, so that one interpreter tests both."""
+        if self.is_async:
+            return await getattr(target, f"a{method}")(*arguments, **options)
+        return getattr(target, method)(*(blocking(it) if callable(it) else it for it in arguments), **options)
+
+
+def finish(coroutine):
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    raise RuntimeError("this instruction needs an async handler")
+
+
+def blocking(function):
+    return lambda *arguments: finish(function(*arguments))
+
+
+def text_of(value):
+    return value if isinstance(value, str) else json.dumps(value, separators=(",", ":"))
+
+
+@dataclasses.dataclass
+class Scope:
+    program: Program
+    turns: tuple[int, ...] = ()
+    error: str | None = None
+
+    def call(self, method, *arguments, **options):
+        return self.program.call(current_job(), method, *arguments, **options)
+
+    async def values(self, body):
+        return [await self.evaluate(instruction) for instruction in body]
+
+    async def sequence(self, body):
+        return [None, *await self.values(body)][-1]
+
+    def effect(self, parts):
+        self.program.ledger.append(" ".join([*map(text_of, parts), *(f"@{turn}" for turn in self.turns)]))
+        return parts[-1]
+
+    def is_skipped(self, instruction, options):
+        if options.get("version", self.program.version) != self.program.version:
+            return True
+        if "turn" in options and options["turn"] != self.turns[0]:
+            return True
+        self.program.counts[key := json.dumps(instruction)] += 1
+        return "times" in options and self.program.counts[key] > options["times"]
+
+    async def evaluate(self, instruction):
+        operation, arguments, options, body = parse(instruction)
+        if self.is_skipped(instruction, options):
+            return None
+        match operation:
+            case "value":
+                return arguments[0]
+            case "effect":
+                return self.effect(arguments + await self.values(body))
+            case "do":
+                return await self.sequence(body)
+            case "list":
+                return await self.values(body)
+            case "if":
+                return await self.sequence(body[1:]) if await self.evaluate(body[0]) else None
+            case "all":
+                return await asyncio.gather(*map(self.evaluate, body))
+            case "race":
+                return await self.race(body)
+            case "catch":
+                try:
+                    return await self.evaluate(body[0])
+                except Exception as error:  # noqa: BLE001  A suspension must pass through such a handler.
+                    caught = f"{error.name}: {error.error}" if isinstance(error, StepFailed) else None
+                    return await Scope(self.program, self.turns, caught).sequence(body[1:])
+            case "error":
+                return self.error
+            case "throw" | "dead" | "snooze" | "throttle":
+                raise {"throw": Error, "dead": Dead, "snooze": Snooze, "throttle": Throttle}[operation](*arguments)
+            case "retry_after":
+                raise Retry(after=arguments[0])
+            case "attempt" | "throttles":
+                return getattr(current_job(), operation)
+            case "is_last_attempt":
+                return current_job().is_last_attempt()
+            case "cancel":
+                await self.program.call(self.program.main.handle(current_job().id), "cancel")
+            case "hold":
+                self.program.is_holding = True
+                while self.program.is_holding:
+                    await asyncio.sleep(POLL)
+            case "linger":
+                for number in range(10):
+                    await self.call("save", "progress", number)
+            case "until_saved":
+                while await self.call("saved", *arguments) is None:
+                    await asyncio.sleep(POLL)
+            case _:
+                return await self.durable(operation, options, body, *arguments)
+
+    async def race(self, body):
+        tasks = [asyncio.create_task(self.evaluate(branch)) for branch in body]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            return next(task for task in tasks if task.done()).result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def durable(self, operation, options, body, name=None, argument=None):
+        async def work():
+            return await self.sequence(body) if body or name is None else self.effect([name])
+
+        async def turn(number):
+            value = await Scope(self.program, (*self.turns, number), self.error).sequence(body)
+            is_last = value == options["until"] if "until" in options else number + 1 >= options.get("turns", 1)
+            return None if is_last else number + 1
+
+        match operation:
+            case "step" | "try_step":
+                retries = {key: options[key] for key in options.keys() & {"attempts", "backoff"}}
+                return await self.call(operation, name, work, **retries)
+            case "on_cancel":
+                return await self.call(operation, work)
+            case "loop":
+                return await self.call(operation, name, turn, options.get("start", 0))
+            case "save" | "sleep":
+                return await self.call(operation, name, argument)
+            case "saved":
+                return await self.call(operation, name)
+            case "wait_for" | "receive":
+                value = await self.call(operation, name, timeout=argument)
+                return "timeout" if value is TIMED_OUT else value
+            case "wait_for_first":
+                first = await self.call(operation, name, options["of"], timeout=argument)
+                assert first is TIMED_OUT or isinstance(first, Signal)
+                return "timeout" if first is TIMED_OUT else f"{first.name}={text_of(first.value)}"
+            case "run_all":
+                children = [self.program.child.job(json.dumps(code)) for code in body]
+                return await self.call(operation, name, children, on=options.get("on", "success"))
+        raise ValueError(f"unknown instruction {operation}")
