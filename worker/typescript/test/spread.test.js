@@ -210,8 +210,10 @@ describe("spread", { concurrency: 3 }, () => {
   it("works in real namespaces with a token for each", async (t) => {
     const admin = "an-admin-token-for-this-test";
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: admin } });
-    const api = (name, ...request) =>
-      site.client({ url: `${site.url}/n/${name}`, token: admin }).producer.backend.call(...request);
+    const api = (name, method, path, body) =>
+      site
+        .client({ url: `${site.url}/n/${name}`, token: admin })
+        .producer.members[0].call(method, path, undefined, { body });
     for (const name of NAMES) await site.api("PUT", `/namespaces/${name}`);
     const tokens = await Promise.all(
       NAMES.map((name) => api(name, "POST", "/tokens", '{"name":"app","role":"admin"}')),

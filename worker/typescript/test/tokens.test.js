@@ -30,8 +30,10 @@ function tokenFile(t, text) {
 async function secured(t) {
   const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: ADMIN } });
   for (const name of ["acme", "other"]) await site.api("PUT", `/namespaces/${name}`, {});
-  const api = (namespace, ...request) =>
-    site.client({ url: `${site.url}/n/${namespace}`, token: ADMIN }).producer.backend.call(...request);
+  const api = (namespace, method, path, body) =>
+    site
+      .client({ url: `${site.url}/n/${namespace}`, token: ADMIN })
+      .producer.members[0].call(method, path, undefined, { body });
   const create = async (namespace, name, role = "admin") => {
     const { secret } = await api(namespace, "POST", "/tokens", JSON.stringify({ name, role }));
     return { secret, revoke: () => api(namespace, "DELETE", `/tokens/${secret.split("_")[1]}`) };

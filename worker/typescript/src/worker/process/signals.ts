@@ -5,7 +5,7 @@ import { postponeOwnSignals, stoppingWorkers } from "../../patches/own-signals.j
 import { SIGNAL_REPEAT_MS, STOP_SIGNALS } from "../protocol.js";
 import type { Worker } from "../worker.js";
 import { addSharedListener, hasOtherListener } from "./process-events.js";
-import { killLeftSubprocesses } from "./subprocesses.js";
+import { hasLeftSubprocesses, killLeftSubprocesses } from "./subprocesses.js";
 
 /**
  * How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean
@@ -50,8 +50,9 @@ export function listenForSignals(worker: Worker, log: Log): () => void {
     // A listener of the application or of another worker decides for itself when the process ends.
     const raise = (): void => {
       if (process.listenerCount(signal) > 0) return;
-      // The code after `work` may take any time, but a process that still listens on a port would never end.
-      if (!mustEnd && !IS_BUN && !process.getActiveResourcesInfo().includes("TCPServerWrap")) return;
+      // The code after `work` may take any time, but a port or a job's subprocess would keep the process for ever.
+      const mayListen = IS_BUN || process.getActiveResourcesInfo().includes("TCPServerWrap");
+      if (!mustEnd && !mayListen && !hasLeftSubprocesses()) return;
       log("info", `ending the process; listen for ${signal} if its shutdown needs more time`);
       // A signal ends the process without the event `exit`.
       killLeftSubprocesses();

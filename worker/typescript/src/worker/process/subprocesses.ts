@@ -141,6 +141,8 @@ function idOf({ pid, exitCode, signalCode }: ChildProcess): number[] {
   return pid !== undefined && exitCode === null && signalCode === null ? [pid] : [];
 }
 
+export const hasLeftSubprocesses = (): boolean => known.size > 0;
+
 /** Call this only when the process is about to end. Until then, the application may use what a job has started. */
 export function killLeftSubprocesses(): void {
   for (const subprocesses of known) subprocesses.killAtExit();
