@@ -4,11 +4,11 @@
 pub mod amqp;
 mod chunk;
 pub mod dead_letter;
+mod flags;
 mod group;
 mod membership;
 mod needs;
 mod record;
-mod redelivery;
 mod returns;
 mod state;
 
@@ -20,14 +20,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
+pub use flags::{KEEP_EXPIRY, REDELIVER, redeliver_in};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
 pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
-pub use membership::{Membership, ON_CANCEL, OnCancel, STEPS, WORKFLOW, signals_awaited_in, steps_in};
+pub use membership::{
+    Membership, ON_CANCEL, OnCancel, STEPS, WOKEN_BY, WORKFLOW, signals_awaited_in, steps_in, waits_in,
+};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
-pub use redelivery::{REDELIVER, redeliver_in};
 pub(crate) use returns::EARLIER_RETURNS;
 pub use returns::THROTTLES;
 pub use state::{JobState, TRANSITIONS};
@@ -299,6 +301,8 @@ impl JobOptions {
             (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
             (DEAD_LETTER, Some(0)),
             (REDELIVER, Some(1)),
+            (KEEP_EXPIRY, Some(1)),
+            (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
             (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),
             (WORKFLOW, Some(Membership::BYTES_MAX)),

@@ -194,6 +194,8 @@ pub const STEP_NAME_BYTES_MAX: usize = 128;
 pub const SERIES_NAME_BYTES_MAX: usize = 100;
 /// The maximum number of signals of which a wait takes the first.
 pub const AWAITED_SIGNALS_MAX: usize = 16;
+/// The maximum number of waits at which a job is suspended at once.
+pub const OPEN_WAITS_MAX: usize = 256;
 /// The maximum number of steps, waits and signals that one request deletes.
 pub const FORGOTTEN_STEPS_MAX: usize = 1_000;
 /// The maximum size of the value of a step or signal in bytes.

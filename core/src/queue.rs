@@ -53,7 +53,7 @@ pub use admission::size::recount;
 pub use admission::unique::KeyHolder;
 pub use admission::{DeclaredRules, Origin, Rules};
 pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
-pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
+pub use effect::{Effects, JobWarning, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
 pub use ended::history::RetentionPreview;
 pub use lifecycle::{DELETED_PREFIX, deleted_key};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};

@@ -7,17 +7,20 @@
 //! If a saved step has the same name as a wait or signal, the later of the two has the key of the name's
 //! twin (see `names::twin`). That key exists only while the other one does.
 
+mod failure;
 pub(crate) mod names;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
+pub use failure::StepFailure;
 
 use crate::id::{InvalidName, JobId};
 use crate::job::{JobState, Payload, Stepping};
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
+use crate::requests::calls::OpenWait;
 use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
@@ -28,6 +31,10 @@ use crate::wire::Token;
 /// The count that answers a save instead of 1 if the job was cancelled and has asked to be woken. Its worker
 /// should let the running steps finish, and then release the job for its compensation.
 pub const SAVED_AFTER_CANCELLATION: u64 = 2;
+/// The count that answers a save instead of 1 if the job keeps its expiry, and that time has passed.
+pub const SAVED_AFTER_EXPIRY: u64 = 3;
+/// The maximum length of the turn for which a signal is sent, in bytes.
+const TURN_BYTES_MAX: usize = 1_024;
 
 /// What is stored for a job under one name.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -35,6 +42,7 @@ pub struct StepRecord {
     pub(crate) state: StepState,
     pub(crate) value: Option<Payload>,
     pub(crate) at: Timestamp,
+    /// When an open wait times out. A signal has one if it was sent for a turn, with which it ends.
     pub(crate) deadline: Option<Timestamp>,
 }
 
@@ -56,7 +64,8 @@ impl StepRecord {
     }
 
     pub(crate) fn into_view(self, name: String) -> StepView {
-        StepView { name, state: self.state, value: self.value, at: self.at, deadline: self.deadline }
+        let deadline = self.deadline.filter(|_| self.state == StepState::Suspended);
+        StepView { name, state: self.state, value: self.value, at: self.at, deadline }
     }
 }
 
@@ -114,6 +123,31 @@ pub enum StepAction {
     WakeOnCancel(Token),
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
+    /// Returns the waits that have ended, or suspends the job at all of them. The reply is `Steps`. The name is
+    /// not used.
+    WaitForAny(Token, Vec<OpenWait>),
+}
+
+/// The options of a [save](crate::requests::calls::SaveValue) or a
+/// [signal](crate::requests::calls::SendSignal).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StepOptions {
+    /// Whether a save leaves the attempts of the job as they are.
+    pub keep_attempts: bool,
+    /// The waits whose outcome the turn that ends with this save has not used.
+    pub abandon: Vec<String>,
+    /// The series that a save closes.
+    pub close: Option<String>,
+    /// The idempotency key of a signal.
+    pub key: Option<String>,
+    /// The turn for which a signal is sent.
+    pub turn: Option<String>,
+}
+
+impl StepOptions {
+    pub(crate) fn loops(&self) -> Vec<(&str, u64)> {
+        self.turn.as_deref().and_then(names::loops_of).unwrap_or_default()
+    }
 }
 
 /// Records from the store, by the names in their keys.
@@ -126,8 +160,7 @@ pub struct StepCommand {
     pub(crate) action: StepAction,
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
-    /// Whether a save leaves the attempts of the job as they are. Defaults to `false`.
-    pub keeps_attempts: bool,
+    pub(crate) options: StepOptions,
 }
 
 impl StepCommand {
@@ -139,18 +172,19 @@ impl StepCommand {
         validate_name(&name)?;
         let refuse = |text: String| Err(InvalidName(text));
         match &action {
-            StepAction::Wait { timeout_ms: Some(ms), .. }
-            | StepAction::WaitForFirst { timeout_ms: Some(ms), .. }
-                if *ms > limits::DELAY_MS_MAX =>
-            {
-                return refuse("a timeout must be at most ten years".to_owned());
+            StepAction::Wait { timeout_ms, .. } => validate_wait(&name, None, *timeout_ms)?,
+            StepAction::WaitForFirst { timeout_ms, signals, .. } => {
+                validate_wait(&name, Some(signals), *timeout_ms)?
             }
-            StepAction::WaitForFirst { signals, .. } => {
-                let max = limits::AWAITED_SIGNALS_MAX;
-                if !(1..=max).contains(&signals.len()) || signals.contains(&name) {
-                    return refuse(format!("a wait takes 1 to {max} signals, with other names than its own"));
+            StepAction::WaitForAny(_, waits) => {
+                let (names, max) =
+                    (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
+                if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
+                    return refuse(format!("give 1 to {max} waits with different names"));
                 }
-                signals.iter().try_for_each(|name| validate_name(name))?;
+                for OpenWait { name, signals, timeout_ms, .. } in waits {
+                    validate_wait(name, Some(&signals[..]).filter(|it| !it.is_empty()), *timeout_ms)?;
+                }
             }
             StepAction::SaveAndForget(.., forgotten) => {
                 let max = limits::FORGOTTEN_STEPS_MAX;
@@ -168,30 +202,64 @@ impl StepCommand {
             _ => {}
         }
         action.value().map_or(Ok(()), validate_value)?;
-        Ok(StepCommand { name, action, stored: StoredSteps::new(), keeps_attempts: false })
+        Ok(StepCommand { name, action, stored: StoredSteps::new(), options: StepOptions::default() })
+    }
+
+    /// Sets the options.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if one of them is invalid.
+    pub fn set_options(&mut self, options: StepOptions) -> Result<(), InvalidName> {
+        let (loops, max) = (options.loops(), limits::FORGOTTEN_STEPS_MAX);
+        if options.turn.as_ref().is_some_and(|turn| loops.is_empty() || turn.len() > TURN_BYTES_MAX) {
+            return Err(InvalidName("a turn has the form LOOP:NUMBER, such as turns:3".to_owned()));
+        }
+        if options.abandon.len() > max {
+            return Err(InvalidName(format!("a step can abandon at most {max} waits")));
+        }
+        let others = options.abandon.iter().chain(&options.close).map(String::as_str);
+        loops.into_iter().map(|(name, _)| name).chain(others).try_for_each(validate_name)?;
+        self.options = options;
+        Ok(())
     }
 
     /// Returns the names whose records the command needs.
     pub(crate) fn names(&self) -> Vec<String> {
+        let awaited = |signals: &[String]| {
+            Vec::from_iter(
+                signals.iter().cloned().chain(signals.iter().filter_map(|it| names::closed_for(it))),
+            )
+        };
         let others = match &self.action {
             StepAction::Attach(_) | StepAction::AwaitRoom { .. } | StepAction::WakeOnCancel(_) => {
                 return Vec::new();
             }
             StepAction::Append { key, .. } => {
                 let receipt = key.iter().map(|key| names::receipt(&self.name, key));
-                return receipt.chain([names::counter(&self.name)]).collect();
+                return receipt.chain([names::counter(&self.name), names::closed(&self.name)]).collect();
             }
             StepAction::SaveAndForget(.., forgotten) => {
                 let counters =
                     forgotten.waits.iter().filter_map(|name| Some(names::place_in_series(name)?.0));
-                let counters: std::collections::BTreeSet<_> = counters.collect();
+                let counters: BTreeSet<_> = counters.collect();
                 forgotten.names().map(|(name, _)| name.clone()).chain(counters).collect()
             }
             StepAction::Reset(_) => names::place_in_series(&self.name).map(|it| it.0).into_iter().collect(),
-            StepAction::WaitForFirst { signals, .. } => signals.clone(),
+            StepAction::WaitForFirst { signals, .. } => awaited(signals),
+            StepAction::WaitForAny(_, waits) => {
+                return waits
+                    .iter()
+                    .flat_map(|wait| [awaited(&wait.signals), vec![wait.name.clone()]].concat())
+                    .collect();
+            }
             _ => Vec::new(),
         };
-        [vec![self.name.clone()], others].concat()
+        let StepOptions { abandon, close, key, .. } = &self.options;
+        let mut all = [vec![self.name.clone()], others, abandon.clone()].concat();
+        all.extend(close.as_deref().map(names::closed));
+        all.extend(key.as_deref().map(|key| names::signal_receipt(&self.name, key)));
+        all.extend(self.options.loops().into_iter().map(|(name, _)| name.to_owned()));
+        all
     }
 }
 
@@ -255,6 +323,21 @@ pub(crate) fn validate_name(name: &str) -> Result<(), InvalidName> {
         _ => return Ok(()),
     };
     Err(InvalidName(format!("the name of a step or signal {rule}")))
+}
+
+fn validate_wait(
+    name: &String,
+    signals: Option<&[String]>,
+    timeout_ms: Option<u64>,
+) -> Result<(), InvalidName> {
+    let max = limits::AWAITED_SIGNALS_MAX;
+    if timeout_ms > Some(limits::DELAY_MS_MAX) {
+        return Err(InvalidName("a timeout must be at most ten years".to_owned()));
+    }
+    if signals.is_some_and(|signals| !(1..=max).contains(&signals.len()) || signals.contains(name)) {
+        return Err(InvalidName(format!("a wait takes 1 to {max} signals, with other names than its own")));
+    }
+    signals.unwrap_or_default().iter().chain([name]).try_for_each(|name| validate_name(name))
 }
 
 fn validate_value(value: &Payload) -> Result<(), InvalidName> {

@@ -259,6 +259,12 @@ pub const ROUTES: &[Route] = &[
             .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
+    route!(Post Work "/api/v1/jobs/{id}/waits" => steps::wait_for_any,
+        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<calls::EndedWaits>()
+            .errors(&[404, 409])),
+    call!(Post "/api/v1/step-failures/reset" => ResetFailures,
+        doc("steps", "route.failures_reset").body::<calls::ResetFailures>()),
+    call!(Get "/api/v1/time" => GetTime, doc("steps", "route.time")),
     route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,
         doc("steps", "route.signal").query(query::SIGNAL).optional_body::<SignalValue>()
             .returns::<SignalSent>().errors(&[404, 409])),
@@ -301,8 +307,8 @@ pub const ROUTES: &[Route] = &[
     route!(Put Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset}" => workflows::add,
         doc("workflows", "route.batch_add_at").body::<NewJobs>().returns::<BatchAdded>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/signals/{name}" => steps::signal_node,
-        doc("workflows", "route.node_signal").optional_body::<SignalValue>().returns::<SignalSent>()
-            .errors(&[404, 409])),
+        doc("workflows", "route.node_signal").query(query::NODE_SIGNAL).optional_body::<SignalValue>()
+            .returns::<SignalSent>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/close" => workflows::close,
         doc("workflows", "route.batch_close").returns::<Count>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/bulk" => api::bulk::start,

@@ -303,4 +303,11 @@ operations! {
         "Give the reason for a snooze or throttle.";
     AnnounceStop "worker.stopping" Work (AnnounceStop -> Accepted, Repeat)
         "Announce that an HTTP worker is stopping.";
+    AwaitAny "step.wait.any" Work (AwaitAny -> EndedWaits, Repeat)
+        "Suspend a running job until one of several waits ends.";
+    SendSignal "job.signal.options" Enqueue (SendSignal -> SignalSent, Repeat) [Stepwise]
+        "Send a signal with an idempotency key, or for one turn.";
+    ResetFailures "step.reset.failures" Steer (ResetFailures -> FailuresReset, Repeat) [Stepwise]
+        "Delete the saved failures that have made jobs dead.";
+    GetTime "time.get" Known (GetTime -> ServerTime, Repeat) "Get the time of the server's clock.";
 }

@@ -5,6 +5,7 @@ use serde_json::value::RawValue;
 
 use super::{EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
 use crate::id::WorkflowId;
+use crate::requests::calls::OpenWait;
 
 /// The header of a job that belongs to a workflow. See [`Membership`].
 pub const WORKFLOW: &str = "windlass-workflow";
@@ -16,11 +17,17 @@ pub const STEPS: &str = "windlass-steps";
 pub const ON_CANCEL: &str = "windlass-on-cancel";
 /// The header of a job that is suspended until the first of several signals. It lists them as JSON.
 const AWAITS: &str = "windlass-awaits";
+/// The header of a job that is suspended at several waits. It lists all but the first as JSON, each as a pair
+/// of its name and its signals.
+const OTHER_WAITS: &str = "windlass-waits";
+/// The header with the name of the last wait whose signal has woken the job.
+pub const WOKEN_BY: &str = "windlass-woken-by";
 /// The header with the signals that a node has got while it was held, as a JSON list of pairs.
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
 pub(crate) fn is_set_by_server(header: &str) -> bool {
-    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, EARLY_SIGNALS, EARLIER_RETURNS, THROTTLES].contains(&header)
+    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, OTHER_WAITS, WOKEN_BY, EARLY_SIGNALS, EARLIER_RETURNS, THROTTLES]
+        .contains(&header)
 }
 
 /// How far the cancellation of a job with compensation has come.
@@ -56,6 +63,15 @@ impl OnCancel {
 pub fn signals_awaited_in(headers: &[(String, String)]) -> Vec<String> {
     let list = headers.iter().find(|(name, _)| name == AWAITS);
     list.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default()
+}
+
+/// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
+#[must_use]
+pub fn waits_in(headers: &[(String, String)]) -> Vec<(String, Vec<String>)> {
+    let Some(Stepping::Suspended(first)) = Stepping::of(headers) else { return Vec::new() };
+    let others = headers.iter().find(|(name, _)| name == OTHER_WAITS);
+    let others: Vec<_> = others.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default();
+    [(first.to_owned(), signals_awaited_in(headers))].into_iter().chain(others).collect()
 }
 
 /// The place of a job in a workflow. The header [`WORKFLOW`] has the three fields, separated by `/`.
@@ -133,16 +149,27 @@ impl Job {
 impl JobOptions {
     pub(crate) fn set_steps(&mut self, state: Stepping<'_>) {
         let awaited = if let Stepping::Suspended(name) = state { name } else { "" };
-        self.headers.retain(|(name, _)| name != STEPS && name != AWAITS);
+        self.headers.retain(|(name, _)| name != STEPS && name != AWAITS && name != OTHER_WAITS);
         self.headers.push((STEPS.to_owned(), awaited.to_owned()));
     }
 
-    /// Marks the job as suspended at the wait `name`, which the first of `signals` ends.
-    pub(crate) fn set_awaited(&mut self, name: &str, signals: &[String]) {
-        self.set_steps(Stepping::Suspended(name));
-        if !signals.is_empty() {
-            self.headers.push((AWAITS.to_owned(), Value::from(signals).to_string()));
+    /// Marks the job as suspended at these waits.
+    pub(crate) fn set_awaited(&mut self, waits: &[OpenWait]) {
+        let Some((first, others)) = waits.split_first() else { return };
+        self.set_steps(Stepping::Suspended(&first.name));
+        if !first.signals.is_empty() {
+            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
         }
+        if !others.is_empty() {
+            let pairs: Value =
+                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
+            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
+        }
+    }
+
+    pub(crate) fn set_woken_by(&mut self, wait: &str) {
+        self.headers.retain(|(name, _)| name != WOKEN_BY);
+        self.headers.push((WOKEN_BY.to_owned(), wait.to_owned()));
     }
 
     pub(crate) fn set_on_cancel(&mut self, state: OnCancel) {

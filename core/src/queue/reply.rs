@@ -46,6 +46,14 @@ impl TryFrom<Reply> for Box<StepView> {
     }
 }
 
+impl TryFrom<Reply> for Vec<StepView> {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        if let Reply::Steps(steps) = reply { Ok(steps) } else { Err(unexpected()) }
+    }
+}
+
 /// Extracts the number of affected items.
 impl TryFrom<Reply> for u64 {
     type Error = ApiError;

@@ -6,20 +6,23 @@
 pub(super) mod signals;
 pub(super) mod step_records;
 
+mod waits;
+
 use std::sync::Arc;
 
 use self::step_records::Records;
 use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
-use super::effect::{QueueOutput, Refusal, Reply};
+use super::effect::{JobWarning, QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, Stepping};
-use crate::limits;
-use crate::queue::admin::Attempts;
+
+use crate::requests::calls::OpenWait;
 use crate::requests::{Forgotten, StepKind, StepState};
 use crate::step::{
-    NOT_RUNNING, SAVED_AFTER_CANCELLATION, StepAction, StepCommand, StepRecord, StoredSteps, first_signal,
+    NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCommand, StepOptions,
+    StepRecord, StoredSteps, names,
 };
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
@@ -37,24 +40,27 @@ impl Queue {
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored, keeps_attempts } = step;
-        let attempts = if keeps_attempts { Attempts::Keep } else { Attempts::Reset };
+        let StepCommand { name, action, stored, options } = step;
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, None, attempts, fx)
+                self.save(now, (&records, &name), value, None, &options, fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.save(now, (&records, &name), value, Some(&forgotten), attempts, fx)
+                self.save(now, (&records, &name), value, Some(&forgotten), &options, fx)
             }
             StepAction::Wait { token, timeout_ms } => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.wait(now, (&records, name), &[], timeout_ms, fx)
+                self.wait(now, &records, OpenWait::new(name, Vec::new(), timeout_ms), fx)
             }
             StepAction::WaitForFirst { token, timeout_ms, signals } => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.wait(now, (&records, name), &signals, timeout_ms, fx)
+                self.wait(now, &records, OpenWait::new(name, signals, timeout_ms), fx)
+            }
+            StepAction::WaitForAny(token, waits) => {
+                let records = self.begin_step((id, token), stored, fx)?;
+                self.wait_for_any(now, &records, &waits, fx)
             }
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
             StepAction::AwaitRoom { bytes } => {
@@ -76,7 +82,7 @@ impl Queue {
             }
             StepAction::Signal { value, .. } => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                Reply::Done(self.signal(now, known, (&records, &name), value, fx)?.into())
+                Reply::Done(self.single_signal(now, known, (&records, &name), value, &options, fx)?.into())
             }
             StepAction::Append { value, key } => {
                 let records = self.records_for_signal(&id, &known, stored)?;
@@ -84,7 +90,7 @@ impl Queue {
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                self.replace_signal(now, &known, (&records, &name), value, fx)?
+                self.replace_signal(&known, (&records, &name), value, fx)?
             }
             StepAction::Reset(kind) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
@@ -130,7 +136,7 @@ impl Queue {
         (records, name): (&Records, &str),
         value: Payload,
         forgotten: Option<&Forgotten>,
-        attempts: Attempts,
+        options: &StepOptions,
         fx: &mut EffectsBuilder,
     ) -> Reply {
         let (id, old) = (records.owner.job, self.find_step(records, name, StepKind::Step));
@@ -143,7 +149,7 @@ impl Queue {
             forgotten.filter(|_| old.as_ref().is_none_or(|old| old.value.as_ref() != Some(&value)));
         // The turn of a loop is progress too. Another value is not, because it may count the attempts.
         if old.is_none() || forgotten.is_some() {
-            self.count_progress(&id, attempts, fx);
+            self.count_progress(&id, options.keep_attempts, fx);
         }
         for (name, kind) in forgotten.into_iter().flat_map(Forgotten::names) {
             if kind == StepKind::Wait {
@@ -151,28 +157,49 @@ impl Queue {
             }
             self.delete_step(records, name, kind, fx);
         }
+        for name in options.abandon.iter().filter(|_| forgotten.is_some()) {
+            self.abandon_wait(records, name, fx);
+        }
+        if let Some(series) = &options.close {
+            fx.writes.push(Feature::ClosedSeries.marker());
+            self.put_step(
+                records,
+                &names::closed(series),
+                StepRecord::new(StepState::Saved, None, now.wall),
+                fx,
+            );
+        }
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), now.wall), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
-        let is_cancelled =
-            self.lease_of(&id).is_some_and(|it| it.job.on_cancel() == Some(OnCancel::Requested));
-        let saved = Reply::Done(if is_cancelled { SAVED_AFTER_CANCELLATION } else { 1 });
+        let saved = Reply::Done(match self.lease_of(&id).map(|lease| &lease.job) {
+            Some(job) if job.on_cancel() == Some(OnCancel::Requested) => SAVED_AFTER_CANCELLATION,
+            Some(job) if job.is_expired(now.wall) && job.keeps_expiry() => SAVED_AFTER_EXPIRY,
+            _ => 1,
+        });
         self.release_without_room(now, id, fx).unwrap_or(saved)
     }
 
-    /// Removes the expiry of a job, and makes its running attempt the first one unless `attempts` keeps them.
-    fn count_progress(&mut self, id: &JobId, attempts: Attempts, fx: &mut EffectsBuilder) {
-        let Some(no) = self.lease_no(id) else { return };
+    /// Makes the running attempt of a job its first one and removes its expiry, unless they are to be kept.
+    fn count_progress(&mut self, id: &JobId, keeps_attempts: bool, fx: &mut EffectsBuilder) {
+        self.remove_expiry(id, fx);
+        let Some(no) = self.lease_no(id).filter(|_| !keeps_attempts) else { return };
         let lease = self.leases.get_mut(no);
-        let has_crashed = lease.job.past.as_ref().is_some_and(|past| past.crashes > 0);
-        if lease.attempt == 1 && !has_crashed && lease.job.expires_at().is_none() {
-            return;
+        if lease.attempt > 1 || lease.job.past.as_ref().is_some_and(|past| past.crashes > 0) {
+            lease.attempt = 1;
+            self.save_lease(no, fx);
+            self.change_running(id, fx, reset_failures);
         }
-        if attempts == Attempts::Keep {
-            return self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
+    }
+
+    fn remove_expiry(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
+        match self.lease_of(id).filter(|lease| lease.job.expires_at().is_some()) {
+            Some(lease) if lease.job.keeps_expiry() => fx.writes.push(Feature::KeptExpiry.marker()),
+            Some(_) => {
+                fx.now(QueueOutput::Warning(*id, JobWarning::ExpiryRemoved));
+                self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
+            }
+            None => {}
         }
-        lease.attempt = 1;
-        self.save_lease(no, fx);
-        self.change_running(id, fx, begin_anew);
     }
 
     fn wake_on_cancel(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Reply {
@@ -273,76 +300,10 @@ impl Queue {
             self.mark_running(id, fx);
         }
     }
-
-    /// Returns the outcome of a wait if it is known, and suspends the job otherwise.
-    fn wait(
-        &mut self,
-        now: Now,
-        (records, name): (&Records, String),
-        signals: &[String],
-        timeout_ms: Option<u64>,
-        fx: &mut EffectsBuilder,
-    ) -> Reply {
-        let id = records.owner.job;
-        if let Some(stop) = self.yield_to_cancellation(now, id, fx) {
-            return stop;
-        }
-        let deadline = timeout_ms.map(|ms| now.wall.plus_ms(ms));
-        let begun = StepRecord { deadline, ..StepRecord::new(StepState::Suspended, None, now.wall) };
-        let known = self.find_step(records, &name, StepKind::Wait);
-        // A wait that begins now takes every signal that is stored.
-        let latest = known.as_ref().and_then(|known| known.deadline).unwrap_or(Timestamp::MAX);
-        let mut step = known.unwrap_or(begun);
-        if step.state != StepState::Suspended {
-            return Reply::Step(Box::new(step.into_view(name)));
-        }
-        let arrived =
-            signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
-        let in_time =
-            arrived.filter(|(_, signal)| signal.state == StepState::Signalled && signal.at <= latest);
-        if let Some((first, signal)) = in_time.min_by_key(|(_, signal)| signal.at) {
-            step = StepRecord::new(
-                StepState::Signalled,
-                signal.value.map(|it| first_signal(first, &it)),
-                now.wall,
-            );
-        } else if step.deadline.is_some_and(|deadline| deadline <= now.wall) {
-            step = StepRecord::new(StepState::TimedOut, None, now.wall);
-        }
-        // The step is counted first, because a job whose cancellation was requested ends when it is
-        // suspended.
-        self.put_step(records, &name, step.clone(), fx);
-        match step.state {
-            StepState::Suspended => self.suspend(now, &id, (&name, signals), step.deadline, fx),
-            _ => self.mark_running(&id, fx),
-        }
-        Reply::Step(Box::new(step.into_view(name)))
-    }
-
-    fn suspend(
-        &mut self,
-        now: Now,
-        id: &JobId,
-        (name, signals): (&str, &[String]),
-        deadline: Option<Timestamp>,
-        fx: &mut EffectsBuilder,
-    ) {
-        let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
-        let job = Arc::make_mut(&mut lease.job);
-        job.options.get_or_insert_default().set_awaited(name, signals);
-        begin_anew(job);
-        if !signals.is_empty() {
-            fx.writes.push(Feature::SignalRecords.marker());
-        }
-        fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
-        let ms = deadline.map_or(limits::DELAY_MS_MAX, |deadline| deadline.since_ms(now.wall));
-        self.end_attempt(now, id, Verdict::Snooze { ms }, fx);
-    }
 }
 
-/// The job has made progress, so its earlier failures and its expiry do not count against the rest of it.
-fn begin_anew(job: &mut Job) {
-    job.options.get_or_insert_default().expires_at = None;
+/// The job has made progress, so its earlier failures do not count against the rest of it.
+fn reset_failures(job: &mut Job) {
     if let Some(past) = &mut job.past {
         (past.attempts, past.crashes) = (0, 0);
     }

@@ -22,7 +22,7 @@ use self::schedule_options::CatchUpBody;
 use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
-use crate::job::{GROUP, JobSpec, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
+use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
 use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
@@ -251,6 +251,8 @@ with_common_fields! {
         /// Whether the job runs again without using an attempt if its worker is lost or stopped. Defaults to
         /// `false`.
         redeliver: Option<bool>,
+        /// Whether the expiry is a deadline for all steps and waits. By default the first one removes it.
+        keep_expiry: Option<bool>,
         /// The delay before a retry: an object, or a string such as `fixed:5s`, `exp:1s:2:1h~20` or
         /// `list:1s,5s,1m`.
         #[cfg_attr(feature = "openapi", schema(inline))]
@@ -440,9 +442,13 @@ impl JobBody<'_> {
             // Replace the job's headers, but keep those that store other options.
             let options = spec.options_mut();
             options.headers.retain(|(key, _)| {
-                [GROUP, NEEDS, REDELIVER].contains(&key.as_str()) && headers.iter().all(|(new, _)| new != key)
+                [GROUP, KEEP_EXPIRY, NEEDS, REDELIVER].contains(&key.as_str())
+                    && headers.iter().all(|(new, _)| new != key)
             });
             options.headers.extend(headers);
+        }
+        if let Some(keep) = self.keep_expiry {
+            spec.set_keep_expiry(keep);
         }
         if let Some(redeliver) = self.redeliver {
             spec.set_redeliver(redeliver);

@@ -3,13 +3,18 @@
 
 mod encoding;
 mod runs;
+mod steps;
 
 use std::collections::BTreeMap;
 
+pub use super::SignalSent;
 pub use encoding::{CallOutput, UnknownCall};
-pub use runs::{AnnounceStop, ExplainDelay, SaveValue, StepSaved};
+pub use runs::{AnnounceStop, ExplainDelay, GetTime, ServerTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub use steps::{
+    AwaitAny, EndedWaits, FailuresReset, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal, StepSaved,
+};
 
 use super::Request;
 use crate::access::Target;

@@ -1,7 +1,7 @@
 //! Defines the responses about the steps and signals of a job.
 
 use bincode::{Decode, Encode};
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::PayloadJson;
 use crate::job::Payload;
@@ -60,7 +60,7 @@ impl Forgotten {
 }
 
 /// A saved value, a wait or a signal of a job.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Step))]
 pub struct StepView {
     /// The name.
@@ -68,7 +68,7 @@ pub struct StepView {
     /// The state.
     pub state: StepState,
     /// The saved value or the value of the signal. Null in the other states.
-    #[serde(serialize_with = "value_json")]
+    #[serde(serialize_with = "value_json", deserialize_with = "json_value")]
     #[cfg_attr(feature = "openapi", schema(value_type = serde_json::Value))]
     pub value: Option<Payload>,
     /// When the step reached its state.
@@ -93,6 +93,11 @@ impl StepView {
     }
 }
 
+fn json_value<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Payload>, D::Error> {
+    let json = Option::<Box<serde_json::value::RawValue>>::deserialize(from)?;
+    Ok(json.map(|json| Payload::json(json.get().to_owned())))
+}
+
 fn value_json<S: Serializer>(value: &Option<Payload>, serializer: S) -> Result<S::Ok, S::Error> {
     value.as_ref().map(PayloadJson).serialize(serializer)
 }
@@ -108,7 +113,7 @@ pub struct StepPage {
 }
 
 /// The result of sending a signal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SignalSent {
     /// Whether the job already had this signal. Its first value stays.

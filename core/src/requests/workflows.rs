@@ -28,7 +28,7 @@ pub struct WorkflowQuery {
 }
 
 /// Identifies a node of a workflow.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, serde::Serialize, serde::Deserialize)]
 pub struct NodeRef {
     /// The workflow's name or id.
     pub workflow: String,

@@ -8,6 +8,7 @@ use super::StepRecord;
 const TWIN: char = '\0';
 const COUNTER: char = '\u{1}';
 const RECEIPT: char = '\u{2}';
+const CLOSED: char = '\u{3}';
 
 /// Counters and receipts sort before this name, and are not listed.
 pub(super) const FIRST_LISTED: &str = " ";
@@ -32,6 +33,50 @@ pub(crate) fn counter(series: &str) -> String {
 pub(crate) fn receipt(series: &str, key: &str) -> String {
     let hash = Sha256::new().chain_update(series).chain_update(SEPARATOR).chain_update(key).finalize();
     format!("{RECEIPT}{:032x}", u128::from_be_bytes(std::array::from_fn(|at| hash[at])))
+}
+
+/// Like [`receipt`], for a single signal.
+pub(crate) fn signal_receipt(name: &str, key: &str) -> String {
+    receipt(&twin(name), key)
+}
+
+/// Returns the name of the record which shows that a series is closed.
+pub(crate) fn closed(series: &str) -> String {
+    format!("{CLOSED}{series}")
+}
+
+/// Returns that name for the series of a signal, if the signal's name has such a form.
+pub(crate) fn closed_for(signal: &str) -> Option<String> {
+    signal.rsplit_once('#').map(|(series, _)| closed(series))
+}
+
+pub(crate) fn is_counter(name: &str) -> bool {
+    name.starts_with(COUNTER)
+}
+
+/// Returns 1 for a signal of a series, -1 for a wait that takes one, and otherwise 0.
+pub(crate) fn unread_change(name: &str) -> i64 {
+    let stem = name.trim_end_matches(|it: char| it.is_ascii_digit());
+    match stem.chars().last().filter(|_| stem.len() < name.len()) {
+        Some('#') => 1,
+        Some('@') => -1,
+        _ => 0,
+    }
+}
+
+/// Splits a turn such as `shops:1@pages:7` into its loops and their numbers.
+pub(crate) fn loops_of(turn: &str) -> Option<Vec<(&str, u64)>> {
+    let (mut loops, mut start) = (Vec::new(), 0);
+    // The name of a loop may contain the separator.
+    for end in turn.match_indices('@').map(|(at, _)| at).chain([turn.len()]) {
+        if let Some((name, number)) = turn[start..end].rsplit_once(':')
+            && let Ok(number) = number.parse()
+        {
+            loops.push((name, number));
+            start = end + 1;
+        }
+    }
+    (start > turn.len()).then_some(loops)
 }
 
 /// Returns the number and the name of the next signal of a series.
@@ -62,5 +107,24 @@ pub(super) fn to_read_after(name: &str, record: &StepRecord) -> Option<String> {
     match name.strip_prefix(COUNTER) {
         Some(series) => Some(next_in(series, Some(record)).1),
         None => (!name.contains(char::is_control)).then(|| twin(name)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_text_is_a_turn_that_can_be_written_again_or_is_refused() {
+        assert_eq!(loops_of("a@b.c:1@x:y:70"), Some(vec![("a@b.c", 1), ("x:y", 70)]));
+        assert_eq!(["", "3", "a:1@", "a:"].map(loops_of), [None, None, None, None]);
+        for number in 0..4_usize.pow(7) {
+            let text: String = (0..7).map(|at| ['@', ':', '7', 'é'][number >> (2 * at) & 3]).collect();
+            let Some(loops) = loops_of(&text) else { continue };
+            assert_eq!(
+                Vec::from_iter(loops.iter().map(|(name, turn)| format!("{name}:{turn}"))).join("@"),
+                text
+            );
+        }
     }
 }

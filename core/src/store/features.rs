@@ -23,15 +23,24 @@ pub enum Feature {
     WorkflowEndings,
     /// Policies are stored, or a queue or stream has [options](crate::routing::DeclaredOptions).
     RoutingOptions,
+    /// A job has been suspended at several waits.
+    SeveralWaits,
+    /// A job has closed a series of signals.
+    ClosedSeries,
+    /// A job with steps has kept its expiry.
+    KeptExpiry,
 }
 
 impl Feature {
-    const ALL: [Feature; 5] = [
+    const ALL: [Feature; 8] = [
         Feature::DefaultRetention,
         Feature::Compensation,
         Feature::SignalRecords,
         Feature::WorkflowEndings,
         Feature::RoutingOptions,
+        Feature::SeveralWaits,
+        Feature::ClosedSeries,
+        Feature::KeptExpiry,
     ];
 
     /// Returns the stored name, which must never change.
@@ -43,6 +52,9 @@ impl Feature {
             Feature::SignalRecords => "signal-records",
             Feature::WorkflowEndings => "workflow-endings",
             Feature::RoutingOptions => "routing-options",
+            Feature::SeveralWaits => "several-waits",
+            Feature::ClosedSeries => "closed-series",
+            Feature::KeptExpiry => "kept-expiry",
         }
     }
 

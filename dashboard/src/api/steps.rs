@@ -9,7 +9,9 @@ use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
-use windlass_core::requests::calls::{Callable, SaveValue, StepSaved};
+use windlass_core::requests::calls::{
+    AwaitAny, Callable, OpenWait, Recipient, SaveValue, SendSignal, StepSaved,
+};
 use windlass_core::requests::json::millis;
 use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
 
@@ -39,6 +41,11 @@ pub(crate) struct SaveBody<'a> {
     value: Option<&'a RawValue>,
     /// The steps and waits to delete in the same commit, unless the value is unchanged.
     forget: Option<Forgotten>,
+    /// Further waits to delete with `forget`. A signal with such a name stays, unless it was sent for a turn.
+    #[serde(default)]
+    abandon: Vec<String>,
+    /// A series that takes no further signals.
+    close: Option<String>,
     /// Whether the job's attempts stay as they are. By default a new step resets them.
     #[serde(default)]
     keep_attempts: bool,
@@ -57,6 +64,16 @@ pub(crate) struct WaitBody {
     signals: Option<Vec<String>>,
 }
 
+/// Asks which waits have ended, and suspends the running job at all of them if none has.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = AwaitAny)]
+pub(crate) struct WaitsBody {
+    lease: String,
+    #[schema(min_items = 1, max_items = 256)]
+    waits: Vec<OpenWait>,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
@@ -69,6 +86,7 @@ struct ListQuery {
 struct SignalQuery {
     #[serde(default)]
     replace: bool,
+    turn: Option<String>,
 }
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -79,18 +97,14 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let SaveBody { lease, value, forget, keep_attempts } = body::object(&body.bytes)?;
+    let SaveBody { lease, value, forget, abandon, close, keep_attempts } = body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
-    let (name, value) = (path(&req, "name")?, payload_of(value));
-    if keep_attempts {
-        return forward(&dashboard, SaveValue::keeping_attempts(lease, name, &value, forget).into_request())
-            .await;
+    let mut save = SaveValue::new(lease, path(&req, "name")?, payload_of(value));
+    (save.forget, save.abandon, save.close, save.keep_attempts) = (forget, abandon, close, keep_attempts);
+    if save.has_options() {
+        return forward(&dashboard, save.into_request()).await;
     }
-    let request = match forget.map(Box::new) {
-        Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
-        None => Request::SaveStep { lease, name, value },
-    };
-    Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(request).await?)))
+    Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(save.without_options()).await?)))
 }
 
 pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
@@ -102,6 +116,11 @@ pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -
         None => Request::AwaitSignal { lease, name, timeout_ms },
     };
     forward(&dashboard, request).await
+}
+
+pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTES_MAX>) -> HttpResult {
+    let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
+    forward(&request.dashboard, AwaitAny::new(lease, request.body.waits).into_request()).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
@@ -131,16 +150,34 @@ pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web:
 }
 
 pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let (node, name, value) = (node_of(&req)?, path(&req, "name")?, signal_value(&body.bytes)?);
-    forward(&dashboard, Request::SignalNode { node, name, value }).await
+    send_signal(&dashboard, &req, payload, Recipient::Node(node_of(&req)?)).await
 }
 
 pub(crate) async fn signal(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
-    let (value, SignalQuery { replace }) = (signal_value(&body.bytes)?, query(&req)?);
-    forward(&dashboard, Request::SignalJob { id, queue, name, value, replace }).await
+    send_signal(&dashboard, &req, payload, Recipient::Job(path(&req, "id")?, queue_of(&req)?)).await
+}
+
+async fn send_signal(
+    dashboard: &Dashboard,
+    req: &HttpRequest,
+    payload: web::Payload,
+    to: Recipient,
+) -> HttpResult {
+    let body = read_body(dashboard, req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let (name, value, SignalQuery { replace, turn }) =
+        (path(req, "name")?, signal_value(&body.bytes)?, query(req)?);
+    let key = IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned());
+    let request = match to {
+        _ if replace && turn.is_some() => return Err(Problem::invalid("give replace or turn, not both")),
+        Recipient::Job(id, queue) if replace => Request::SignalJob { id, queue, name, value, replace },
+        _ if key.is_none() && turn.is_none() => SendSignal::new(to, name, value, None).without_options(),
+        _ => {
+            let mut signal = SendSignal::new(to, name, value, key);
+            signal.turn = turn;
+            signal.into_request()
+        }
+    };
+    forward(dashboard, request).await
 }
 
 /// Parses the value of a signal. An empty text means null.

@@ -81,8 +81,14 @@ pub(crate) const LIST_JOBS: &[QueryDoc] = &[
     LIMIT,
 ];
 pub(crate) const ONE_JOB: &[QueryDoc] = &[QUEUE_OF_JOB];
-pub(crate) const SIGNAL: &[QueryDoc] =
-    &[QUEUE_OF_JOB, query("replace", Flag, "replace the value of a signal that a waiting or dead job has")];
+const TURN: QueryDoc =
+    query("turn", Text, "refuse the signal unless the job is in this turn, such as turns:3");
+pub(crate) const NODE_SIGNAL: &[QueryDoc] = &[TURN];
+pub(crate) const SIGNAL: &[QueryDoc] = &[
+    QUEUE_OF_JOB,
+    TURN,
+    query("replace", Flag, "replace the value of a signal that a waiting or dead job has"),
+];
 pub(crate) const RETRY: &[QueryDoc] = &[QUEUE_OF_JOB, RESET_ATTEMPTS];
 const TIMEOUT: QueryDoc = query(
     "timeout_ms",

@@ -7,7 +7,7 @@ use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, signals_awaited_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, waits_in,
 };
 use windlass_core::requests::{
     AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
@@ -94,9 +94,11 @@ impl Page {
     /// may have failed on. Returns `None` if the page has no such form.
     fn signal_form(&self) -> Option<(String, bool)> {
         let has_failed = matches!(self.view.state, JobState::Dead | JobState::Retrying);
-        let first = signals_awaited_in(&self.view.headers).into_iter().next();
+        let waits = waits_in(&self.view.headers);
+        let first = waits.first().and_then(|(_, signals)| signals.first().cloned());
         let form = match self.steps.last_signal() {
-            _ if self.shell.read_only || self.children.is_some() => None,
+            _ if self.shell.read_only => None,
+            _ if self.children.is_some() => waits.get(1).map(|_| ("", false)),
             Some(name) if has_failed => Some((name, true)),
             _ if self.view.state.is_final() && self.view.state != JobState::Dead => None,
             _ => Some((first.as_deref().or(self.view.awaited(self.shell.now)).unwrap_or_default(), false)),

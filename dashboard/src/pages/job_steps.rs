@@ -2,6 +2,7 @@
 
 use windlass_core::job::{Membership, steps_in};
 use windlass_core::requests::{ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView};
+use windlass_core::step::StepFailure;
 use windlass_core::workflow::child_name;
 
 use crate::i18n::Lang;
@@ -16,9 +17,6 @@ const VALUE_BYTES_MAX: usize = 8 * 1024;
 /// The number of characters of a value that fit beside the name of its step.
 const LINE_CHARS_MAX: usize = 100;
 
-/// The beginning of the value that the libraries save for a step that has failed.
-const FAILURE: &[u8] = br#"{"windlass_failed":"#;
-
 /// A step, wait or signal.
 pub(super) struct StepRow {
     pub(super) view: StepView,
@@ -28,7 +26,7 @@ impl StepRow {
     /// Returns the job state whose icon and colour the step uses, and the key of its own state's name.
     fn names(&self) -> (&'static str, &'static str) {
         match self.view.state {
-            StepState::Saved if self.view.value.as_ref().is_some_and(|it| it.data.starts_with(FAILURE)) => {
+            StepState::Saved if self.view.value.as_ref().and_then(StepFailure::of).is_some() => {
                 ("dead", "steps.failed")
             }
             StepState::Saved => ("succeeded", "steps.saved"),

@@ -157,6 +157,9 @@ POST   /api/v1/jobs/{id}/release             wa
 POST   /api/v1/jobs/{id}/heartbeat           wa
 POST   /api/v1/jobs/{id}/progress            wa
 DELETE /api/v1/workers/{worker}              wa
+POST   /api/v1/jobs/{id}/waits               wa
+POST   /api/v1/step-failures/reset           oa
+GET    /api/v1/time                          pwvoa
 POST   /api/v1/workers/{worker}/lost         wa
 POST   /api/v1/workers/{worker}/stopping     wa
 POST   /do                                   oa

@@ -42,10 +42,13 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
         },
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
         Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => Ok(super::made::settings()),
-        Request::Call(call) if call.operation().need() == windlass_core::access::Need::Work => {
-            Ok(Response::of_call(windlass_core::requests::calls::Accepted::default()))
-        }
-        Request::Call(_) => Ok(Response::of_call(windlass_core::requests::calls::ReturnedLetters::default())),
+        Request::Call(call) => Ok(Response::of_call(match call.operation().name() {
+            "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
+            "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
+            "step.wait.any" => serde_json::json!({"ended": []}),
+            "time.get" => serde_json::json!({"now_ms": 1}),
+            _ => serde_json::json!({}),
+        })),
         Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } => {
             Ok(Response::QueueDefaults(Box::default()))
         }

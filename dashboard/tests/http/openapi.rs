@@ -81,6 +81,8 @@ fn body_of(operation: &str) -> Value {
         }
         "batch_add" | "batch_add_at" => json!([{"kind": "a", "queue": "a"}, {"kind": "b"}]),
         "step_save" => json!({"lease": LEASE, "value": [1]}),
+        "waits" => json!({"lease": LEASE, "waits": [{"name": "w"}]}),
+        "failures_reset" => json!({"filter": "kind:k"}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
         "wake_on_cancel" => json!({"lease": LEASE}),
         "signal" | "series_append" | "node_signal" => json!({"by": "ada"}),

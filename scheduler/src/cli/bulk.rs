@@ -81,6 +81,9 @@ pub(crate) struct ActOptions {
     /// Return immediately, while the operation continues on the server
     #[arg(long)]
     detach: bool,
+    /// With retry, run the step again whose saved failure has made a job dead
+    #[arg(long)]
+    reset_failure: bool,
 }
 
 /// Runs `windlass bulk`.
@@ -126,6 +129,9 @@ pub(super) async fn act(
     args: ActOptions,
     out: Output,
 ) -> Result<(), CliError> {
+    if args.reset_failure && act != BulkAct::Retry {
+        return Err(CliError::usage("--reset-failure applies only to a retry"));
+    }
     let read =
         Filter::parse(filter).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {filter}")))?;
     // Send the filter in its normalised form, which every server version interprets in the same way.
@@ -153,6 +159,9 @@ pub(super) async fn act(
         // Restrict the filter to the jobs that were counted, because the user's confirmation does not cover
         // jobs that arrived later.
         (spec.filter, confirmed) = (counted.filter, counted.matched);
+    }
+    if args.reset_failure {
+        super::job::steps::reset_failures(server, spec.filter.clone(), out).await?;
     }
     let started: Box<BulkView> = server.get(Request::StartBulk(BulkSpec { dry_run: false, ..spec })).await?;
     if args.detach {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
 use windlass_core::access::AccessTokenText;
+use windlass_core::access::Operation;
 use windlass_core::id::JobId;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::Callable;
@@ -330,7 +331,7 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
                     | Request::Publish(_)
                     | Request::StartWorkflow(_)
                     | Request::SignalJob { .. }
-            )
+            ) || Operation::of(request) == Operation::SendSignal
         }
         _ => false,
     };

@@ -9,7 +9,7 @@ mod enqueue;
 mod rows;
 mod sender;
 mod show;
-mod steps;
+pub(super) mod steps;
 mod update;
 mod wait;
 

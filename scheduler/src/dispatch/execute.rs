@@ -6,14 +6,14 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending};
-use windlass_core::requests::calls::{Accepted, Call, ExplainDelay};
+use windlass_core::requests::calls::{Accepted, Call, ExplainDelay, ServerTime};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
     Response, ScheduleView, SettingsChange, WorkflowOptions,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
-use windlass_core::step::StepAction;
+use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
@@ -202,7 +202,9 @@ impl DispatcherParts {
             Request::FindWorkflows { name, query } => self.list_workflows(grant, Some(name), query).await,
             Request::CountWorkflows => Ok(Response::WorkflowCounts(self.workflows().census(Census::counts))),
             Request::TerminateWorkflow { workflow } => self.terminate_workflow(grant, &workflow).await,
-            Request::SignalNode { node, name, value } => self.signal_node(grant, &node, name, value).await,
+            Request::SignalNode { node, name, value } => {
+                self.signal_node(grant, &node, name, value, StepOptions::default()).await
+            }
             Request::ListWorkflows(query) => self.list_workflows(grant, None, query).await,
             Request::GetWorkflow { workflow } => self.get_workflow(grant, &workflow).await,
             Request::WaitWorkflow { workflow, timeout_ms } => {
@@ -243,11 +245,23 @@ impl DispatcherParts {
                     true => StepAction::Replace(value),
                     false => StepAction::Signal { value, even_if_dead: false },
                 };
-                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action).await
+                self.signal_job(
+                    Wanted { id, queue: queue.as_ref(), grant },
+                    name,
+                    action,
+                    StepOptions::default(),
+                )
+                .await
             }
             Request::AppendSignal { id, queue, name, value, key } => {
                 let action = StepAction::Append { value, key };
-                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action).await
+                self.signal_job(
+                    Wanted { id, queue: queue.as_ref(), grant },
+                    name,
+                    action,
+                    StepOptions::default(),
+                )
+                .await
             }
             Request::ResetStep { id, queue, name, kind } => {
                 self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await
@@ -277,6 +291,12 @@ impl DispatcherParts {
                 .polls
                 .announce_stop(caller, &call.worker)
                 .map(|()| Response::of_call(Accepted::default())),
+            Call::AwaitAny(call) => self.await_any(call).await.map(Response::of_call),
+            Call::SendSignal(call) => self.send_signal(&caller.grant, call).await.map(Response::of_call),
+            Call::ResetFailures(call) => {
+                self.reset_failures(&caller.grant, call).await.map(Response::of_call)
+            }
+            Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
             Call::Unknown(call) => Err(call.error),
             _ => Err(wrong_response()),
         }

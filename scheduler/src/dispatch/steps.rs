@@ -1,23 +1,37 @@
 //! Handles the requests about the steps and signals of a job.
 
+mod reasons;
+
+use futures_util::future::try_join_all;
 use windlass_core::access::Grant;
-use windlass_core::job::{ON_CANCEL, Payload, signals_awaited_in, steps_in};
+use windlass_core::filter::Filter;
+use windlass_core::id::InvalidName;
+use windlass_core::job::{ON_CANCEL, STEPS, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::Command;
-use windlass_core::requests::calls::{SaveValue, StepSaved};
-use windlass_core::requests::{
-    ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState,
+use windlass_core::requests::calls::{
+    AwaitAny, EndedWaits, FailuresReset, Recipient, ResetFailures, SaveValue, SendSignal, StepSaved,
 };
-use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOwner, first_signal, suspended_at};
+use windlass_core::requests::{
+    ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState, StepView,
+};
+use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
-use windlass_core::workflow::{END_SIGNAL_PREFIX, Workflow, child_name, end_signal_name, read};
+use windlass_core::workflow::{Workflow, child_name, end_signal_name, read};
 
-use super::DispatcherParts;
 use super::jobs::{Purpose, Wanted};
 use super::workflows::page_size;
+use super::{DispatcherParts, wrong_response};
 use crate::access::rights::denied;
 use crate::queue::{Op, QueueHandle, stale_lease, unreadable};
 use crate::workflows::{Workflows, step_command};
+
+/// The number of dead jobs whose steps are read at a time.
+const RESETS_AT_ONCE: usize = 16;
+
+fn invalid(error: InvalidName) -> ApiError {
+    ApiError::new(ErrorCode::Invalid, error.0)
+}
 
 impl DispatcherParts {
     pub(super) async fn list_steps(
@@ -56,15 +70,28 @@ impl DispatcherParts {
     }
 
     pub(super) async fn save_value(&self, call: SaveValue) -> Result<StepSaved, ApiError> {
-        let (LeaseRef { queue, id, token }, value) = (call.lease, Payload::json(call.value));
+        let (LeaseRef { queue, id, token }, value) = (call.lease, call.value);
         let action = match call.forget {
             Some(forgotten) => StepAction::SaveAndForget(token, value, forgotten),
             None => StepAction::Save(token, value),
         };
         let mut step = step_command(call.name, action)?;
-        step.keeps_attempts = call.keep_attempts;
+        step.set_options(StepOptions {
+            keep_attempts: call.keep_attempts,
+            abandon: call.abandon,
+            close: call.close,
+            ..StepOptions::default()
+        })
+        .map_err(invalid)?;
         let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
         queue.request(|reply| Command::Step { reply, id, known: None, step }).await.map(StepSaved::of_count)
+    }
+
+    pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
+        let LeaseRef { queue, id, token } = call.lease;
+        let step = step_command(STEPS.to_owned(), StepAction::WaitForAny(token, call.waits))?;
+        let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
+        Ok(EndedWaits { ended: queue.request(|reply| Command::Step { reply, id, known: None, step }).await? })
     }
 
     /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier
@@ -90,16 +117,31 @@ impl DispatcherParts {
         Ok(Response::Done { count: 1 })
     }
 
+    pub(super) async fn send_signal(&self, grant: &Grant, call: SendSignal) -> Result<SignalSent, ApiError> {
+        let SendSignal { to, name, value, key, turn, .. } = call;
+        let options = StepOptions { key, turn, ..StepOptions::default() };
+        let sent = match to {
+            Recipient::Job(id, queue) => {
+                let action = StepAction::Signal { value, even_if_dead: false };
+                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action, options).await?
+            }
+            Recipient::Node(node) => self.signal_node(grant, &node, name, value, options).await?,
+        };
+        sent.try_into().map_err(|_| wrong_response())
+    }
+
     /// Stores, appends or replaces a signal.
     pub(super) async fn signal_job(
         &self,
         wanted: Wanted<'_>,
         name: String,
         action: StepAction,
+        options: StepOptions,
     ) -> Result<Response, ApiError> {
         let is_single = matches!(action, StepAction::Signal { .. });
         let correction = if let StepAction::Replace(value) = &action { Some(value.clone()) } else { None };
-        let step = step_command(name.clone(), action)?;
+        let mut step = step_command(name.clone(), action)?;
+        step.set_options(options).map_err(invalid)?;
         let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
         if is_single && self.children_of(&job, &name).await.is_some() {
             let text =
@@ -138,16 +180,63 @@ impl DispatcherParts {
         &self,
         (queue, job): (&QueueHandle, &JobView),
     ) -> Result<Vec<(String, String)>, ApiError> {
+        self.pick_steps(queue, job, |it| {
+            it.taken_signal().filter(|signal| *signal != it.name).map(|signal| (it.name, signal))
+        })
+        .await
+    }
+
+    /// Reads all steps of a job, and returns the values that `pick` finds in them.
+    async fn pick_steps<T>(
+        &self,
+        queue: &QueueHandle,
+        job: &JobView,
+        pick: impl Fn(StepView) -> Option<T>,
+    ) -> Result<Vec<T>, ApiError> {
         let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
-        let (mut cursor, mut taken) = (Some(String::new()), Vec::new());
+        let (mut cursor, mut picked) = (Some(String::new()), Vec::new());
         while let Some(from) = cursor {
             let page = self.writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));
             let StepPage { steps, next, .. } = page.await.map_err(unreadable)?;
-            let pairs = steps.iter().filter_map(|it| Some((it.name.clone(), it.taken_signal()?)));
-            taken.extend(pairs.filter(|(wait, signal)| wait != signal));
+            picked.extend(steps.into_iter().filter_map(&pick));
             cursor = next;
         }
-        Ok(taken)
+        Ok(picked)
+    }
+
+    /// Resets the failures of one page of dead jobs.
+    pub(super) async fn reset_failures(
+        &self,
+        grant: &Grant,
+        call: ResetFailures,
+    ) -> Result<FailuresReset, ApiError> {
+        let filter = Filter::parse("state:dead")?.and(Filter::parse(&call.filter)?).within(&grant.queues);
+        let page = self
+            .registry
+            .list_jobs(&filter, call.cursor.as_deref(), Some(limits::PAGE_MAX), self.clock.now().wall)
+            .await?;
+        let mut count = 0;
+        for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
+            count += try_join_all(jobs.iter().map(|job| self.reset_failure(job))).await?.iter().sum::<u64>();
+        }
+        Ok(FailuresReset { count, next: page.next })
+    }
+
+    /// Deletes the failure that has made a job dead. Failures that its handler has caught stay.
+    async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
+        let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
+        let queue = self.queue(&job.queue)?;
+        // A chain of errors can also name an earlier failure, which the handler was dealing with.
+        let named = self
+            .pick_steps(&queue, job, |it| it.is_cause_of(&last.error).then_some((it.at, it.name)))
+            .await?;
+        let Some((_, name)) = named.into_iter().max() else { return Ok(0) };
+        let step = step_command(name, StepAction::Reset(StepKind::Step))?;
+        match queue.request(|reply| Command::Step { reply, id: job.id, known: None, step }).await {
+            // The job has been retried or deleted since it was listed.
+            Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => Ok(0),
+            reset => reset,
+        }
     }
 
     pub(super) async fn reset_step(
@@ -209,42 +298,5 @@ impl DispatcherParts {
     pub(super) async fn children_of(&self, job: &JobView, step: &str) -> Option<Workflow> {
         steps_in(&job.headers)?;
         Workflows::of(&self.router).find(&child_name(&job.queue, job.id, job.enqueued_at, step)).await.ok()
-    }
-
-    /// Explains the wait between two tries of a step, which the libraries name in the step's value.
-    async fn why_backing_off(&self, job: &JobView, wait: &str) -> Option<String> {
-        let queue = self.registry.find(&job.queue).filter(|_| wait.starts_with("retry-"))?;
-        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
-        let page =
-            self.writer.read(move |store| owner.page(store, "", limits::PAGE_MAX as usize)).await.ok()?;
-        page.steps.iter().find_map(|step| {
-            let value: serde_json::Value = serde_json::from_slice(&step.value.as_ref()?.data).ok()?;
-            let failed = value.get("windlass_failed").filter(|failed| failed["wait"] == wait)?;
-            let (name, count, error) = (&step.name, &failed["failures"], failed["error"].as_str()?);
-            Some(format!(
-                "step {name:?} has failed on try {count}: {error}; the signal {wait} ends its backoff"
-            ))
-        })
-    }
-
-    /// Explains what a suspended job waits for.
-    pub(super) async fn why_suspended(&self, grant: &Grant, job: &JobView) -> Option<String> {
-        let step = job.awaited(self.clock.now().wall)?;
-        let children = match step.strip_prefix(END_SIGNAL_PREFIX) {
-            Some(id) => Workflows::of(&self.router).find(id).await.ok(),
-            None => None,
-        };
-        let children = if children.is_some() { children } else { self.children_of(job, step).await };
-        let Some(children) = children.filter(|found| found.is_visible_to(grant)) else {
-            if let Some(reason) = self.why_backing_off(job, step).await {
-                return Some(reason);
-            }
-            let signals = signals_awaited_in(&job.headers).join(", ");
-            let until = if signals.is_empty() { "" } else { " until one of these signals: " };
-            return Some(format!("{}{until}{signals}", suspended_at(step)));
-        };
-        let (id, nodes) = (children.id(), children.view().nodes);
-        let why = nodes.iter().map(|node| node.reason.as_str()).find(|why| !why.is_empty());
-        Some(format!("waits for the workflow {id}: {}", why.unwrap_or("its jobs have succeeded")))
     }
 }

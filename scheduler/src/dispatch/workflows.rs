@@ -11,7 +11,7 @@ use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
     WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
 };
-use windlass_core::step::StepAction;
+use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::store::Room;
 use windlass_core::workflow::{Workflow, WorkflowStart, read};
 
@@ -146,12 +146,19 @@ impl DispatcherParts {
         node: &NodeRef,
         name: String,
         value: Payload,
+        options: StepOptions,
     ) -> Reply {
         let action = StepAction::Signal { value: value.clone(), even_if_dead: false };
         step_command(name.clone(), action.clone())?;
         let (workflow, at) = self.find_node(grant, node).await?;
         let mut view = workflow.view();
         if view.nodes[usize::from(at)].job.is_none() {
+            if options.turn.is_some() {
+                return Err(ApiError::new(
+                    ErrorCode::Conflict,
+                    "the node has not begun, so it is in no turn of a loop",
+                ));
+            }
             match self.workflows().signal((workflow.id(), at), name.clone(), value).await? {
                 Response::Workflow(newer) => view = *newer,
                 sent => return Ok(sent),
@@ -167,7 +174,7 @@ impl DispatcherParts {
                 None => refuse(ErrorCode::Conflict, &format!("is {}, and will not run", node.state.name())),
             };
         };
-        match self.signal_job(Wanted { id, queue: node.queues.first(), grant }, name, action).await {
+        match self.signal_job(Wanted { id, queue: node.queues.first(), grant }, name, action, options).await {
             Err(error) if error.code == ErrorCode::NotFound && node.state == WorkflowNodeState::Running => {
                 refuse(ErrorCode::Busy, "has a job that is on its way to or from its queue; try again")
             }

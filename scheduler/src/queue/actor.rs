@@ -76,6 +76,8 @@ pub(crate) struct QueueActor {
     pub(super) notices: Arc<QueueNotices>,
     /// Rate-limits log lines about dead jobs.
     deaths: LogLimiter,
+    /// One limiter for each kind of warning.
+    job_warnings: [LogLimiter; 2],
     /// Rate-limits warnings about configured JSON paths that match nothing in a payload.
     path_warnings: LogLimiter,
     full_warnings: LogLimiter,
@@ -204,6 +206,7 @@ impl QueueActor {
             finished_loads: Vec::new(),
             notices,
             deaths: LogLimiter::default(),
+            job_warnings: Default::default(),
             path_warnings: LogLimiter::default(),
             full_warnings: LogLimiter::default(),
             counted_drops: Cell::default(),
@@ -310,6 +313,11 @@ impl QueueActor {
                 tracing::error!(queue = %self.driver.queue().name(), %error, "queue stopped writing");
             }
             Output::Died(job) => self.report_dead_job(&job),
+            Output::Warning(id, warning) => {
+                if let Some(left_out) = self.job_warnings[warning as usize].pass() {
+                    tracing::warn!(queue = %self.driver.queue().name(), job_id = %id, left_out, "{warning}");
+                }
+            }
             Output::Announced => self.notices.announced.notify_one(),
             Output::JobsEnded => self.notices.workflows.notify_one(),
             Output::Fault(error) => {

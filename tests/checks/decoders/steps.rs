@@ -225,7 +225,8 @@ impl World<'_> {
             | QueueOutput::CancelRun { .. }
             | QueueOutput::Announced
             | QueueOutput::JobsEnded
-            | QueueOutput::Died(_) => {}
+            | QueueOutput::Died(_)
+            | QueueOutput::Warning(..) => {}
         }
     }
 

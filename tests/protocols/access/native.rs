@@ -5,7 +5,10 @@ use windlass_core::access::{Operation, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::calls::{Call, Callable, ExplainDelay, ReturnDeadLetters, SaveValue};
+use windlass_core::requests::calls::{
+    AwaitAny, Call, Callable, ExplainDelay, GetTime, OpenWait, Recipient, ResetFailures, ReturnDeadLetters,
+    SaveValue, SendSignal,
+};
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
@@ -254,7 +257,11 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (Request::ListWorkflows(WorkflowQuery::default()), "voa"),
         (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
         (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
-        (SaveValue::keeping_attempts(lease.clone(), name(), &value(), None).into_request(), "wa"),
+        (SaveValue::new(lease.clone(), name(), value()).into_request(), "wa"),
+        (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into_request(), "wa"),
+        (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into_request(), "pwoa"),
+        (ResetFailures::new(String::new()).into_request(), "oa"),
+        (GetTime::default().into_request(), "pwvoa"),
         (ExplainDelay::new(lease.clone(), name()).into_request(), "wa"),
         (
             Request::SaveAndForget {

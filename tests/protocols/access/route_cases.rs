@@ -284,6 +284,14 @@ const ROUTE_CASES: &[RouteCases] = &[
         &[r#"{"reason":"x"}"#],
     ),
     ("POST /api/v1/workers/{worker}/stopping", &["00000000-0000-4000-8000-000000000002"], NOTHING, NOTHING),
+    (
+        "POST /api/v1/jobs/{id}/waits",
+        JOBS,
+        NOTHING,
+        &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","waits":[{"name":"w"}]}"#],
+    ),
+    ("POST /api/v1/step-failures/reset", NOTHING, NOTHING, &[r#"{"filter":""}"#]),
+    ("GET /api/v1/time", NOTHING, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/pause", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/resume", QUEUES, NOTHING, NOTHING),
     // Use `if_empty`, because later routes still need the jobs of the caller's queue.

@@ -12,6 +12,7 @@ use crate::job::{Chunk, DeletedBitmap, Job, record_bytes};
 use crate::queue::id_map::{IdHash, KeyMap};
 use crate::queue::machine::Queue;
 use crate::queue::read::{Reads, each_pair};
+use crate::step::{StepOwner, names};
 use crate::store::keys::{self, ChunkKey, QueueNo, region};
 use crate::time::Timestamp;
 
@@ -61,18 +62,32 @@ struct JobSteps {
     names: u64,
 }
 
+/// The signals in a job's series that no wait has taken. A turn deletes a signal together with its wait, so
+/// they are the difference between the two kinds of records.
+#[derive(Debug, Clone, Copy, Default)]
+struct Unread {
+    count: i64,
+    /// Without this, the job only has single signals with such names.
+    has_series: bool,
+}
+
 /// The size of the steps and signals of each job.
 #[derive(Debug)]
 pub(crate) struct StepSizes {
     /// The key is a hash of the job's id and enqueue time, because a queue can have millions of suspended
     /// jobs.
     by_job: KeyMap<u64, JobSteps>,
+    unread: KeyMap<u64, Unread>,
     bytes: u64,
 }
 
 impl StepSizes {
     pub(crate) fn new(seed: u64) -> StepSizes {
-        StepSizes { by_job: KeyMap::with_hasher(IdHash::new(seed)), bytes: 0 }
+        StepSizes {
+            by_job: KeyMap::with_hasher(IdHash::new(seed)),
+            unread: KeyMap::with_hasher(IdHash::new(seed)),
+            bytes: 0,
+        }
     }
 
     fn key(&self, id: JobId, enqueued_at: Timestamp) -> u64 {
@@ -111,11 +126,33 @@ impl StepSizes {
         self.bytes = self.bytes - old + new;
     }
 
+    /// Notes a changed record. `signals` returns 1 if it has become signalled, and -1 if it no longer is.
+    pub(crate) fn count_unread(&mut self, owner: StepOwner, name: &str, signals: impl FnOnce() -> i64) {
+        let (change, is_counter) = (names::unread_change(name), names::is_counter(name));
+        if change != 0 || is_counter {
+            let unread = self.unread.entry(self.key(owner.job, owner.enqueued_at)).or_default();
+            unread.count += change * signals();
+            unread.has_series |= is_counter;
+        }
+    }
+
+    /// Returns the number of signals in the job's series that it has not received, if there are any.
+    #[inline]
+    pub(crate) fn unread_of(&self, job: &Job) -> Option<i64> {
+        if self.unread.is_empty() {
+            return None;
+        }
+        let unread = self.unread.get(&self.key(job.id, job.enqueued_at))?;
+        (unread.has_series && unread.count > 0).then_some(unread.count)
+    }
+
     /// Stops counting the steps of a job that leaves the store. The workflow coordinator deletes them.
     #[inline]
     pub(crate) fn remove(&mut self, job: &Job) {
         if !self.by_job.is_empty() {
-            self.take(self.key(job.id, job.enqueued_at));
+            let key = self.key(job.id, job.enqueued_at);
+            self.take(key);
+            self.unread.remove(&key);
             if self.by_job.len() < self.by_job.capacity() / 8 {
                 self.by_job.shrink_to(2 * self.by_job.len());
             }
@@ -132,6 +169,7 @@ impl StepSizes {
         if let Some(steps) = found.take(key) {
             self.bytes += steps.bytes;
             self.by_job.insert(key, steps);
+            self.unread.extend(found.unread.remove_entry(&key));
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::id::{JobId, RequestId};
 use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, THROTTLES, clip, encode_job};
 use crate::limits;
 use crate::queue::admission::replace::replaced_reason;
-use crate::queue::effect::{QueueOutput, Reply};
+use crate::queue::effect::{JobWarning, QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::ErrorCode;
@@ -228,9 +228,14 @@ impl Queue {
         from: JobPosition,
         mut job: Arc<Job>,
         state: JobState,
-        reason: String,
+        mut reason: String,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
+        if let Some(count) = self.steps.sizes.unread_of(&job) {
+            fx.now(QueueOutput::Warning(job.id, JobWarning::UnreadSignals));
+            let separator = if reason.is_empty() { "" } else { "; " };
+            reason = format!("{reason}{separator}unread signals in its series: {count}");
+        }
         let past = Arc::make_mut(&mut job).past_mut();
         past.ended = Some((state, now.wall));
         past.reason = failure::clip(reason, limits::ERROR_BYTES_MAX);
@@ -367,6 +372,9 @@ fn expiry_reason(job: &Job) -> String {
         return "the job expired before any worker started it".to_owned();
     };
     let next = job.attempts() + 1;
+    if job.keeps_expiry() && job.has_steps() && last.error.is_empty() {
+        return "the job expired before its last step".to_owned();
+    }
     if last.error.is_empty() {
         format!("the job expired while waiting for attempt {next}")
     } else {

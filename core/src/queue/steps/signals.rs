@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{AttemptOutcome, Job, JobState, Payload, Stepping, signals_awaited_in};
+use crate::job::{AttemptOutcome, Job, JobState, Payload, Stepping, waits_in};
 use crate::limits;
 use crate::queue::admin::{Attempts, RemovedJob};
 use crate::queue::command::Known;
 use crate::queue::effect::{Refusal, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{StepKind, StepState};
-use crate::step::{SERIES_ADVANCED, StepRecord, StoredSteps, first_signal, names};
+use crate::step::{SERIES_ADVANCED, StepOptions, StepRecord, StoredSteps, first_signal, names};
 use crate::time::Now;
 
 /// Returns the name that a job is suspended on. A job that waits for a retry is not suspended.
@@ -19,6 +19,18 @@ pub(crate) fn awaited(job: &Job) -> Option<&str> {
     let last = job.past.as_ref()?.history.last()?;
     let Stepping::Suspended(name) = Stepping::of(&job.options.as_ref()?.headers)? else { return None };
     (last.outcome == AttemptOutcome::Snoozed).then_some(name)
+}
+
+/// Returns the waits that a job is suspended at, each with its signals.
+fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
+    awaited(job).and(job.options.as_ref()).map(|options| waits_in(&options.headers)).unwrap_or_default()
+}
+
+/// The part of a loop's record that says where the loop is.
+#[derive(serde::Deserialize, PartialEq)]
+struct LoopPosition {
+    turn: u64,
+    done: bool,
 }
 
 impl Queue {
@@ -45,13 +57,52 @@ impl Queue {
         Ok(records)
     }
 
+    /// Like [`Queue::signal`], with an idempotency key or for one turn of a loop.
+    pub(crate) fn single_signal(
+        &mut self,
+        now: Now,
+        known: Known,
+        (records, name): (&Records, &str),
+        value: Payload,
+        options: &StepOptions,
+        fx: &mut EffectsBuilder,
+    ) -> Result<bool, Refusal> {
+        let (id, receipt) =
+            (records.owner.job, options.key.as_ref().map(|key| names::signal_receipt(name, key)));
+        if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
+            return Ok(false);
+        }
+        let (job, state) = self.job_anywhere(&id, &known)?;
+        let position =
+            |name| serde_json::from_slice(&self.find_step(records, name, StepKind::Step)?.value?.data).ok();
+        if options
+            .loops()
+            .into_iter()
+            .any(|(name, turn)| position(name) != Some(LoopPosition { turn, done: false }))
+        {
+            return Err(Refusal::WrongState {
+                id,
+                state,
+                advice: "the signal is for another turn of its loop",
+            });
+        }
+        let may_run_again = job.has_steps() && (!state.is_final() || state == JobState::Dead);
+        let is_new = self.signal(now, known, (records, name), value, options.turn.is_some(), fx)?;
+        // A duplicate needs its receipt too, because its repetition could reach the next turn.
+        if let Some(receipt) = receipt.filter(|_| is_new || may_run_again) {
+            self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
+        }
+        Ok(is_new)
+    }
+
     /// Stores a signal. Returns `false` if the job already has it.
-    pub(crate) fn signal(
+    fn signal(
         &mut self,
         now: Now,
         known: Known,
         (records, name): (&Records, &str),
         mut value: Payload,
+        is_for_turn: bool,
         fx: &mut EffectsBuilder,
     ) -> Result<bool, Refusal> {
         let id = records.owner.job;
@@ -72,20 +123,21 @@ impl Queue {
             }
             _ => {}
         }
-        let signals = job.options.as_ref().map(|it| signals_awaited_in(&it.headers)).unwrap_or_default();
-        let wait = awaited(job).filter(|_| state != JobState::Dead && job.run_at > now.wall);
-        if wait == Some(name) && !signals.is_empty() {
+        let waits =
+            if state != JobState::Dead && job.run_at > now.wall { open_waits(job) } else { Vec::new() };
+        if waits.iter().any(|(wait, signals)| wait == name && !signals.is_empty()) {
             value = first_signal(name, &value);
         }
         let is_awaited = |signal: &String| signal == name || names::precedes(signal, name);
-        let ends_wait = wait.is_some_and(|wait| wait == name || signals.iter().any(is_awaited));
+        let ended = waits.iter().find(|(wait, signals)| wait == name || signals.iter().any(is_awaited));
         if state == JobState::Running {
             self.mark_running(&id, fx);
-        } else if ends_wait || !job.has_steps() {
-            self.mark_waiting(now, (id, known), ends_wait, fx)?;
+        } else if ended.is_some() || !job.has_steps() {
+            self.mark_waiting(now, (id, known), ended.map(|(wait, _)| &**wait), fx)?;
         }
         let at = self.steps.time_of_signal(id, now.wall);
-        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), at), fx);
+        let signal = StepRecord::new(StepState::Signalled, Some(value), at);
+        self.put_step(records, name, StepRecord { deadline: is_for_turn.then_some(at), ..signal }, fx);
         Ok(true)
     }
 
@@ -104,13 +156,16 @@ impl Queue {
             return Ok(0);
         }
         let (job, state) = self.job_anywhere(&records.owner.job, &known)?;
+        if self.step_record(records, &names::closed(series)).is_some() {
+            return Err(Refusal::WrongState { id: job.id, state, advice: "it has closed this series" });
+        }
         // Every run loads the signals that the job has not received yet.
         if self.steps.sizes.of(job) + value.data.len() as u64 > limits::JOB_STEP_BYTES_MAX as u64 {
             let advice = "its steps and unread signals would exceed 64 MiB; send again when it has caught up";
             return Err(Refusal::WrongState { id: job.id, state, advice });
         }
         let (_, name) = names::next_in(series, self.step_record(records, &counter));
-        let is_new = self.signal(now, known, (records, &name), value, fx)?;
+        let is_new = self.signal(now, known, (records, &name), value, false, fx)?;
         self.count_in_series(now, records, &name, fx);
         if let Some(receipt) = receipt.filter(|_| is_new) {
             self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
@@ -136,7 +191,6 @@ impl Queue {
 
     pub(crate) fn replace_signal(
         &mut self,
-        now: Now,
         known: &Known,
         (records, name): (&Records, &str),
         value: Payload,
@@ -148,11 +202,13 @@ impl Queue {
         if !state.can_be_corrected() {
             return refuse("only a signal of a waiting or dead job can be replaced");
         }
-        if self.find_step(records, name, StepKind::Wait).is_none_or(|step| step.state != StepState::Signalled)
-        {
+        let Some(old) =
+            self.find_step(records, name, StepKind::Wait).filter(|it| it.state == StepState::Signalled)
+        else {
             return refuse("it has no signal with this name that could be replaced");
-        }
-        self.put_step(records, name, StepRecord::new(StepState::Signalled, Some(value), now.wall), fx);
+        };
+        // The time stays, because it decides races.
+        self.put_step(records, name, StepRecord { value: Some(value), ..old }, fx);
         Ok(Reply::Done(1))
     }
 
@@ -182,20 +238,23 @@ impl Queue {
         {
             return refuse("it would wait for ever at a gap in a series; correct that signal with --replace");
         }
-        if kind == StepKind::Wait && state != JobState::Dead && awaited(job) == Some(name) {
-            self.mark_waiting(now, (id, known), true, fx)?;
+        if kind == StepKind::Wait
+            && state != JobState::Dead
+            && open_waits(job).iter().any(|(wait, _)| wait == name)
+        {
+            self.mark_waiting(now, (id, known), Some(name), fx)?;
         }
         self.delete_step(records, name, kind, fx);
         Ok(Reply::Done(1))
     }
 
-    /// Gives a waiting or dead job the header which says that it has steps. With `wake`, it also becomes
-    /// ready.
+    /// Gives a waiting or dead job the header which says that it has steps. It also becomes ready if one of
+    /// its waits has `ended`.
     fn mark_waiting(
         &mut self,
         now: Now,
         (id, known): (JobId, Known),
-        wake: bool,
+        ended: Option<&str>,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(&id, known) else {
@@ -203,7 +262,8 @@ impl Queue {
         };
         let mut job = Job::clone(&old);
         job.options.get_or_insert_default().set_steps(Stepping::Active);
-        if wake {
+        if let Some(wait) = ended {
+            job.options.get_or_insert_default().set_woken_by(wait);
             self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
         } else {
             self.put_back(now.wall, place, &old, job, false, fx);

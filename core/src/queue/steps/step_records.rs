@@ -10,7 +10,7 @@ use crate::queue::admission::size::StepSizes;
 use crate::queue::driver::StoreQuery;
 use crate::queue::effect::Ticket;
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::StepKind;
+use crate::requests::{StepKind, StepState};
 use crate::step::{StepAction, StepCommand, StepOwner, StepRecord, StoredSteps, names};
 use crate::store::features::Feature;
 use crate::time::Timestamp;
@@ -42,6 +42,13 @@ impl Steps {
     /// Returns the time for a signal that arrives now. The times of a job's signals show their order, so one
     /// that follows another within a millisecond gets a later time.
     pub(crate) fn time_of_signal(&mut self, id: JobId, now: Timestamp) -> Timestamp {
+        let at = self.last_signals.get(&id).map_or(now, |last| now.max(last.plus_ms(1)));
+        self.order_signals_after(id, at, now);
+        at
+    }
+
+    /// Gives the job's next signal a later time than `at`.
+    pub(crate) fn order_signals_after(&mut self, id: JobId, at: Timestamp, now: Timestamp) {
         if self.last_signals.len() >= LAST_SIGNALS_MAX {
             self.last_signals.retain(|_, at| *at >= now);
             // This happens only if the clock stands still.
@@ -49,7 +56,7 @@ impl Steps {
                 self.last_signals.clear();
             }
         }
-        *self.last_signals.entry(id).and_modify(|at| *at = now.max(at.plus_ms(1))).or_insert(now)
+        self.last_signals.entry(id).and_modify(|last| *last = at.max(*last)).or_insert(at);
     }
 
     pub(crate) fn drop_durable(&mut self, durable: Ticket) {
@@ -168,6 +175,11 @@ impl Queue {
         let old = size(self.step_record(records, name).map(StepRecord::to_bytes).as_ref());
         let new = size(value.as_ref());
         self.steps.sizes.put((owner.job, owner.enqueued_at), name.as_bytes(), old, new);
+        let is_signalled =
+            |step: Option<&StepRecord>| step.is_some_and(|it| it.state == StepState::Signalled);
+        let signals =
+            i64::from(is_signalled(step.as_ref())) - i64::from(is_signalled(self.step_record(records, name)));
+        self.steps.sizes.count_unread(owner, name, || signals);
         if records.is_dead {
             self.ended.resize_signal(old, new);
         }

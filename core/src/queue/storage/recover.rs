@@ -15,7 +15,8 @@ use crate::queue::groups::StartState;
 use crate::queue::machine::{DispatchMode, EffectsBuilder, JobSlot, Queue, QueueConfig};
 use crate::queue::running::lease_batches::LeaseRecords;
 use crate::queue::running::leases::Lease;
-use crate::step::StepOwner;
+use crate::requests::StepState;
+use crate::step::{StepOwner, StepRecord};
 use crate::store::keys::{self, ChunkKey, ChunkPosition, GROUP_PART, GroupNo, JobPosition, region};
 use crate::time::{Mono, Now, Timestamp};
 
@@ -107,6 +108,9 @@ impl Recovery {
                 let damaged = || BadRecord::Damaged("the key of a step is malformed".to_owned());
                 let (owner, name) = StepOwner::of_key(key).ok_or_else(damaged)?;
                 self.steps.put((owner.job, owner.enqueued_at), name, 0, (key.len() + value.len()) as u64);
+                let is_signalled =
+                    || StepRecord::from_bytes(&value).is_ok_and(|it| it.state == StepState::Signalled);
+                self.steps.count_unread(owner, &String::from_utf8_lossy(name), || is_signalled().into());
                 Ok(())
             }
             Some(&region::LIMITS) => self.limits(key, &value),

@@ -50,6 +50,9 @@ pub(crate) struct EnqueueArgs {
     /// Expire the job if it has not started within this time from now
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     expires_in: Option<Duration>,
+    /// Make --expires-in a deadline for all steps and waits of the job
+    #[arg(long, requires = "expires_in")]
+    keep_expiry: bool,
     /// Id of the job, a UUID; enqueueing the same id again does not create a second job [default: a new UUID]
     #[arg(long, conflicts_with = "count")]
     id: Option<JobId>,
@@ -104,6 +107,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
         // of client and server may differ.
         let most = windlass_core::limits::DELAY_MS_MAX;
         spec.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
+        spec.set_keep_expiry(args.keep_expiry);
         let delay_ms = args.delay.map(millis).or(args.run_at.map(|at| at.since_ms(now)));
         if delay_ms.is_some_and(|delay_ms| delay_ms >= millis(expiry)) {
             output::note(

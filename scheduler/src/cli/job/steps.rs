@@ -3,6 +3,7 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};
+use windlass_core::requests::calls::{FailuresReset, Recipient, ResetFailures, SendSignal};
 use windlass_core::requests::{JobView, Request, SignalSent, StepKind, StepPage, StepView, WorkflowView};
 use windlass_core::time::Timestamp;
 
@@ -54,6 +55,9 @@ pub(crate) struct SignalArgs {
     /// Append the signal to the series with this name
     #[arg(long, conflicts_with = "replace")]
     series: bool,
+    /// Refuse the signal unless the job is in this turn of its loop
+    #[arg(long, value_name = "LOOP:NUMBER", conflicts_with_all = ["replace", "series"], value_parser = value::name)]
+    turn: Option<String>,
     /// The job's queue; only needed if several queues have a job with this id
     #[arg(long, short)]
     queue: Option<QueueName>,
@@ -113,7 +117,7 @@ pub(super) async fn list(
 
 /// Runs `windlass job signal`.
 pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
-    let SignalArgs { id, name, payload, replace, series, queue } = args;
+    let SignalArgs { id, name, payload, replace, series, turn, queue } = args;
     let value = value::json_payload(&payload)?;
     let print = |sent: SignalSent| match sent.duplicate {
         true => out.line(format!(
@@ -123,13 +127,38 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
         false => out.line(format!("{id} signalled")),
     };
     let server = Server::connect(client).await?.about(format!("job {id}"));
-    let request = match series {
-        true => {
-            Request::AppendSignal { id, queue, name: name.clone(), value, key: Some(new_id().to_string()) }
+    let (name, key) = (name.clone(), Some(new_id().to_string()));
+    let request = if series {
+        Request::AppendSignal { id, queue, name, value, key }
+    } else if replace {
+        Request::SignalJob { id, queue, name, value, replace }
+    } else {
+        let mut signal = SendSignal::new(Recipient::Job(id, queue), name, value, key);
+        signal.turn = turn;
+        match server.invoke(signal.clone()).await {
+            Err(error) if error.code == "unsupported" && signal.turn.is_none() => signal.without_options(),
+            sent if out.json => return out.json_value(&sent?),
+            sent => return print(sent?),
         }
-        false => Request::SignalJob { id, queue, name: name.clone(), value, replace },
     };
     server.show(request, out, print).await
+}
+
+/// Deletes the saved failures that have made the matching jobs dead.
+pub(in crate::cli) async fn reset_failures(
+    server: &Server,
+    filter: String,
+    out: Output,
+) -> Result<(), CliError> {
+    let (mut call, mut total) = (ResetFailures::new(filter), 0);
+    loop {
+        let FailuresReset { count, next } = server.invoke(call.clone()).await?;
+        (total, call.cursor) = (total + count, next);
+        if call.cursor.is_none() {
+            out.hint(format!("reset the failed step of {}", output::jobs(total)));
+            return Ok(());
+        }
+    }
 }
 
 /// Runs `windlass job reset`.

@@ -52,6 +52,8 @@ pub(super) fn http(world: &mut World) -> Result<()> {
     let letters = Call::new("POST /api/v1/queues/{queue}/dead-letters/return", &[&job.queue]);
     let count = json!({"filter": filter(world), "dry_run": true});
     http::send(world, &letters.json(&count))?;
+    let failures = json!({"filter": filter(world)});
+    http::send(world, &Call::new("POST /api/v1/step-failures/reset", &[]).json(&failures))?;
     let wait = json!({"jobs": [{"id": job.id}], "timeout_ms": 0});
     http::send(world, &Call::new("POST /api/v1/jobs/wait", &[]).json(&wait)).map(drop)
 }

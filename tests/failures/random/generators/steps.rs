@@ -132,6 +132,14 @@ fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
     let timeout_ms = world.dice.maybe(0.7, &[0, 200, HOUR_MS]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms, "signals": signals}));
+    if world.dice.chance(0.4) {
+        let waits = json!([{"name": name, "signals": signals, "timeout_ms": timeout_ms}, {"name": "other"}]);
+        let call = Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id])
+            .json(&json!({"lease": run.text, "waits": waits}));
+        return Ok(
+            matches!(http::send(world, &call)?, Outcome::Accepted(answer) if answer["ended"] == json!([])),
+        );
+    }
     let request = Request::AwaitFirst { lease: run.lease.clone(), name, signals, timeout_ms };
     Ok(matches!(send_or(world, &request, [call])?, Outcome::Accepted(step) if step["state"] == "suspended"))
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::{Job, OnCancel, Payload};
 use windlass_core::queue::{Command, Reply};
+use windlass_core::requests::calls::OpenWait;
 use windlass_core::requests::{
     ApiError, EdgeKind, ErrorCode, NodeSpec, NodeWork, ParentSpec, Response, StepState, StepView,
     WorkflowSpec,
@@ -79,6 +80,20 @@ struct Run {
 }
 
 impl Run {
+    /// Half of the jobs have two more waits, which never end. The job must wake wherever its real wait is.
+    fn wait(&self, timeout_ms: Option<u64>) -> StepAction {
+        let place = usize::from(result_of(self.job.id) / 16 % 6);
+        if place > 2 {
+            return StepAction::Wait { token: self.token, timeout_ms };
+        }
+        let mut waits = vec![
+            OpenWait::new("never".to_owned(), Vec::new(), None),
+            OpenWait::new("none".to_owned(), vec!["unsent".to_owned()], None),
+        ];
+        waits.insert(place, OpenWait::new(self.actions[0].clone(), Vec::new(), timeout_ms));
+        StepAction::WaitForAny(self.token, waits)
+    }
+
     fn go_on(&mut self) {
         self.actions.remove(0);
         self.stage = Stage::Act;
@@ -219,7 +234,7 @@ impl World {
             }
             Stage::CloseChildren(id) => self.coordinator.send(WorkflowCommand::Close(id, 0), caller),
             Stage::AwaitChildren => {
-                self.ask_step(&run, then, StepAction::Wait { token: run.token, timeout_ms: None });
+                self.ask_step(&run, then, run.wait(None));
             }
         }
         self.handlers.runs.insert(number, run);
@@ -260,10 +275,10 @@ impl World {
                     self.report(run, Then::Nobody, Verdict::Released);
                 }
             }
-            Some('w') => self.ask_step(run, then, StepAction::Wait { token, timeout_ms: None }),
+            Some('w') => self.ask_step(run, then, run.wait(None)),
             Some('t') => {
                 let timeout_ms = Some(u64::from(result_of(id) % 4) * 400);
-                self.ask_step(run, then, StepAction::Wait { token, timeout_ms });
+                self.ask_step(run, then, run.wait(timeout_ms));
             }
             Some('k') => {
                 self.handlers.compensating.entry(id).or_default();
@@ -337,7 +352,16 @@ impl World {
             }
             (_, Ok(Reply::Job(_))) => run.stage = Stage::StartChildren,
             (_, Ok(Reply::Step(step))) if step.state == StepState::Suspended => {
-                return self.check_suspension(&run, &step);
+                self.check_deadline(id, &step)?;
+                return self.check_suspension(&run);
+            }
+            (_, Ok(Reply::Steps(mut ended))) => {
+                let Some(step) = ended.pop() else { return self.check_suspension(&run) };
+                ensure(ended.is_empty() && step.name == run.actions[0], WOKEN, || {
+                    format!("job {id} got {step:?}")
+                })?;
+                self.check_outcome(id, step)?;
+                run.go_on();
             }
             (_, Ok(Reply::Step(step))) => {
                 self.check_outcome(id, *step)?;
@@ -358,11 +382,15 @@ impl World {
         Ok(())
     }
 
-    fn check_suspension(&mut self, run: &Run, step: &StepView) -> Checked {
-        let (id, name) = (run.job.id, &step.name);
+    fn check_suspension(&mut self, run: &Run) -> Checked {
+        let (id, name) = (run.job.id, &run.actions[0]);
         self.ledger.note("suspension");
         ensure(!self.is_live(run), WOKEN, || format!("job {id} is suspended, but has its lease"))?;
-        ensure(!self.handlers.has_outcome(id, name), WOKEN, || format!("job {id} missed the end of {name}"))?;
+        ensure(!self.handlers.has_outcome(id, name), WOKEN, || format!("job {id} missed the end of {name}"))
+    }
+
+    fn check_deadline(&mut self, id: JobId, step: &StepView) -> Checked {
+        let name = &step.name;
         let first = *self.handlers.deadlines.entry((id, name.clone())).or_insert(step.deadline);
         ensure(first == step.deadline, WOKEN, || format!("the deadline of {name} of job {id} has moved"))
     }

@@ -170,26 +170,30 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
             file: "queue/steps/signals.rs",
-            find: "} else if ends_wait || !job.has_steps() {",
+            find: "} else if ended.is_some() || !job.has_steps() {",
             plant: "} else if state == JobState::Retrying && PLANTED {
-                self.mark_waiting(now, (id, known), true, fx)?;
-            } else if ends_wait || !job.has_steps() {",
+                self.mark_waiting(now, (id, known), Some(name), fx)?;
+            } else if ended.is_some() || !job.has_steps() {",
         }],
     },
     Plant {
         name: "workflow-signal-wakes-no-job",
         bug: "A signal is stored, but its job stays suspended.",
         caught_by: &["suspended jobs wake"],
-        edits: &[Edit { file: "queue/steps/signals.rs", find: "if wake {", plant: "if wake && !PLANTED {" }],
+        edits: &[Edit { file: "queue/steps/signals.rs", find: "if let Some(wait) = ended {", plant: "if let Some(wait) = ended.filter(|_| !PLANTED) {" }],
     },
     Plant {
+ name: "workflow-suspension-forgets-a-wait",
+ bug: "A job that is suspended at three waits is not woken by the last one.",
+ caught_by: &["suspended jobs wake"],
+ edits: &[Edit { file: "queue/steps/waits.rs", find: "set_awaited(waits)", plant: "set_awaited(if waits.len() > 2 && PLANTED { &waits[..2] } else { waits })" }],
+ },
+ Plant {
         name: "workflow-deadline-moves",
         bug: "Each run of a job starts the timeout of its wait again.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/steps.rs",
-            find: ".unwrap_or(begun)",
-            plant: ".filter(|step| !(step.state == StepState::Suspended && PLANTED)).unwrap_or(begun)",
+            file: "queue/steps/waits.rs", find: "return known.deadline;", plant: "if !(known.state == StepState::Suspended && PLANTED) { return known.deadline; }",
         }],
     },
     Plant {

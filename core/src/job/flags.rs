@@ -1,0 +1,56 @@
+//! Defines the options of a job that are on or off. Each is stored as a header with the value `1`, which
+//! older servers keep and ignore.
+
+use super::{Job, JobSpec};
+
+/// The header of a job for which a lost worker and an interrupted run use no attempt.
+pub const REDELIVER: &str = "windlass-redeliver";
+/// The header of a job whose steps and waits do not remove its expiry.
+pub const KEEP_EXPIRY: &str = "windlass-keep-expiry";
+
+fn is_on(headers: &[(String, String)], flag: &str) -> bool {
+    headers.iter().any(|(name, value)| name == flag && value == "1")
+}
+
+/// Returns whether these headers have [`REDELIVER`].
+#[must_use]
+pub fn redeliver_in(headers: &[(String, String)]) -> bool {
+    is_on(headers, REDELIVER)
+}
+
+impl JobSpec {
+    /// Sets whether the job runs again without using an attempt if its worker is lost or stopped.
+    pub fn set_redeliver(&mut self, redeliver: bool) {
+        self.set_flag(REDELIVER, redeliver);
+    }
+
+    /// Sets whether the expiry is a deadline for all steps and waits of the job.
+    pub fn set_keep_expiry(&mut self, keep: bool) {
+        self.set_flag(KEEP_EXPIRY, keep);
+    }
+
+    fn set_flag(&mut self, flag: &str, is_on: bool) {
+        if let Some(options) = &mut self.options {
+            options.headers.retain(|(name, _)| name != flag);
+        }
+        if is_on {
+            self.options_mut().headers.push((flag.to_owned(), "1".to_owned()));
+        }
+    }
+}
+
+impl Job {
+    pub(crate) fn has_redeliver(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| redeliver_in(&options.headers))
+    }
+
+    pub(crate) fn keeps_expiry(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| is_on(&options.headers, KEEP_EXPIRY))
+    }
+
+    /// Whether the job must not run a second time, even if its worker is at fault.
+    #[inline]
+    pub(crate) fn runs_at_most_once(&self) -> bool {
+        self.max_attempts() == 1 && !self.has_redeliver()
+    }
+}

@@ -1,0 +1,174 @@
+//! Decides which waits of a running job have ended, and suspends the job if none has.
+//!
+//! An ended wait has the time of its signal or deadline, and not that of the request which finds it ended.
+//! Every run therefore sees the waits end in the same order.
+
+use std::sync::Arc;
+
+use super::reset_failures;
+use super::step_records::Records;
+use crate::id::JobId;
+use crate::limits;
+use crate::queue::effect::{QueueOutput, Reply};
+use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::requests::calls::OpenWait;
+use crate::requests::{StepKind, StepState};
+use crate::step::{StepRecord, first_signal, names};
+use crate::store::features::Feature;
+use crate::time::{Now, Timestamp};
+use crate::wire::Verdict;
+
+/// The end of a wait. The fields are in the order by which ends are sorted.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct End<'a> {
+    at: Timestamp,
+    is_signalled: bool,
+    name: &'a str,
+    /// The first of several signals, whose value the wait must copy.
+    first: Option<&'a str>,
+}
+
+impl Queue {
+    /// Like [`Queue::wait_for_any`] for one wait. The reply is that wait, also if the job is suspended.
+    pub(super) fn wait(
+        &mut self,
+        now: Now,
+        records: &Records,
+        wait: OpenWait,
+        fx: &mut EffectsBuilder,
+    ) -> Reply {
+        match (
+            self.wait_for_any(now, records, std::slice::from_ref(&wait), fx),
+            self.find_step(records, &wait.name, StepKind::Wait),
+        ) {
+            (Reply::Steps(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
+            (stop, _) => stop,
+        }
+    }
+
+    /// Returns the waits that have ended, in the order of their ends. If there is none, suspends the job.
+    pub(super) fn wait_for_any(
+        &mut self,
+        now: Now,
+        records: &Records,
+        waits: &[OpenWait],
+        fx: &mut EffectsBuilder,
+    ) -> Reply {
+        let id = records.owner.job;
+        if let Some(stop) = self.yield_to_cancellation(now, id, fx) {
+            return stop;
+        }
+        let mut ends: Vec<_> = waits.iter().filter_map(|wait| self.end_of(now.wall, records, wait)).collect();
+        ends.sort_unstable();
+        let (mut ended, mut bytes) = (Vec::new(), 0);
+        for end in ends {
+            if bytes < limits::PAGE_VALUE_BYTES_MAX {
+                let step = self.store_end(records, &end, fx);
+                bytes += step.value.as_ref().map_or(0, |value| value.data.len());
+                ended.push(step.into_view(end.name.to_owned()));
+            }
+        }
+        // The waits are counted first, because a job whose cancellation was requested ends when it is
+        // suspended.
+        let deadline = waits.iter().filter_map(|wait| self.begin_wait(now.wall, records, wait, fx)).min();
+        match ended.last() {
+            Some(last) => {
+                self.steps.order_signals_after(id, last.at, now.wall);
+                self.mark_running(&id, fx);
+            }
+            None => self.suspend(now, &id, waits, deadline, fx),
+        }
+        Reply::Steps(ended)
+    }
+
+    fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {
+        let end = |at, is_signalled, first| End { at, is_signalled, name: &wait.name, first };
+        let (began, deadline, latest) = match self.find_step(records, &wait.name, StepKind::Wait) {
+            Some(StepRecord { state: StepState::Suspended, at, deadline, .. }) => (at, deadline, deadline),
+            Some(ended) => return Some(end(ended.at, ended.state == StepState::Signalled, None)),
+            // A wait that begins now takes every signal that is stored.
+            None => (now, wait.deadline(now), None),
+        };
+        let arrived =
+            wait.signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
+        let in_time =
+            arrived.filter(|(_, it)| it.state == StepState::Signalled && latest.is_none_or(|at| it.at <= at));
+        match in_time.min_by_key(|(_, signal)| signal.at) {
+            Some((first, signal)) => Some(end(signal.at.max(began), true, Some(first))),
+            None => {
+                // No further signal can arrive in a closed series.
+                let closed_at = |signal: &String| {
+                    Some(self.step_record(records, &names::closed_for(signal)?)?.at.max(began))
+                };
+                let closed = wait.signals.iter().map(closed_at).min().flatten();
+                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at, false, None))
+            }
+        }
+    }
+
+    fn store_end(&mut self, records: &Records, end: &End<'_>, fx: &mut EffectsBuilder) -> StepRecord {
+        let stored = self.find_step(records, end.name, StepKind::Wait);
+        stored.filter(|step| step.state != StepState::Suspended).unwrap_or_else(|| {
+            let copy =
+                |first| Some(first_signal(first, &self.find_step(records, first, StepKind::Wait)?.value?));
+            let state = if end.is_signalled { StepState::Signalled } else { StepState::TimedOut };
+            let step = StepRecord::new(state, end.first.and_then(copy), end.at);
+            self.put_step(records, end.name, step.clone(), fx);
+            step
+        })
+    }
+
+    /// Stores a wait unless it is known, and returns its deadline.
+    fn begin_wait(
+        &mut self,
+        now: Timestamp,
+        records: &Records,
+        wait: &OpenWait,
+        fx: &mut EffectsBuilder,
+    ) -> Option<Timestamp> {
+        if let Some(known) = self.find_step(records, &wait.name, StepKind::Wait) {
+            return known.deadline;
+        }
+        let deadline = wait.deadline(now);
+        self.put_step(
+            records,
+            &wait.name,
+            StepRecord { deadline, ..StepRecord::new(StepState::Suspended, None, now) },
+            fx,
+        );
+        deadline
+    }
+
+    /// Deletes a wait that has lost a race. Its signal stays for the next turn, unless it was for this one.
+    pub(super) fn abandon_wait(&mut self, records: &Records, name: &str, fx: &mut EffectsBuilder) {
+        let wait = self.find_step(records, name, StepKind::Wait);
+        if wait.is_some_and(|wait| wait.state != StepState::Signalled || wait.deadline.is_some()) {
+            self.delete_step(records, name, StepKind::Wait, fx);
+        }
+    }
+
+    fn suspend(
+        &mut self,
+        now: Now,
+        id: &JobId,
+        waits: &[OpenWait],
+        deadline: Option<Timestamp>,
+        fx: &mut EffectsBuilder,
+    ) {
+        self.remove_expiry(id, fx);
+        let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
+        let job = Arc::make_mut(&mut lease.job);
+        job.options.get_or_insert_default().set_awaited(waits);
+        reset_failures(job);
+        match waits {
+            [only] if only.signals.is_empty() => {}
+            [_] => fx.writes.push(Feature::SignalRecords.marker()),
+            _ => fx.writes.push(Feature::SeveralWaits.marker()),
+        }
+        // A job that is only on disk expires when it is loaded, so it must be due by then.
+        let due = deadline.into_iter().chain(job.expires_at()).min();
+        fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
+        let ms = due.map_or(limits::DELAY_MS_MAX, |due| due.since_ms(now.wall));
+        self.end_attempt(now, id, Verdict::Snooze { ms }, fx);
+    }
+}
