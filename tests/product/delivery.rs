@@ -2,6 +2,7 @@
 //! server, so that every guarantee is checked from outside.
 
 mod attempt_log;
+mod conformance;
 mod credit;
 mod enqueues;
 mod hooks;
@@ -20,6 +21,7 @@ mod redelivery;
 mod restart;
 mod sagas;
 mod spread;
+mod step_repairs;
 mod values;
 mod verdicts;
 mod workflows;

@@ -21,6 +21,7 @@ mod pending_limit;
 mod rendezvous;
 mod retries;
 mod settings;
+mod signals;
 mod spread;
 mod workflow_handle;
 
@@ -35,7 +36,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::calls::Callable;
+use windlass_core::requests::calls::{Call, Callable, SaveValue, SendSignal};
 use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
 use windlass_core::wire::Token;
 
@@ -46,6 +47,7 @@ pub use builder::ClientBuilder;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
+pub use signals::SignalOptions;
 pub use workflow_handle::WorkflowHandle;
 
 use crate::connection::connection_loop::CallInbox;
@@ -350,12 +352,20 @@ impl Client {
         let (jobs, bytes) = match &body {
             Request::Enqueue { jobs, .. } => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
             Request::PublishMany(many) => (many.jobs.len(), many.jobs.iter().map(wire_bytes).sum()),
-            Request::AddToBatch(addition) => {
+            Request::Publish(message) => (1, wire_bytes(&message.job)),
+            Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
                 (addition.jobs.len(), addition.jobs.iter().map(|(_, job)| wire_bytes(job)).sum())
             }
-            Request::SaveStep { value, .. } | Request::SignalJob { value, .. } => {
-                (1, CALL_BYTES + value.data.len())
-            }
+            Request::Call(call) => match &**call {
+                Call::SaveValue(SaveValue { value, .. }) | Call::SendSignal(SendSignal { value, .. }) => {
+                    (1, CALL_BYTES + value.data.len())
+                }
+                _ => (1, CALL_BYTES),
+            },
+            Request::AppendSignal { value, .. }
+            | Request::SaveAndForget { value, .. }
+            | Request::SaveStep { value, .. }
+            | Request::SignalJob { value, .. } => (1, CALL_BYTES + value.data.len()),
             _ => (1, CALL_BYTES),
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;

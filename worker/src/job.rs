@@ -177,6 +177,13 @@ impl Job {
         self
     }
 
+    /// Sets whether the [expiry](Job::expires_in) is a deadline for all steps and waits. After it, the job begins
+    /// no further run and becomes dead. By default the first step or wait removes the expiry.
+    pub fn keep_expiry(mut self, keep: bool) -> Job {
+        self.spec.set_keep_expiry(keep);
+        self
+    }
+
     /// Limits the duration of each attempt. An attempt that takes longer is stopped and counts as failed. By
     /// default there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Job {

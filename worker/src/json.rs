@@ -3,6 +3,7 @@
 mod inspector;
 mod sorted;
 pub(crate) mod strict;
+pub(crate) mod unknown;
 
 use std::any::type_name;
 use std::collections::BTreeSet;

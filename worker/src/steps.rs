@@ -5,8 +5,11 @@ mod children;
 mod digest;
 mod failures;
 mod loops;
+mod open_waits;
+mod replay;
 mod run_state;
 mod series;
+mod suspension;
 mod waits;
 
 use std::any::Any;
@@ -16,9 +19,10 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
-use windlass_core::job::{Payload, steps_in};
+use windlass_core::job::{Payload, WOKEN_BY, steps_in};
 use windlass_core::requests::calls::{SaveValue, StepSaved};
-use windlass_core::requests::{ErrorCode, Forgotten, Request, StepKind, StepState};
+use windlass_core::requests::{ErrorCode, Request, StepKind, StepState};
+use windlass_core::step::StepFailure;
 
 pub use failures::StepRetries;
 pub(crate) use run_state::Steps;
@@ -76,30 +80,58 @@ impl JobCtx {
     /// again. In a [strict](crate::IntoVerdict) job, a value that is itself a `Result::Err`, or a list with
     /// one, counts as such an error. Steps that run beside this one can finish before the error is returned.
     /// To end the job from a step, return
-    /// [`Verdict::into_error`](crate::Verdict::into_error).
+    /// [`Verdict::into_error`](crate::Verdict::into_error). Returns [`Error::ValueNotSaved`] if `work` has
+    /// succeeded with a value that is too large or is not JSON.
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,
         E: Into<BoxError> + 'static,
         F: Future<Output = Result<T, E>>,
     {
-        let (state, name) = (self.run_state().await?, &*loops::name_of_step(name));
+        self.step_with_timeout(name, Duration::MAX, work).await
+    }
+
+    /// Like [`step`](JobCtx::step), but drops `work` if it takes longer than `timeout`.
+    ///
+    /// # Errors
+    /// See [`step`](JobCtx::step). The timeout is an [`Error::Step`].
+    pub async fn step_with_timeout<T, E, F>(
+        &self,
+        name: &str,
+        timeout: Duration,
+        work: impl FnOnce() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
+        let name = self.own_name(name);
+        let (state, name) = (self.run_state().await?, &*loops::name_of_step(&name));
         let claim = state.claim(name, StepKind::Step)?;
         loops::forget_if_older_than_turn(state, name);
-        let value = match state.saved(name).filter(|value| failures::failure_in(value).is_none()) {
+        let value = match state.saved(name).filter(|value| StepFailure::of(value).is_none_or(|it| it.unsaved))
+        {
             Some(value) => value,
             None => {
                 self.run_step(state, name, async {
-                    let value = call(self, name, work).await?;
+                    let value = call(self, name, timeout, work).await?;
                     self.check_not_stopped_early()?;
-                    self.store(state, name, value.clone(), None).await.map(|()| value)
+                    self.store(state, self.new_save(name, value.clone())).await.map(|()| value)
                 })
                 .await?
             }
         };
         claim.keep();
         // The first run also gets the value through JSON, so that it sees the same as all later runs.
-        decode(name, Some(&value))
+        outcome_in(state, name, &value)
+    }
+
+    /// Returns an idempotency key for the service that the current step calls, or `None` outside a step. It is
+    /// `JOB_ID:NAME`, followed by `@LOOP:TURN` for each enclosing loop, and is the same in every try and run.
+    #[must_use]
+    pub fn step_key(&self) -> Option<String> {
+        CURRENT_STEP.try_with(|step| format!("{}:{step}{}", self.id(), loops::suffix())).ok()
     }
 
     /// Runs the work of a step, including its save.
@@ -129,14 +161,8 @@ impl JobCtx {
     }
 
     /// Saves a value that has no function of its own.
-    async fn store_as_step(
-        &self,
-        state: &RunState,
-        name: &str,
-        value: Payload,
-        forgotten: Option<Forgotten>,
-    ) -> Result<(), Error> {
-        state.activity.run_step(name, is_inside_step(), self.store(state, name, value, forgotten)).await?;
+    async fn store_as_step(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
+        state.activity.run_step(&save.name.clone(), is_inside_step(), self.store(state, save)).await?;
         self.yield_after_last_step(state).await
     }
 
@@ -149,15 +175,20 @@ impl JobCtx {
         let state = self.run_state().await?;
         let value = encode(state, name, value)?;
         let _claim = state.claim(name, StepKind::Step)?;
-        self.store_as_step(state, name, value, None).await
+        self.store_as_step(state, self.new_save(name, value)).await
     }
 
     /// Returns the value that this run or an earlier one has saved under `name`, or `None` if there is none.
+    /// For a [loop](JobCtx::repeat), that is its state.
     ///
     /// # Errors
     /// Returns [`Error::Value`] if the value does not have this type.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
-        self.run_state().await?.saved(name).map(|value| decode(name, Some(&value))).transpose()
+        self.run_state()
+            .await?
+            .saved(name)
+            .map(|value| decode(name, Some(&loops::without_cursor(value))))
+            .transpose()
     }
 
     /// Releases a cancelled job. A step that still runs may need this one's value, or a lock of its caller.
@@ -178,55 +209,39 @@ impl JobCtx {
         Err(Error::Suspended)
     }
 
-    async fn store(
-        &self,
-        state: &RunState,
-        name: &str,
-        value: Payload,
-        forgotten: Option<Forgotten>,
-    ) -> Result<(), Error> {
+    fn new_save(&self, name: &str, value: Payload) -> SaveValue {
+        SaveValue::new(lease_of(&self.running().delivery), name.to_owned(), value)
+    }
+
+    async fn store(&self, state: &RunState, mut save: SaveValue) -> Result<(), Error> {
         self.check_lease()?;
-        state.check_room(name, value.data.len())?;
-        let is_progress = forgotten.is_some() || state.saved(name).is_none();
-        let keeps_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
-        let saved = Box::pin(self.send_save(name, &value, forgotten.as_ref(), keeps_attempts)).await;
-        if self.note_lost_lease(saved)?.cancelled {
-            state.is_cancelled.store(true, Ordering::Release);
-        }
+        state.check_room(&save.name, save.value.data.len())?;
+        let is_progress = save.forget.is_some() || state.saved(&save.name).is_none();
+        save.keep_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
+        let saved = self.note_lost_lease(Box::pin(self.send_save(save.clone())).await)?;
+        state.is_cancelled.fetch_or(saved.cancelled, Ordering::Release);
+        self.running().stop.is_draining.fetch_or(saved.expired, Ordering::Release);
         if is_progress {
             crate::room::set_has_enqueued(Some(self), false);
         }
-        forgotten.iter().for_each(|forgotten| state.forget(forgotten));
+        save.forget.iter().for_each(|forgotten| state.forget(forgotten));
+        let value = Some(save.value);
         state.insert(
-            name,
-            Stored { state: StepState::Saved, value: Some(value), at: now(), is_loaded: false },
+            &save.name,
+            Stored { state: StepState::Saved, value, at: now(), deadline: None, is_loaded: false },
         );
         Ok(())
     }
 
-    async fn send_save(
-        &self,
-        name: &str,
-        value: &Payload,
-        forgotten: Option<&Forgotten>,
-        keeps_attempts: bool,
-    ) -> Result<StepSaved, Error> {
-        let (lease, name) = (lease_of(&self.running().delivery), name.to_owned());
-        if keeps_attempts {
-            let call = SaveValue::keeping_attempts(lease.clone(), name.clone(), value, forgotten.cloned());
-            let client = self.own_client();
-            match self.outlast_outage(|| client.invoke(call.clone())).await {
-                // A server before 0.1.3 cannot keep the attempts, but the step must still be saved.
-                Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
+    async fn send_save(&self, save: SaveValue) -> Result<StepSaved, Error> {
+        if save.has_options() {
+            match self.invoke(save.clone()).await {
+                // A server before 0.1.3 has none of the options, but the step must still be saved.
+                Err(error) if error.code() == Some(ErrorCode::Unsupported) && save.close.is_none() => {}
                 saved => return saved,
             }
         }
-        let value = value.clone();
-        let request = match forgotten.cloned().map(Box::new) {
-            Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
-            None => Request::SaveStep { lease, name, value },
-        };
-        self.ask(request, "save").await.map(StepSaved::of_count)
+        self.ask(save.without_options(), "save").await.map(StepSaved::of_count)
     }
 
     async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<u64, Error> {
@@ -273,7 +288,7 @@ impl JobCtx {
             let job = client.job(self.id()).in_queue(self.queue().as_str());
             Box::pin(self.outlast_outage(|| job.steps())).await
         };
-        state.load_once(load).await?;
+        state.load_once(self.header(WOKEN_BY), load).await?;
         Ok(state)
     }
 
@@ -307,17 +322,25 @@ impl Drop for UnsavedStep<'_> {
 }
 
 /// Calls the function of a step, and encodes its value.
-async fn call<T, E, F>(job: &JobCtx, name: &str, work: impl FnOnce() -> F) -> Result<Payload, Error>
+async fn call<T, E, F>(
+    job: &JobCtx,
+    name: &str,
+    timeout: Duration,
+    work: impl FnOnce() -> F,
+) -> Result<Payload, Error>
 where
     T: Serialize + DeserializeOwned,
     E: Into<BoxError> + 'static,
     F: Future<Output = Result<T, E>>,
 {
     // Each enclosing future would hold a copy of the function's, so nested steps would overflow the stack.
-    match CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await }).await {
-        Ok(value) => encode_outcome(job, name, &value),
-        Err(error) => Err(Error::Step { name: name.to_owned(), source: boxed(error) }),
-    }
+    let work = CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await });
+    let source = match tokio::time::timeout(timeout, work).await {
+        Ok(Ok(value)) => return encode_outcome(job, name, &value),
+        Ok(Err(error)) => boxed(error),
+        Err(_) => format!("the step took longer than its timeout of {timeout:?}").into(),
+    };
+    Err(Error::Step { name: name.to_owned(), source })
 }
 
 fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Result<Payload, Error> {
@@ -326,18 +349,33 @@ fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Res
     Ok(Payload::json(json))
 }
 
-/// Encodes the value of a step's function. A value that no run could read is not saved.
+/// Encodes the value of a step's function. A value that cannot be saved or read is replaced with the
+/// reason, because the function has had its effect and must not run again.
 fn encode_outcome<T>(job: &JobCtx, name: &str, value: &T) -> Result<Payload, Error>
 where
     T: Serialize + DeserializeOwned,
 {
     let state = job.running().steps.state();
-    let encoded = encode(state, name, value)?;
-    if let Some(error) = json::failure_in(job, value, &encoded.data) {
+    let encoded = encode(state, name, value);
+    if let Some(error) = encoded.as_ref().ok().and_then(|it| json::failure_in(job, value, &it.data)) {
         return Err(Error::Step { name: name.to_owned(), source: error.into() });
     }
-    decode::<T>(name, Some(&encoded)).map_err(|error| state.misuse(error.to_string()))?;
-    Ok(encoded)
+    let checked = encoded.and_then(|encoded| {
+        state.check_room(name, encoded.data.len())?;
+        decode::<T>(name, Some(&encoded)).map(|_| encoded)
+    });
+    Ok(checked.unwrap_or_else(|error| {
+        StepFailure { failures: 1, error: error.to_string(), unsaved: true, ..StepFailure::default() }
+            .to_value()
+    }))
+}
+
+/// Decodes the stored value of a step whose function has succeeded.
+fn outcome_in<T: DeserializeOwned>(state: &RunState, name: &str, value: &Payload) -> Result<T, Error> {
+    let Some(StepFailure { error, .. }) = StepFailure::of(value) else { return decode(name, Some(value)) };
+    let lost = Error::ValueNotSaved { name: name.to_owned(), error };
+    state.misuse(lost.to_string());
+    Err(lost)
 }
 
 fn decode<T: DeserializeOwned>(name: &str, value: Option<&Payload>) -> Result<T, Error> {

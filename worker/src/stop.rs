@@ -66,7 +66,7 @@ pub(crate) struct Stop {
     pub(crate) outages: OutageClock,
     /// The number of [`ThreadGuard`]s.
     threads: AtomicU32,
-    /// Whether the worker is stopping, so that no further step may begin.
+    /// Whether the worker is stopping or the job has expired, so that no further step may begin.
     pub(crate) is_draining: AtomicBool,
     /// Whether the handler was stopped between two steps, which interrupts no work.
     pub(crate) is_between_steps: AtomicBool,

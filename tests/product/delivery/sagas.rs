@@ -1,11 +1,11 @@
-//! Tests compensation, retried steps, loops and concurrent steps and waits in the Rust library.
+//! Tests the rules of steps that are particular to the Rust library. `conformance` has the shared ones.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{Error, Job, JobCtx, JobState, State, StepKind, StepRetries, Workflow};
+use windlass_worker::{Error, Job, JobCtx, JobState, State, StepRetries, Workflow};
 
 use super::library::{TIMEOUT, client, start};
 use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
@@ -16,66 +16,6 @@ pub(super) const SHORT: Duration = Duration::from_millis(20);
 /// Starts a server with the system clock, so that short waits end.
 pub(super) fn server() -> TestServer {
     TestServer::with(TestServer::config()).expect("the server starts")
-}
-
-async fn declined(log: &Log, entry: &'static str) -> Result<(), &'static str> {
-    let _ = log.add(entry).await;
-    Err("declined")
-}
-
-async fn order(State(log): State<Log>, job: JobCtx) -> Result<String, Error> {
-    let undo = async || job.step("refund", || log.add("refund")).await.map(drop);
-    job.on_cancel(undo).await?;
-    job.step("charge", || log.add("charge")).await?;
-    let answer = job.wait_for_first::<()>("decision", &["approved", "rejected"], NEVER).await?;
-    if let Err(Error::StepFailed { .. }) =
-        job.try_step("ship", StepRetries::new(3, SHORT), || declined(&log, "ship")).await
-    {
-        undo().await?;
-    }
-    job.sleep("pause", SHORT).await?;
-    Ok(answer.map(|answer| answer.name).unwrap_or_default())
-}
-
-#[tokio::test]
-async fn order_is_refunded_once_after_a_cancellation_or_the_last_failure_of_a_step() -> Outcome {
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
-    let id = client.enqueue(Job::of_kind("order")).await?.id;
-    suspended(&client, id, "decision").await?;
-    client.cancel(id).await?;
-    assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Cancelled);
-    assert_eq!(log.entries(), ["charge", "refund"]);
-
-    let id = client.enqueue(Job::of_kind("order").max_attempts(1)).await?.id;
-    client.job(id).signal("approved", &()).await?;
-    assert_eq!(client.job(id).wait::<String>(TIMEOUT).await?, "approved");
-    assert_eq!(log.entries()[2..], ["charge", "ship", "ship", "ship", "refund"]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn unhandled_step_failure_is_dead_until_the_step_is_reset() -> Outcome {
-    async fn pay(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
-        job.try_step(
-            "card",
-            1,
-            async || if log.add("card").await? == 1 { anyhow::bail!("declined") } else { Ok(()) },
-        )
-        .await
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("pay", pay)));
-    let job = client.job(client.enqueue(Job::of_kind("pay")).await?.id);
-    for _ in 0..2 {
-        assert!(job.wait_end(TIMEOUT).await?.reason.contains("declined") && log.entries() == ["card"]);
-        if job.status().await?.is_some_and(|job| job.attempts.len() == 2) {
-            job.reset(StepKind::Step, "card").await?;
-        }
-        job.retry().await?;
-    }
-    assert_eq!(job.wait_end(TIMEOUT).await?.state, JobState::Succeeded);
-    Ok(())
 }
 
 #[tokio::test]
@@ -96,96 +36,6 @@ async fn step_that_ends_because_of_a_timeout_is_not_saved() -> Outcome {
     let id = client.enqueue(retried_at_once("copy").timeout(Duration::from_secs(1))).await?.id;
     assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Succeeded);
     assert_eq!(log.entries().len(), 4);
-    Ok(())
-}
-
-#[tokio::test]
-async fn series_continues_at_the_oldest_unread_signal_after_a_loop_is_renamed_or_reset() -> Outcome {
-    async fn book(State(log): State<Log>, job: JobCtx) -> Result<Vec<u32>, Error> {
-        let (job, name) = (&job, if log.entries().contains(&"renamed") { "payments" } else { "months" });
-        let turn = |mut booked: Vec<u32>| async move {
-            let payment = job.receive::<Option<u32>>("payment", NEVER).await?.flatten();
-            booked.extend(payment);
-            Ok(payment.map(|_| booked))
-        };
-        job.repeat(name, Vec::new(), turn).await
-    }
-    for is_reset in [false, true] {
-        let (server, log) = (server(), Log::default());
-        let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("book", book)));
-        let id = client.enqueue(Job::of_kind("book")).await?.id;
-        for payment in [1, 2] {
-            client.job(id).send("payment", &payment).await?;
-        }
-        suspended(&client, id, "payment@3").await?;
-        if is_reset {
-            client.job(id).reset(StepKind::Step, "months").await?;
-        } else {
-            log.add("renamed").await?;
-        }
-        client.job(id).retry().await?;
-        suspended(&client, id, "payment@1").await?;
-        for payment in [Some(3), Some(4), Some(5), None] {
-            client.job(id).send("payment", &payment).await?;
-        }
-        assert_eq!(client.job(id).wait::<Vec<u32>>(TIMEOUT).await?, [3, 4, 5]);
-    }
-    Ok(())
-}
-
-#[tokio::test]
-async fn first_turn_of_a_reset_loop_runs_the_step_that_a_later_turn_had_saved() -> Outcome {
-    async fn import(State(log): State<Log>, job: JobCtx) -> Result<Vec<usize>, Error> {
-        let (job, log) = (&job, &log);
-        let turn = |mut pages: Vec<usize>| async move {
-            let page = pages.len();
-            pages.push(job.step("fetch", async || Ok::<_, Error>(page)).await?);
-            if page == 1 && log.add("write").await? == 1 {
-                return Err(Error::Invalid("the database is away".to_owned()));
-            }
-            Ok((page < 2).then_some(pages))
-        };
-        job.repeat("pages", Vec::new(), turn).await
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("import", import)));
-    let id = client.enqueue(Job::of_kind("import").max_attempts(1)).await?.id;
-    assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Dead);
-    // Records are told apart by their times in milliseconds.
-    tokio::time::sleep(SHORT).await;
-    client.job(id).reset(StepKind::Step, "pages").await?;
-    client.job(id).retry().await?;
-    assert_eq!(client.job(id).wait::<Vec<usize>>(TIMEOUT).await?, [0, 1]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn loop_keeps_only_its_state_while_it_receives_a_series_and_runs_children() -> Outcome {
-    async fn sum(job: JobCtx) -> Result<u32, Error> {
-        let job = &job;
-        let total = job.repeat("sum", 0, |total| async move {
-            let Some(Some(n)) = job.receive::<Option<u32>>("n", NEVER).await? else { return Ok(None) };
-            let echoed: Vec<u32> = job.run_all("echo", [echo(n)]).await?;
-            job.sleep("pause", SHORT).await?;
-            Ok(Some(total + echoed[0]))
-        });
-        let total = total.await?;
-        job.wait_for::<()>("end", NEVER).await.map(|_| total)
-    }
-    let server = server();
-    let (client, _worker) =
-        (client(&server).await, start(basic(&server, &Log::default()).handle("sum", sum)));
-    let id = client.enqueue(Job::of_kind("sum")).await?.id;
-    for n in [Some(1), Some(20), Some(300), None] {
-        client.job(id).send("n", &n).await?;
-    }
-    suspended(&client, id, "end").await?;
-    assert_eq!(
-        Vec::from_iter(client.job(id).steps().await?.into_iter().map(|step| step.name)),
-        ["end", "sum"]
-    );
-    client.job(id).signal("end", &()).await?;
-    assert_eq!(client.job(id).wait::<u32>(TIMEOUT).await?, 321);
     Ok(())
 }
 
@@ -250,22 +100,6 @@ async fn failed_step_lets_its_sibling_finish_and_a_wait_names_a_step_that_is_not
     assert_eq!(log.entries().iter().filter(|entry| **entry == "charge").count(), 1);
     let stuck = client.job(client.enqueue(Job::of_kind("buffered")).await?.id).wait_end(TIMEOUT).await?;
     assert!(stuck.state == JobState::Dead && stuck.reason.contains("send-1"), "{}", stuck.reason);
-    Ok(())
-}
-
-#[tokio::test]
-async fn last_failure_of_a_step_lets_its_sibling_finish() -> Outcome {
-    async fn trip(State(log): State<Log>, job: JobCtx) -> Result<bool, Error> {
-        let hotel = job.step("hotel", async || {
-            tokio::time::sleep(10 * SHORT).await;
-            log.add("hotel").await
-        });
-        Ok(tokio::try_join!(hotel, job.try_step("flight", 1, || declined(&log, "flight"))).is_ok())
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("trip", trip)));
-    assert!(!client.job(client.enqueue(Job::of_kind("trip")).await?.id).wait::<bool>(TIMEOUT).await?);
-    assert_eq!(log.entries(), ["flight", "hotel"]);
     Ok(())
 }
 
@@ -347,69 +181,6 @@ async fn signal_of_a_series_wins_a_select_against_a_sleep() -> Outcome {
 }
 
 #[tokio::test]
-async fn turn_of_a_loop_does_not_reuse_a_step_that_an_earlier_turn_has_left() -> Outcome {
-    async fn months(State(log): State<Log>, job: JobCtx) -> Result<u8, Error> {
-        let (job, log) = (&job, &log);
-        job.repeat("months", 0, |month| async move {
-            // The second run stands for a version that lacks the step.
-            if month > 0 || log.add("run").await? == 1 {
-                job.step("invoice", || log.add("invoice")).await?;
-            }
-            job.sleep("pause", SHORT).await?;
-            Ok((month == 0).then_some(1))
-        })
-        .await
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("months", months)));
-    client.job(client.enqueue(Job::of_kind("months")).await?.id).wait::<u8>(TIMEOUT).await?;
-    assert_eq!(log.entries(), ["run", "invoice", "run", "invoice"]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn loop_of_a_compensation_does_not_reuse_the_steps_of_the_interrupted_turn() -> Outcome {
-    async fn charges(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
-        let (job, log) = (&job, &log);
-        let refund = async |()| job.step("call", || log.add("refund")).await.map(|_| None);
-        job.on_cancel(|| job.repeat("refunds", (), refund)).await?;
-        job.repeat("charges", (), async |()| {
-            job.step("call", || log.add("charge")).await?;
-            job.wait_for::<()>("paid", NEVER).await
-        })
-        .await
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("charges", charges)));
-    let id = client.enqueue(Job::of_kind("charges")).await?.id;
-    suspended(&client, id, "paid").await?;
-    client.job(id).cancel().await?;
-    super::library::wait_until(&client, id, |job| job.state == JobState::Cancelled).await;
-    assert_eq!(log.entries(), ["charge", "refund"]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn loop_that_would_get_one_signal_in_every_turn_makes_its_job_dead() -> Outcome {
-    async fn charges(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
-        let (job, log) = (&job, &log);
-        job.wait_for::<()>("card", NEVER).await?;
-        job.repeat("months", (), |()| async move {
-            job.wait_for_first::<()>("event", &["card", "stop"], NEVER).await?;
-            job.step("charge", || log.add("charge")).await.map(|_| Some(()))
-        })
-        .await
-    }
-    let (server, log) = (server(), Log::default());
-    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("charges", charges)));
-    let id = client.enqueue(Job::of_kind("charges")).await?.id;
-    client.job(id).signal("card", &()).await?;
-    super::library::wait_until(&client, id, |job| job.state == JobState::Dead).await;
-    assert_eq!(log.entries(), ["charge"]);
-    Ok(())
-}
-
-#[tokio::test]
 async fn backlog_of_a_series_is_limited_and_leaves_room_for_the_steps_of_its_job() -> Outcome {
     async fn read(job: JobCtx) -> Result<usize, Error> {
         let step = job.step("large", async || Ok::<_, Error>("x".repeat(3 << 20))).await;
@@ -449,5 +220,26 @@ async fn handler_that_meets_a_length_limit_loses_no_attempt_if_it_is_safe_to_rep
         let id = client.enqueue(Job::new("fan-out", &has_effect)?.max_attempts(attempts)).await?.id;
         super::library::wait_until(&client, id, |job| job.state == state).await;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn step_is_retried_while_another_one_waits_for_its_lock() -> Outcome {
+    async fn order(State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        let lock = tokio::sync::Mutex::new(());
+        let held = lock.lock().await;
+        let work = async || if matches!(log.add("charge").await, Ok(1)) { Err("busy") } else { Ok(()) };
+        let charge =
+            async { job.try_step("charge", StepRetries::new(2, SHORT), work).await.map(|()| drop(held)) };
+        let ship = job.step("ship", async || {
+            let _held = lock.lock().await;
+            log.add("ship").await
+        });
+        tokio::try_join!(charge, ship).map(drop)
+    }
+    let (server, log) = (server(), Log::default());
+    let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
+    client.job(client.enqueue(Job::of_kind("order")).await?.id).wait_end(TIMEOUT).await?;
+    assert_eq!(log.entries(), ["charge", "charge", "ship"]);
     Ok(())
 }

@@ -281,27 +281,6 @@ async fn signals_that_race_with_their_waits_all_arrive() -> Outcome {
 }
 
 #[tokio::test]
-async fn wait_lets_a_concurrent_step_finish() -> Outcome {
-    async fn both(State(log): State<Log>, job: JobCtx) -> Result<usize, Error> {
-        let slow = || async {
-            let runs = log.add("step").await;
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            runs
-        };
-        Ok(tokio::try_join!(job.sleep("nap", WEEK), job.step("slow", slow))?.1)
-    }
-    let server = TestServer::start();
-    let client = client(&server).await;
-    let _worker = start(basic(&server, &Log::default()).handle("both", both));
-    let id = client.enqueue(Job::of_kind("both")).await?.id;
-    suspended(&client, id, "nap").await?;
-    assert_eq!(client.job(id).steps().await?[1].state, StepState::Saved);
-    server.advance_ms(WEEK_MS);
-    assert_eq!(client.wait::<usize>(id, TIMEOUT).await?, 1);
-    Ok(())
-}
-
-#[tokio::test]
 async fn blocking_handler_gets_an_error_from_a_wait_and_frees_its_thread() -> Outcome {
     fn nap(job: JobCtx) -> Result<u8, Error> {
         tokio::runtime::Handle::current().block_on(job.sleep("nap", WEEK)).map(|()| 7)

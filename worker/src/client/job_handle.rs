@@ -8,13 +8,14 @@ use tokio::time::Instant;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
+use windlass_core::requests::calls::Recipient;
 use windlass_core::requests::{
     ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView,
 };
 use windlass_core::time::millis;
 
 use super::calls::BUSY_WAIT_MS;
-use super::{Client, Connection, LOOKUP_TIMEOUT, WAIT_SLACK};
+use super::{Client, Connection, LOOKUP_TIMEOUT, SignalOptions, WAIT_SLACK};
 use crate::error::Error;
 use crate::job::{HasResult, IntoJob, now};
 use crate::log;
@@ -183,15 +184,20 @@ impl JobHandle<'_> {
     /// Returns [`Error::Encode`] if the value cannot be serialised as JSON, and [`Error::Server`] with the
     /// code `conflict` if the wait has timed out or the job cannot run again.
     pub async fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) -> Result<SignalSent, Error> {
-        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let request = Request::SignalJob {
-            id: self.id,
-            queue: self.queue()?,
-            name: name.to_owned(),
-            value,
-            replace: false,
-        };
-        self.client.ask_with_retries(request, "signal").await
+        self.signal_with(name, value, SignalOptions::default()).await
+    }
+
+    /// Like [`signal`](JobHandle::signal), with an idempotency key or for one turn of a loop.
+    ///
+    /// # Errors
+    /// See [`signal`](JobHandle::signal). The code is also `conflict` if the job is in another turn.
+    pub async fn signal_with<T: Serialize + ?Sized>(
+        &self,
+        name: &str,
+        value: &T,
+        options: SignalOptions,
+    ) -> Result<SignalSent, Error> {
+        self.client.send_signal(Recipient::Job(self.id, self.queue()?), name, value, options).await
     }
 
     /// Sends the next signal of a series, which the handler gets with [`receive`](crate::JobCtx::receive).

@@ -7,6 +7,7 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
+use windlass_core::requests::calls::Callable;
 use windlass_core::requests::{Enqueued, Request, Response, RetryAdvice};
 
 use super::Client;
@@ -154,6 +155,12 @@ impl JobCtx {
         F: Future<Output = Result<T, Error>>,
     {
         Retries { job: Some(self.clone()), waits_for_room: true, ..Retries::default() }.run(request).await
+    }
+
+    /// Like [`JobCtx::ask`], for a call.
+    pub(crate) async fn invoke<C: Callable + Clone>(&self, call: C) -> Result<C::Output, Error> {
+        let client = self.own_client();
+        self.outlast_outage(|| client.invoke(call.clone())).await
     }
 
     /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].

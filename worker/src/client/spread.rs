@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use windlass_core::access::{self, Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
+use windlass_core::requests::calls::{Call, Recipient, SendSignal};
 use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response};
 
 use super::rendezvous::Rendezvous;
@@ -74,6 +75,11 @@ impl Spread {
                 return self.members[0].call_directly(request).await;
             }
             _ => {}
+        }
+        if let Request::Call(call) = &request
+            && let Call::SendSignal(SendSignal { to: Recipient::Node(node), .. }) = &**call
+        {
+            return self.search(self.rendezvous.of_bytes(node.workflow.as_bytes()), &request).await;
         }
         match &request {
             Request::ListSchedules => self.members[0].call_directly(request).await,

@@ -9,6 +9,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use windlass_core::job::Payload;
 use windlass_core::limits;
+use windlass_core::requests::calls::Recipient;
 use windlass_core::requests::{
     BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, SignalSent, WorkflowNode,
     WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView,
@@ -165,9 +166,9 @@ impl WorkflowHandle<'_> {
         name: &str,
         value: &T,
     ) -> Result<SignalSent, Error> {
-        let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let request = Request::SignalNode { node: self.node(node), name: name.to_owned(), value };
-        self.client.ask_with_retries(request, "signal").await
+        self.client
+            .send_signal(Recipient::Node(self.node(node)), name, value, super::SignalOptions::default())
+            .await
     }
 
     /// Retries the workflow's dead jobs, and returns their number.

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use tokio::sync::watch;
+use windlass_core::requests::calls::OpenWait;
+
+use super::open_waits::{Move, OpenWaits};
 
 /// The interval at which a wait checks whether the steps before it are still being polled.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,9 +28,21 @@ pub(super) struct Activity(watch::Sender<InProgress>);
 #[derive(Debug, Default)]
 struct InProgress {
     steps: Vec<Arc<RunningStep>>,
+    waits: OpenWaits,
+    /// Whether a request about waits is in flight.
     is_waiting: bool,
     /// The rank of each error that waits for the running steps, in ascending order.
     errors: Vec<u64>,
+}
+
+impl InProgress {
+    fn is_idle(&self) -> bool {
+        self.steps.is_empty() && !self.is_waiting && self.errors.is_empty()
+    }
+
+    fn next_move(&self, wait: &str) -> Option<Move> {
+        self.waits.next_move(wait, self.is_idle()).filter(|_| !self.is_waiting)
+    }
 }
 
 /// The waker of a running step, which notices whether the step is polled after it was woken.
@@ -36,7 +51,8 @@ struct RunningStep {
     name: String,
     task: AtomicWaker,
     is_woken: AtomicBool,
-    checks: AtomicU32,
+    /// How often the step has been polled.
+    polls: AtomicU32,
 }
 
 impl Wake for RunningStep {
@@ -55,12 +71,20 @@ impl<F: Fn(&mut InProgress)> Drop for Active<'_, F> {
     }
 }
 
+/// Lets the other branches of a `select!` or `join!` run until they need the server. A task polls its
+/// branches in any order, so one yield is not enough.
+async fn let_other_branches_run() {
+    for _ in 0..4 {
+        tokio::task::yield_now().await;
+    }
+}
+
 impl Activity {
     /// Runs a step once no wait is in flight, and holds back waits until it has ended. A step inside another
     /// one must not wait for an error, which waits for the outer step.
     pub(super) async fn run_step<T>(&self, name: &str, is_nested: bool, work: impl Future<Output = T>) -> T {
-        let (task, is_woken, checks) = Default::default();
-        let step = Arc::new(RunningStep { name: name.to_owned(), task, is_woken, checks });
+        let (task, is_woken, polls) = Default::default();
+        let step = Arc::new(RunningStep { name: name.to_owned(), task, is_woken, polls });
         let may_begin = |now: &InProgress| !now.is_waiting && (is_nested || now.errors.is_empty());
         self.begin(may_begin, |now| now.steps.push(Arc::clone(&step))).await;
         let _running =
@@ -69,7 +93,7 @@ impl Activity {
         std::future::poll_fn(|context| {
             step.task.register(context.waker());
             step.is_woken.store(false, Ordering::Release);
-            step.checks.store(0, Ordering::Relaxed);
+            step.polls.fetch_add(1, Ordering::Relaxed);
             work.as_mut().poll(&mut Context::from_waker(&waker))
         })
         .await
@@ -78,13 +102,49 @@ impl Activity {
     /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
     /// dropped. Returns the name of a step that will never end, because the handler does not poll it.
     pub(super) async fn begin_wait(&self) -> Result<impl Sized, String> {
-        let is_idle = |now: &InProgress| now.steps.is_empty() && !now.is_waiting && now.errors.is_empty();
         tokio::select! {
             biased;
-            () = self.begin(is_idle, |now| now.is_waiting = true) => {}
+            () = self.begin(InProgress::is_idle, |now| now.is_waiting = true) => {}
             step = self.neglected_step() => return Err(step),
         }
         Ok(Active(self, |now: &mut InProgress| now.is_waiting = false))
+    }
+
+    pub(super) fn change_waits(&self, change: impl FnOnce(&mut OpenWaits)) {
+        self.0.send_modify(|now| change(&mut now.waits));
+    }
+
+    /// Waits until an open wait must act, and the other branches of the handler have come to rest. Returns the
+    /// waits that it must send, with a guard like that of [`Activity::begin_wait`], or `None` if it may return.
+    pub(super) async fn next_request(
+        &self,
+        wait: &str,
+    ) -> Result<Option<(Vec<OpenWait>, impl Sized + use<'_>)>, String> {
+        let mut changes = self.0.subscribe();
+        loop {
+            if changes.borrow_and_update().next_move(wait).is_none() {
+                tokio::select! {
+                    biased;
+                    _ = changes.changed() => {}
+                    () = self.skip_neglected_waits() => {}
+                    step = self.neglected_step() => return Err(step),
+                }
+                continue;
+            }
+            let_other_branches_run().await;
+            let (mut next, mut waits) = (None, Vec::new());
+            self.0.send_if_modified(|now| {
+                next = now.next_move(wait).filter(|_| !changes.has_changed().unwrap_or(false));
+                if next == Some(Move::Send) {
+                    (now.is_waiting, waits) = (true, now.waits.to_send());
+                }
+                next == Some(Move::Send)
+            });
+            if let Some(next) = next {
+                return Ok((next == Move::Send)
+                    .then(|| (waits, Active(self, |now: &mut InProgress| now.is_waiting = false))));
+            }
+        }
     }
 
     /// Lets the running steps end before an error is returned, because `try_join!` would drop them.
@@ -120,15 +180,32 @@ impl Activity {
         self.0.borrow().steps.first().map(|step| step.name.clone())
     }
 
+    /// Returns if the wait whose turn it is does not act, for example in a stream that the handler has paused.
+    async fn skip_neglected_waits(&self) {
+        // After one long interval, the cause could be a blocked thread.
+        for _ in 0..2 {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        if !self.0.send_if_modified(|now| !now.is_waiting && now.waits.skip_ended()) {
+            std::future::pending::<()>().await;
+        }
+    }
+
     async fn neglected_step(&self) -> String {
-        let is_neglected = |step: &&Arc<RunningStep>| {
-            step.is_woken.load(Ordering::Acquire)
-                && step.checks.fetch_add(1, Ordering::Relaxed) >= NEGLECTED_CHECKS
-        };
+        let (mut suspect, mut checks) = (None, 0);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            if let Some(step) = self.0.borrow().steps.iter().find(is_neglected) {
-                return step.name.clone();
+            let woken = self
+                .0
+                .borrow()
+                .steps
+                .iter()
+                .find(|step| step.is_woken.load(Ordering::Acquire))
+                .map(|step| (step.name.clone(), step.polls.load(Ordering::Relaxed)));
+            checks = if woken == suspect { checks + 1 } else { 0 };
+            match woken {
+                Some((step, _)) if checks >= NEGLECTED_CHECKS => return step,
+                woken => suspect = woken,
             }
         }
     }

@@ -1,5 +1,7 @@
 //! Runs other jobs as children of a job.
 
+use std::time::Duration;
+
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use windlass_core::requests::{
@@ -11,7 +13,7 @@ use windlass_core::workflow::digests_agree;
 use super::decode;
 use super::digest::digest_of;
 use super::loops::name_in_turn;
-use super::waits::{Wait, check_outside_step};
+use super::waits::{check_outside_step, within};
 use crate::client::BatchHandle;
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -75,10 +77,10 @@ impl JobCtx {
         on: EdgeKind,
         jobs: impl Iterator<Item: IntoJob> + Send,
     ) -> Result<Vec<R>, Error> {
-        check_outside_step(name)?;
+        check_outside_step(self, name)?;
         let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>()?;
         // The server names the children after the wait, and keeps them longer than the turn of a loop.
-        let (name, digest) = (&name_in_turn(name), digest_of(&jobs));
+        let (name, digest) = (&name_in_turn(&self.own_name(name)), digest_of(&jobs));
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
         if state.ended_wait(name).is_none() {
@@ -98,7 +100,7 @@ impl JobCtx {
                 })
                 .await?;
         }
-        let ended = self.wait(state, name, Wait { is_for_children: true, ..Wait::default() }).await?;
+        let ended = self.wait(state, within(name, Duration::MAX)).await?;
         claim.keep();
         let failed = |why: String| Error::Step { name: name.to_owned(), source: why.into() };
         if decode::<Started>(name, ended.value.as_ref())?

@@ -1,21 +1,26 @@
 //! Retries single steps, saves their errors, and compensates after a cancellation.
 
+use std::borrow::Cow;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use windlass_core::job::{OnCancel, Payload, clip};
+use windlass_core::job::{OnCancel, clip};
 use windlass_core::limits::DELAY_MS_MAX;
 use windlass_core::requests::{Forgotten, Request, StepKind};
+use windlass_core::step::StepFailure;
 use windlass_core::time::millis;
 
 use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
 use super::run_state::RunState;
-use super::waits::{Wait, check_outside_step};
-use super::{call, decode, encode, is_inside_step};
+use super::waits::{check_outside_step, within};
+use super::{call, is_inside_step, outcome_in};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
+use crate::executor::panicked;
 use crate::handler::BoxError;
 use crate::job::{now, random_id};
 use crate::verdict::{Verdict, verdict_in};
@@ -30,6 +35,7 @@ const ERROR_BYTES_MAX: usize = 2_000;
 pub struct StepRetries {
     attempts: u32,
     backoff: Duration,
+    timeout: Duration,
 }
 
 impl StepRetries {
@@ -38,7 +44,13 @@ impl StepRetries {
     /// the same.
     #[must_use]
     pub fn new(attempts: u32, backoff: Duration) -> StepRetries {
-        StepRetries { attempts, backoff }
+        StepRetries { attempts, backoff, timeout: Duration::MAX }
+    }
+
+    /// Drops a try that takes longer, which then counts as failed. By default there is no limit.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> StepRetries {
+        StepRetries { timeout, ..self }
     }
 
     fn delay_after(self, failures: u32) -> Duration {
@@ -55,30 +67,8 @@ impl From<u32> for StepRetries {
     }
 }
 
-/// The value that is saved for a step that has failed.
-#[derive(Serialize, Deserialize)]
-struct Failed {
-    windlass_failed: Failure,
-}
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct Failure {
-    failures: u32,
-    error: String,
-    /// The name of the wait before the next try, or `None` after the last one.
-    wait: Option<String>,
-    /// When the next try is due, in milliseconds since 1970 by the worker's clock.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    due: Option<u64>,
-}
-
-pub(super) fn failure_in(value: &Payload) -> Option<Failure> {
-    let json = value.data.starts_with(br#"{"windlass_failed":"#).then_some(&value.data)?;
-    serde_json::from_slice::<Failed>(json).ok().map(|failed| failed.windlass_failed)
-}
-
 /// Returns what to save after a step's function has returned this error, unless the error ends the attempt.
-fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Failure, Error> {
+fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<StepFailure, Error> {
     let Error::Step { source, .. } = &error else { return Err(error) };
     let delay = match verdict_in(Some(&**source)) {
         Some(Verdict::Dead { .. }) => None,
@@ -89,7 +79,7 @@ fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Fai
     let due =
         delay.filter(|_| failures < retries.attempts).map(|delay| now().0 + millis(delay).min(DELAY_MS_MAX));
     let wait = due.map(|_| format!("retry-{}", random_id()));
-    Ok(Failure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait, due })
+    Ok(StepFailure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait, due, unsaved: false })
 }
 
 impl JobCtx {
@@ -99,7 +89,7 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::StepFailed`] after the last failure. If the handler passes it on, the job is dead.
     /// `Err(Verdict::dead(…).into_error())` ends the retries early, and the delay of a [`Verdict::Retry`]
-    /// replaces the backoff.
+    /// replaces the backoff. A panic counts as a failure.
     pub async fn try_step<T, E, F>(
         &self,
         name: &str,
@@ -114,20 +104,22 @@ impl JobCtx {
         let retries = retries.into();
         let rank = self.running().steps.state().tried_steps.fetch_add(1, Ordering::Relaxed);
         if retries.attempts > 1 {
-            check_outside_step(name)?;
+            check_outside_step(self, name)?;
         }
-        let (state, name) = (self.run_state().await?, &*name_of_step(name));
+        let name = self.own_name(name);
+        let (state, name) = (self.run_state().await?, &*name_of_step(&name));
         let claim = state.claim(name, StepKind::Step)?;
         forget_if_older_than_turn(state, name);
         loop {
             let (mut failures, mut forgotten) = (1, None);
-            match state.saved(name).map(|value| failure_in(&value).ok_or(value)) {
+            match state.saved(name).map(|value| StepFailure::of(&value).filter(|it| !it.unsaved).ok_or(value))
+            {
                 None => {}
                 Some(Err(value)) => {
                     claim.keep();
-                    return decode(name, Some(&value));
+                    return outcome_in(state, name, &value);
                 }
-                Some(Ok(Failure { error, wait: None, .. })) => {
+                Some(Ok(StepFailure { error, wait: None, .. })) => {
                     claim.keep();
                     if !is_inside_step() {
                         state.activity.finish_steps(rank).await;
@@ -136,31 +128,32 @@ impl JobCtx {
                     state.misuse(failed.to_string());
                     return Err(failed);
                 }
-                Some(Ok(Failure { failures: before, wait: Some(wait), due, .. })) => {
+                Some(Ok(StepFailure { failures: before, wait: Some(wait), due, .. })) => {
                     // Another step may have suspended the job first, and that time counts for this step too.
                     let until = |due: u64| Duration::from_millis(due.saturating_sub(now().0));
                     let left = || due.map_or(retries.delay_after(before), until);
                     // The job cannot be suspended while steps run, and they may be waiting for this one.
                     if state.ended_wait(&wait).is_some() || !state.activity.has_steps_for(left()).await {
-                        self.wait(state, &wait, Wait::within(left())).await?;
+                        self.wait(state, within(&wait, left())).await?;
                     }
                     (failures, forgotten) =
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
                 }
             }
             self.run_step(state, name, async {
-                let outcome = call(self, name, &mut work).await;
+                let called = AssertUnwindSafe(call(self, name, retries.timeout, &mut work)).catch_unwind();
+                let outcome = called.await.unwrap_or_else(|panic| {
+                    Err(Error::Step { name: name.to_owned(), source: panicked(&*panic).into_error() })
+                });
                 self.check_not_stopped_early()?;
                 let value = match outcome {
                     Ok(value) => value,
                     Err(error) if crate::room::delay_after(&error, self).is_some() => return Err(error),
-                    Err(error) => encode(
-                        state,
-                        name,
-                        &Failed { windlass_failed: next_failure(error, failures, retries)? },
-                    )?,
+                    Err(error) => next_failure(error, failures, retries)?.to_value(),
                 };
-                self.store(state, name, value, forgotten).await
+                let mut save = self.new_save(name, value);
+                save.forget = forgotten;
+                self.store(state, save).await
             })
             .await?;
         }
@@ -217,6 +210,27 @@ impl JobCtx {
                 outcome.and(Err(Error::Cancelled))
             }
         }
+    }
+
+    /// Like [`on_cancel`](JobCtx::on_cancel), but the steps, loops, sleeps and children of `undo` have names of
+    /// their own, which begin with `undo:`. They run even if the job has used the same names.
+    ///
+    /// # Errors
+    /// See [`on_cancel`](JobCtx::on_cancel).
+    pub async fn on_cancel_with_own_names<F>(&self, undo: impl FnOnce() -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<(), Error>>,
+    {
+        self.on_cancel(|| {
+            self.running().steps.state().has_own_names.store(true, Ordering::Release);
+            undo()
+        })
+        .await
+    }
+
+    pub(super) fn own_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        let has_own_names = self.running().steps.state().has_own_names.load(Ordering::Acquire);
+        if has_own_names { format!("undo:{name}").into() } else { name.into() }
     }
 
     /// Keeps a cancelled job from going on with its work, for example after a deployment has removed or moved

@@ -1,12 +1,15 @@
 //! Runs loops whose cost does not grow with the number of turns.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use windlass_core::job::Payload;
 use windlass_core::limits;
+use windlass_core::requests::calls::{OpenWait, SaveValue};
 use windlass_core::requests::{Forgotten, StepKind, StepState};
 use windlass_core::time::Timestamp;
 
@@ -17,6 +20,7 @@ use super::{decode, encode, is_inside_step};
 use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::derived_id;
+use crate::json::unknown::UnknownFields;
 
 tokio::task_local! {
     /// The turn whose function is being polled.
@@ -27,6 +31,8 @@ struct Turn {
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
     used: Mutex<Forgotten>,
+    /// The waits that the turn has begun, and whether each has signals with other names.
+    opened: Mutex<BTreeMap<String, bool>>,
     /// The start of the turn. Steps and waits that an earlier run stored before it belong to another turn.
     began: Timestamp,
     /// A signal that the turn has taken, and that it may not delete because a wait outside it has that name.
@@ -39,7 +45,6 @@ struct Cursor {
     turn: u64,
     state: Box<RawValue>,
     done: bool,
-    #[serde(default)]
     series: Series,
 }
 
@@ -49,6 +54,48 @@ pub(super) fn note_used(name: &str, kind: StepKind) {
         let mut used = turn.used.lock().unwrap_or_else(PoisonError::into_inner);
         if kind == StepKind::Step { &mut used.steps } else { &mut used.waits }.push(name.to_owned());
     });
+}
+
+pub(super) fn note_opened(wait: &OpenWait) {
+    let _ = TURN.try_with(|turn| {
+        turn.opened
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(wait.name.clone(), !wait.signals.is_empty())
+    });
+}
+
+/// Returns the loops and numbers of the current turn, such as `@shops:3@pages:0`, or an empty text.
+pub(super) fn suffix() -> String {
+    TURN.try_with(|turn| turn.suffix.clone()).unwrap_or_default()
+}
+
+/// Returns the state in the record of a loop, or any other value as it is.
+pub(super) fn without_cursor(value: Payload) -> Payload {
+    let cursor = serde_json::from_slice::<Cursor>(&value.data);
+    cursor.map_or(value, |cursor| Payload::json(cursor.state.get().to_owned()))
+}
+
+impl Turn {
+    /// Adds the names of this turn to the save that ends it, so that the next turn can use them.
+    fn free_names(&self, state: &RunState, save: &mut SaveValue) -> Result<(), Error> {
+        let mut used = std::mem::take(&mut *self.used.lock().unwrap_or_else(PoisonError::into_inner));
+        let opened = std::mem::take(&mut *self.opened.lock().unwrap_or_else(PoisonError::into_inner));
+        // A wait that has returned, or is still open, has its name claimed. The others have lost a race.
+        for (name, has_signals) in
+            opened.into_iter().filter(|(name, _)| !state.is_claimed(name, StepKind::Wait))
+        {
+            state.abandon(&name);
+            if has_signals { &mut used.waits } else { &mut save.abandon }.push(name);
+        }
+        let (name, max) = (&save.name, limits::FORGOTTEN_STEPS_MAX);
+        if used.names().count() > max {
+            return Err(state.misuse(format!("a turn of loop {name:?} has more than {max} steps and waits")));
+        }
+        save.abandon.truncate(max);
+        save.forget = Some(used);
+        Ok(())
+    }
 }
 
 /// Notes that a wait for several signals has returned this one.
@@ -106,9 +153,17 @@ pub(super) fn name_of_step(name: &str) -> Cow<'_, str> {
 }
 
 impl JobCtx {
+    /// Returns the current turn, such as `turns:3`, or `None` outside a [loop](JobCtx::repeat). Pass it along with
+    /// a request for a signal. A signal [for that turn](crate::SignalOptions::turn) is refused in any other.
+    #[must_use]
+    pub fn turn(&self) -> Option<String> {
+        suffix().strip_prefix('@').map(str::to_owned)
+    }
+
     /// Calls `turn` with a state until it returns `None`, and returns the last state. After each turn, the
     /// new state is saved, and the steps, waits and signals that the turn has used are deleted. The next turn
-    /// can use the same names, and a later run continues with the current turn.
+    /// can use the same names, and a later run continues with the current turn. Fields of the stored state that
+    /// `S` does not have are kept, so that a rollback of the code erases nothing.
     ///
     /// ```
     /// use std::time::Duration;
@@ -132,8 +187,8 @@ impl JobCtx {
         S: Serialize + DeserializeOwned,
         F: Future<Output = Result<Option<S>, Error>>,
     {
-        check_outside_step(name)?;
-        let state = self.run_state().await?;
+        check_outside_step(self, name)?;
+        let (state, name) = (self.run_state().await?, &*self.own_name(name));
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
         forget_if_older_than_turn(state, name);
@@ -144,31 +199,28 @@ impl JobCtx {
                 let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
                 // The record keeps the first state, and keeps earlier steps out of the first turn.
                 let value = encode(state, name, &first)?;
-                self.store_as_step(state, name, value, None).await?;
+                self.store_as_step(state, self.new_save(name, value)).await?;
                 first
             }
         };
         state.change_series(|all| cursor.series.iter().for_each(|(name, to)| raise(all, name, *to)));
         loop {
-            let current = serde_json::from_str(cursor.state.get())
+            let (current, unknown) = UnknownFields::read(cursor.state.get())
                 .map_err(|source| Error::Value { what: format!("the state of loop {name:?}"), source })?;
             if cursor.done {
                 claim.keep();
                 return Ok(current);
             }
             let scope = Arc::new(Turn {
-                suffix: format!(
-                    "{}@{name}:{}",
-                    TURN.try_with(|outer| outer.suffix.clone()).unwrap_or_default(),
-                    cursor.turn
-                ),
+                suffix: format!("{}@{name}:{}", suffix(), cursor.turn),
                 used: Mutex::default(),
+                opened: Mutex::default(),
                 began: std::mem::replace(&mut began, Timestamp::MAX),
                 kept_signal: OnceLock::new(),
             });
             let next = TURN.scope(Arc::clone(&scope), async { turn(current).await }).await?;
             self.check_not_stopped_early()?;
-            let next = next.map(raw).transpose()?;
+            let next = next.map(raw).transpose()?.map(|next| unknown.add_to(next));
             if let Some(signal) = scope.kept_signal.get().filter(|_| next.is_some()) {
                 return Err(state.misuse(format!(
                     "every turn of loop {name:?} would get the signal {signal:?}, because a wait outside the \
@@ -181,15 +233,9 @@ impl JobCtx {
                 state: next.unwrap_or(cursor.state),
                 series: state.series(),
             };
-            let used = std::mem::take(&mut *scope.used.lock().unwrap_or_else(PoisonError::into_inner));
-            if used.names().count() > limits::FORGOTTEN_STEPS_MAX {
-                let max = limits::FORGOTTEN_STEPS_MAX;
-                return Err(
-                    state.misuse(format!("a turn of loop {name:?} has more than {max} steps and waits"))
-                );
-            }
-            let value = encode(state, name, &cursor)?;
-            self.store_as_step(state, name, value, Some(used)).await?;
+            let mut save = self.new_save(name, encode(state, name, &cursor)?);
+            scope.free_names(state, &mut save)?;
+            self.store_as_step(state, save).await?;
         }
     }
 }

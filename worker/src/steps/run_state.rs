@@ -1,6 +1,6 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -14,8 +14,8 @@ use windlass_core::time::Timestamp;
 
 use super::activity::Activity;
 use super::loops::note_used;
+use super::replay::Replay;
 use super::series::{Backlog, Series, numbered, positions};
-use super::waits::Wait;
 use crate::error::Error;
 use crate::verdict::Verdict;
 
@@ -76,13 +76,14 @@ pub(super) struct Stored {
     pub(super) state: StepState,
     pub(super) value: Option<Payload>,
     pub(super) at: Timestamp,
+    pub(super) deadline: Option<Timestamp>,
     /// Whether an earlier run has stored it. Only then is `at` a time of the server's clock.
     pub(super) is_loaded: bool,
 }
 
 impl From<StepView> for Stored {
-    fn from(StepView { state, value, at, .. }: StepView) -> Stored {
-        Stored { state, value, at, is_loaded: false }
+    fn from(StepView { state, value, at, deadline, .. }: StepView) -> Stored {
+        Stored { state, value, at, deadline, is_loaded: false }
     }
 }
 
@@ -101,8 +102,9 @@ pub(super) struct RunState {
     loaded: OnceCell<()>,
     names: Mutex<Names>,
     pub(super) activity: Activity,
-    /// The waits that have not returned yet.
-    pub(super) pending: Mutex<BTreeMap<String, Wait>>,
+    replay: Mutex<Replay>,
+    /// Whether a compensation with names of its own is running.
+    pub(super) has_own_names: AtomicBool,
     pub(super) has_on_cancel: AtomicBool,
     /// Decided by the first new step, or by an earlier call of `is_last_attempt` that returns true.
     pub(super) keeps_attempts: OnceLock<bool>,
@@ -120,8 +122,6 @@ pub(super) struct RunState {
 struct Names {
     /// The saved steps, and the waits and signals.
     stored: [HashMap<String, Stored>; 2],
-    /// The waits that have ended and whose outcome this run has not returned yet.
-    unread: BTreeSet<(Timestamp, String)>,
     series: Series,
     backlogs: HashMap<String, Backlog>,
     /// The number and the total size of the values in `stored` that [count](is_counted).
@@ -138,6 +138,10 @@ impl RunState {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn replay(&self) -> MutexGuard<'_, Replay> {
+        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the error for a broken rule, and remembers it for [`Steps::review`].
     pub(super) fn misuse(&self, text: String) -> Error {
         *self.misuse.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.clone());
@@ -147,10 +151,15 @@ impl RunState {
     /// Awaits `load` and stores its steps, unless an earlier call has succeeded.
     pub(super) async fn load_once(
         &self,
+        woken_by: Option<&str>,
         load: impl Future<Output = Result<Vec<StepView>, Error>>,
     ) -> Result<(), Error> {
         let init = async {
             for step in load.await? {
+                // Any other signal may have arrived before the job has reached its wait.
+                if step.state != StepState::Signalled || woken_by == Some(&step.name) {
+                    self.replay().expect(&step.name, step.state, step.at);
+                }
                 self.insert(&step.name.clone(), Stored { is_loaded: true, ..step.into() });
             }
             Ok(())
@@ -161,9 +170,6 @@ impl RunState {
     pub(super) fn insert(&self, name: &str, step: Stored) -> Stored {
         let mut names = self.names();
         let replaced = names.stored[step.state.kind() as usize].insert(name.to_owned(), step.clone());
-        if matches!(step.state, StepState::Signalled | StepState::TimedOut) {
-            names.unread.insert((step.at, name.to_owned()));
-        }
         if is_counted(name, &step) {
             names.count += usize::from(replaced.is_none());
             names.bytes = names.bytes + step.bytes() - replaced.map_or(0, |replaced| replaced.bytes());
@@ -183,11 +189,6 @@ impl RunState {
     /// Returns a wait that has got its signal or has timed out.
     pub(super) fn ended_wait(&self, name: &str) -> Option<Stored> {
         self.get(name, StepKind::Wait).filter(|wait| wait.state != StepState::Suspended)
-    }
-
-    /// Returns how many waits have ended before this one and have not been read in this run, up to `max`.
-    pub(super) fn unread_before(&self, name: &str, wait: &Stored, max: usize) -> usize {
-        self.names().unread.range(..(wait.at, name.to_owned())).take(max).count()
     }
 
     /// Fails if storing a value of this size under `name` would exceed a limit.
@@ -234,6 +235,7 @@ impl RunState {
                  \"page-{{n}}\""
             )));
         }
+        self.replay().visit(name, kind);
         Ok(Claim { state: self, name: Some(name), kind })
     }
 
@@ -271,6 +273,15 @@ impl RunState {
         }
     }
 
+    /// Drops a wait that has lost a race. If it had taken a signal of a series, that one is unread again.
+    pub(super) fn abandon(&self, name: &str) {
+        let mut names = self.names();
+        names.remove(name, StepKind::Wait);
+        if let Some((series, _)) = numbered(name, '@') {
+            names.backlogs.remove(series);
+        }
+    }
+
     /// Makes this run treat a step as absent. The server replaces it at its next save.
     pub(super) fn ignore_step(&self, name: &str) {
         self.names().remove(name, StepKind::Step);
@@ -288,7 +299,6 @@ impl Names {
             self.count -= 1;
             self.bytes -= step.bytes();
         }
-        self.unread.remove(&(step.at, name.to_owned()));
     }
 }
 
@@ -310,9 +320,6 @@ impl Claim<'_> {
     pub(super) fn keep(mut self) {
         let Some(name) = self.name.take() else { return };
         note_used(name, self.kind);
-        if let Some(wait) = self.state.ended_wait(name).filter(|_| self.kind == StepKind::Wait) {
-            self.state.names().unread.remove(&(wait.at, name.to_owned()));
-        }
     }
 }
 

@@ -1,25 +1,23 @@
 //! Suspends a job until a time or a signal.
 
-use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use windlass_core::job::OnCancel;
+use windlass_core::job::{OnCancel, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
+use windlass_core::requests::calls::{GetTime, OpenWait};
+use windlass_core::requests::{ErrorCode, StepKind, StepState};
 use windlass_core::time::millis;
 
-use super::loops::{check_not_older_than_turn, is_older_than_turn, note_taken, note_used};
-use super::run_state::{RunState, Stored};
+use super::loops::{is_older_than_turn, note_taken};
+use super::run_state::RunState;
 use super::series::{Series, numbered};
-use super::{CURRENT_STEP, DROP_WAIT, decode};
-use crate::context::{JobCtx, lease_of};
+use super::{CURRENT_STEP, decode};
+use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::derived_id;
-use crate::stop::StopLevel;
+use crate::job::timestamp;
 
 /// The step in which a compensation saves the positions of the series.
 const SERIES_STEP: &str = "windlass:series";
@@ -35,63 +33,18 @@ pub struct FirstSignal<T> {
     pub value: T,
 }
 
-/// Lists a wait among those that have not been sent, until it is dropped.
-struct Pending<'a>(&'a RunState, &'a str);
-
-impl Drop for Pending<'_> {
-    fn drop(&mut self) {
-        self.0.pending.lock().unwrap_or_else(PoisonError::into_inner).remove(self.1);
-    }
-}
-
-fn timeout_ms(timeout: Duration) -> Option<u64> {
-    Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX)
-}
-
-/// The timeout and the signals of a wait.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Wait {
-    pub(super) timeout_ms: Option<u64>,
-    /// If it is empty, the signal has the name of the wait.
-    pub(super) signals: Vec<String>,
-    pub(super) is_for_children: bool,
-}
-
-impl Wait {
-    pub(super) fn within(timeout: Duration) -> Wait {
-        Wait { timeout_ms: timeout_ms(timeout), ..Wait::default() }
-    }
-
-    fn signals<'a>(&'a self, name: &'a String) -> &'a [String] {
-        if self.signals.is_empty() { std::slice::from_ref(name) } else { &self.signals }
-    }
-}
-
-/// Lets the other branches of a `select!` or `join!` run until they need the server. A task polls its
-/// branches in any order, so one yield is not enough.
-async fn let_other_branches_run() {
-    for _ in 0..4 {
-        tokio::task::yield_now().await;
-    }
-}
-
-/// Another branch of a `select!` may have its outcome already, and must return before this one suspends the
-/// job.
-async fn let_ended_waits_return(state: &RunState) {
-    let_other_branches_run().await;
-    for _ in 0..2 * limits::AWAITED_SIGNALS_MAX + 2 {
-        tokio::task::yield_now().await;
-        let pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner);
-        if pending.keys().all(|name| state.ended_wait(name).is_none()) {
-            break;
-        }
-    }
+/// Returns a wait for the signal with its own name. A timeout beyond the server's limit means no limit.
+pub(super) fn within(name: &str, timeout: Duration) -> OpenWait {
+    OpenWait::new(name.to_owned(), Vec::new(), Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX))
 }
 
 /// A wait lets the running steps finish first, so it would wait for its own step for ever.
-pub(super) fn check_outside_step(name: &str) -> Result<(), Error> {
+pub(super) fn check_outside_step(job: &JobCtx, name: &str) -> Result<(), Error> {
     let refusal = |step: &String| {
-        Error::Invalid(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
+        job.running()
+            .steps
+            .state()
+            .misuse(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
     };
     CURRENT_STEP.try_with(refusal).map_or(Ok(()), Err)
 }
@@ -103,7 +56,29 @@ impl JobCtx {
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Error> {
-        self.wait_for::<IgnoredAny>(name, duration).await.map(drop)
+        self.value_of::<IgnoredAny>(within(&self.own_name(name), duration)).await.map(drop)
+    }
+
+    /// Like [`sleep`](JobCtx::sleep), until a time of the server's clock.
+    ///
+    /// # Errors
+    /// See [`wait_for`](JobCtx::wait_for).
+    pub async fn sleep_until(&self, name: &str, time: SystemTime) -> Result<(), Error> {
+        let mut wait = within(&self.own_name(name), Duration::MAX);
+        wait.until_ms = Some(timestamp(time));
+        self.value_of::<IgnoredAny>(wait).await.map(drop)
+    }
+
+    /// Returns the time of the server's clock, which a test can move. To get the same time in every run, call it
+    /// in a step. With a server before 0.1.3, it is the time of this machine.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Client::call`](crate::Client::call).
+    pub async fn now(&self) -> Result<SystemTime, Error> {
+        match self.invoke(GetTime::default()).await {
+            Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(SystemTime::now()),
+            time => Ok(UNIX_EPOCH + Duration::from_millis(time?.now_ms.0)),
+        }
     }
 
     /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived
@@ -111,7 +86,7 @@ impl JobCtx {
     ///
     /// Until then the job is suspended: running steps finish, the handler's future is dropped, and the job
     /// occupies no slot. The handler later runs again from the top, with all its attempts. Each of several
-    /// concurrent waits can wake the job, and the one that has ended first returns first.
+    /// concurrent waits can wake the job, and they return in the order of their ends in every run.
     ///
     /// # Errors
     /// - [`Error::Invalid`] if it is called inside a step, or beside a step that the handler no longer polls.
@@ -122,10 +97,15 @@ impl JobCtx {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
-        check_outside_step(name)?;
+        self.value_of(within(name, timeout)).await
+    }
+
+    async fn value_of<T: DeserializeOwned>(&self, wait: OpenWait) -> Result<Option<T>, Error> {
+        let name = &wait.name.clone();
+        check_outside_step(self, name)?;
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
-        let ended = self.wait(state, name, Wait::within(timeout)).await?;
+        let ended = self.wait(state, wait).await?;
         claim.keep();
         (ended.state == StepState::Signalled).then(|| decode(name, ended.value.as_ref())).transpose()
     }
@@ -141,15 +121,10 @@ impl JobCtx {
         signals: &[&str],
         timeout: Duration,
     ) -> Result<Option<FirstSignal<T>>, Error> {
-        check_outside_step(name)?;
-        let state = self.run_state().await?;
-        let claim = state.claim(name, StepKind::Wait)?;
-        let signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
-        let ended = self.wait(state, name, Wait { signals, ..Wait::within(timeout) }).await?;
-        claim.keep();
-        let first = (ended.state == StepState::Signalled)
-            .then(|| decode::<FirstSignal<T>>(name, ended.value.as_ref()));
-        Ok(first.transpose()?.inspect(|first| note_taken(state, &first.name)))
+        let mut wait = within(name, timeout);
+        wait.signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
+        let first: Option<FirstSignal<T>> = self.value_of(wait).await?;
+        Ok(first.inspect(|first| note_taken(self.running().steps.state(), &first.name)))
     }
 
     /// Returns the next signal of a [series](crate::JobHandle::send), or `None` after the timeout.
@@ -199,102 +174,19 @@ impl JobCtx {
         Ok(series)
     }
 
-    /// Returns the signal or the timeout of a wait, or suspends the job.
-    pub(super) async fn wait(&self, state: &RunState, name: &str, wait: Wait) -> Result<Stored, Error> {
-        check_not_older_than_turn(state, name)?;
-        state.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned(), wait.clone());
-        let _pending = Pending(state, name);
-        loop {
-            if let Some(ended) = state.ended_wait(name) {
-                // Every run must take the same branch of a `select!`, so the earlier waits return first.
-                // An earlier wait may learn a turn later that the steps are loaded, hence the factor.
-                for _ in 0..2 * state.unread_before(name, &ended, limits::AWAITED_SIGNALS_MAX) {
-                    tokio::task::yield_now().await;
-                }
-                return Ok(ended);
-            }
-            let _waiting = self.begin_wait(state, name).await?;
-            if state.ended_wait(name).is_none() && !self.wait_for_any_pending(state).await? {
-                self.send_wait(state, name, wait.signals.clone(), wait.timeout_ms).await?;
-            }
+    /// Makes the server refuse further signals of a series. [`receive`](JobCtx::receive) returns those that have
+    /// arrived, and then `None` at once. Read them before the job ends, so that each is read or refused.
+    ///
+    /// # Errors
+    /// Fails like a step. A server before 0.1.3 does not support this.
+    pub async fn close_series(&self, series: &str) -> Result<(), Error> {
+        let (state, name) = (self.run_state().await?, format!("windlass:close:{series}"));
+        let _claim = state.claim(&name, StepKind::Step)?;
+        if state.saved(&name).is_some() {
+            return Ok(());
         }
-    }
-
-    async fn begin_wait<'a>(&self, state: &'a RunState, name: &str) -> Result<impl Sized + use<'a>, Error> {
-        self.check_not_cancelled(state, name)?;
-        state.check_room(name, 0)?;
-        let_ended_waits_return(state).await;
-        let waiting = state.activity.begin_wait().await.map_err(|step| {
-            state.misuse(format!(
-                "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \
-                 poll that step meanwhile; collect buffered steps before you wait"
-            ))
-        })?;
-        // A branch whose step has just ended may wait next, and one whose wait has just ended may return.
-        let_ended_waits_return(state).await;
-        Ok(waiting)
-    }
-
-    /// Waits until one of several concurrent waits has ended, so that none of them is ignored. Returns
-    /// `false` if they must take turns instead.
-    async fn wait_for_any_pending(&self, state: &RunState) -> Result<bool, Error> {
-        let mut pending = state.pending.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        pending.retain(|name, _| state.ended_wait(name).is_none());
-        let has_deadline = |name: &String| state.get(name, StepKind::Wait).is_some();
-        let signals: BTreeSet<_> = pending.iter().flat_map(|(name, wait)| wait.signals(name)).collect();
-        if pending.len() < 2
-            || signals.len() > limits::AWAITED_SIGNALS_MAX
-            || pending.values().all(|wait| wait.is_for_children)
-            || pending.keys().any(has_deadline)
-        {
-            return Ok(false);
-        }
-        let name = format!("first-{}", derived_id(&Vec::from_iter(pending.keys().cloned()).join("\n")));
-        note_used(&name, StepKind::Wait);
-        let soonest = pending.iter().filter_map(|(name, wait)| Some((wait.timeout_ms?, name))).min();
-        let signals = signals.into_iter().cloned().collect();
-        let ended = match self.send_wait(state, &name, signals, soonest.map(|(ms, _)| ms)).await {
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(false),
-            ended => ended?,
-        };
-        let winner = if ended.state == StepState::TimedOut {
-            soonest.map(|(_, name)| name)
-        } else {
-            let first: FirstSignal<IgnoredAny> = decode(&name, ended.value.as_ref())?;
-            pending.iter().find(|(name, wait)| wait.signals(name).contains(&first.name)).map(|(name, _)| name)
-        };
-        let Some(winner) = winner else { return Ok(false) };
-        // The server has the outcome, so it answers at once.
-        self.send_wait(state, winner, pending[winner].signals.clone(), Some(0)).await.map(|_| true)
-    }
-
-    /// Returns the outcome of a wait if the server has one. Otherwise the job is suspended.
-    async fn send_wait(
-        &self,
-        state: &RunState,
-        name: &str,
-        signals: Vec<String>,
-        timeout_ms: Option<u64>,
-    ) -> Result<Stored, Error> {
-        let (stop, lease) = (&self.running().stop, lease_of(&self.running().delivery));
-        let request = match signals.is_empty() {
-            true => Request::AwaitSignal { lease, name: name.to_owned(), timeout_ms },
-            false => Request::AwaitFirst { lease, name: name.to_owned(), signals, timeout_ms },
-        };
-        // The server ends the lease when it suspends the job, so the worker may learn of that before the
-        // response arrives. A resent request then finds its lease stale.
-        tokio::select! {
-            biased;
-            _ = stop.raised(Some(StopLevel::Now)) => {}
-            answer = self.ask::<Box<StepView>>(request, "wait_for") => match answer {
-                Ok(step) if step.state == StepState::Suspended => {}
-                Ok(step) => return Ok(state.insert(name, Stored::from(*step))),
-                Err(error) if error.code() == Some(ErrorCode::StaleLease) => {}
-                Err(error) => return Err(error),
-            },
-        }
-        stop.raise(StopLevel::Suspended);
-        tokio::time::sleep(DROP_WAIT).await;
-        Err(Error::Suspended)
+        let mut save = self.new_save(&name, Payload::json("true"));
+        save.close = Some(series.to_owned());
+        self.store_as_step(state, save).await
     }
 }

@@ -210,17 +210,12 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
                 }
                 Request::ListSteps { id, .. } => Ok(kept.steps.list(id)),
                 Request::SaveStep { lease, name, value } => Ok(kept.steps.save(lease.id, name, value)),
-                Request::AwaitSignal { lease, name, timeout_ms } => {
-                    kept.steps.wait(lease.id, name, &[], timeout_ms)
-                }
-                Request::AwaitFirst { lease, name, signals, timeout_ms } => {
-                    kept.steps.wait(lease.id, name, &signals, timeout_ms)
-                }
                 Request::SaveAndForget { lease, name, value, forgotten } => {
                     kept.steps.forget(lease.id, &forgotten);
                     Ok(kept.steps.save(lease.id, name, value))
                 }
                 Request::AppendSignal { id, name, value, .. } => kept.steps.append(id, &name, value),
+                Request::Call(call) => kept.steps.call(*call),
                 Request::WakeOnCancel { .. } => Ok(Response::Done { count: 1 }),
                 Request::SignalJob { id, name, value, .. } => kept.steps.signal(id, name, value),
                 _ => {

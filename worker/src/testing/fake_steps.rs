@@ -1,12 +1,15 @@
 //! Keeps the steps and signals of a [`Fake`](super::Fake) in memory. Every wait ends without delay.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
+use windlass_core::requests::calls::{Call, EndedWaits, OpenWait, StepSaved};
 use windlass_core::requests::{
     ApiError, ErrorCode, Forgotten, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
+use windlass_core::step::first_signal;
+use windlass_core::time::Timestamp;
 
 use crate::job::now;
 
@@ -16,6 +19,9 @@ pub(super) struct FakeSteps {
     jobs: HashMap<JobId, BTreeMap<(String, bool), StepView>>,
     /// The number of signals in each series.
     series: HashMap<(JobId, String), u64>,
+    closed: HashSet<(JobId, String)>,
+    /// The time of the last record. Each has a later one, so that waits end in a fixed order.
+    last_at: Timestamp,
     /// The signals that any job gets when it waits for them.
     pub(super) for_all: HashMap<String, Payload>,
 }
@@ -35,12 +41,34 @@ impl FakeSteps {
         Response::Done { count: 1 }
     }
 
+    pub(super) fn call(&mut self, call: Call) -> Result<Response, ApiError> {
+        match call {
+            Call::SaveValue(save) => {
+                let id = save.lease.id;
+                self.closed.extend(save.close.map(|series| (id, series)));
+                self.forget(id, &save.forget.unwrap_or_default());
+                self.save(id, save.name, save.value);
+                Ok(Response::of_call(StepSaved::of_count(1)))
+            }
+            Call::AwaitAny(call) => {
+                Ok(Response::of_call(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
+            }
+            _ => Err(ApiError::new(
+                ErrorCode::Unsupported,
+                "this needs windlass_scheduler::testing::TestServer",
+            )),
+        }
+    }
+
     pub(super) fn forget(&mut self, id: JobId, forgotten: &Forgotten) {
         let steps = self.jobs.entry(id).or_default();
         forgotten.names().for_each(|(name, kind)| _ = steps.remove(&(name.clone(), kind == StepKind::Step)));
     }
 
     pub(super) fn append(&mut self, id: JobId, series: &str, value: Payload) -> Result<Response, ApiError> {
+        if self.closed.contains(&(id, series.to_owned())) {
+            return Err(ApiError::new(ErrorCode::Conflict, "the job has closed this series"));
+        }
         let number = *self.series.entry((id, series.to_owned())).and_modify(|count| *count += 1).or_insert(1);
         self.signal(id, format!("{series}#{number}"), value)
     }
@@ -60,36 +88,40 @@ impl FakeSteps {
         Ok(Response::SignalSent(SignalSent { duplicate }))
     }
 
-    /// Ends the wait, but tells the handler that its job is suspended. The handler then runs again from the
-    /// top, as it does with a server, so that a test notices effects outside of steps.
-    pub(super) fn wait(
-        &mut self,
-        id: JobId,
-        name: String,
-        signals: &[String],
-        timeout_ms: Option<u64>,
-    ) -> Result<Response, ApiError> {
-        if let Some(ended) = self.get(id, &name) {
-            return Ok(Response::Step(Box::new(ended.clone())));
+    /// Ends a wait, but tells the handler that its job is suspended. The handler then runs again from the
+    /// top, as it does with a server, so that a test notices effects outside of steps. The waits are sorted by
+    /// their deadlines.
+    fn wait(&mut self, id: JobId, waits: &[OpenWait]) -> Result<Vec<StepView>, ApiError> {
+        let ended: Vec<_> = waits.iter().filter_map(|wait| self.get(id, &wait.name).cloned()).collect();
+        if !ended.is_empty() {
+            return Ok(ended);
         }
-        let first = signals.iter().find_map(|signal| {
-            let sent = self.get(id, signal).and_then(|sent| sent.value.as_ref());
-            let value = String::from_utf8_lossy(&sent.or(self.for_all.get(signal))?.data);
-            Some(Payload::json(format!(
-                r#"{{"signal":{},"value":{value}}}"#,
-                serde_json::Value::from(&**signal)
-            )))
-        });
-        let ended = match first.or_else(|| self.for_all.get(&name).cloned()) {
-            Some(value) => self.put(id, name, StepState::Signalled, Some(value)),
-            None if timeout_ms.is_some() => self.put(id, name, StepState::TimedOut, None),
-            None => {
-                let text =
-                    format!("the job would wait for {name:?} for ever; call Fake::signal before it runs");
-                return Err(ApiError::new(ErrorCode::Invalid, text));
-            }
+        let is_closed = |signal: &String| {
+            signal.rsplit_once('#').is_some_and(|(series, _)| self.closed.contains(&(id, series.to_owned())))
         };
-        Ok(Response::Step(Box::new(StepView { state: StepState::Suspended, value: None, ..ended })))
+        let times_out =
+            |wait: &&OpenWait| wait.deadline(now()).is_some() || wait.signals.iter().any(is_closed);
+        if let Some((wait, value)) = waits.iter().find_map(|wait| Some((wait, self.signal_for(id, wait)?))) {
+            self.put(id, wait.name.clone(), StepState::Signalled, Some(value));
+        } else if let Some(wait) = waits.iter().find(times_out) {
+            self.put(id, wait.name.clone(), StepState::TimedOut, None);
+        } else {
+            let name = waits.first().map_or("", |wait| &wait.name);
+            let text = format!("the job would wait for {name:?} for ever; call Fake::signal before it runs");
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        Ok(Vec::new())
+    }
+
+    fn signal_for(&self, id: JobId, wait: &OpenWait) -> Option<Payload> {
+        let sent = wait
+            .signals
+            .iter()
+            .filter_map(|name| self.get(id, name).filter(|it| it.value.is_some()))
+            .min_by_key(|it| it.at);
+        let for_all = || wait.signals.iter().find_map(|name| self.for_all.get_key_value(name));
+        let first = sent.and_then(|it| Some((&it.name, it.value.as_ref()?))).or_else(for_all);
+        first.map(|(name, value)| first_signal(name, value)).or_else(|| self.for_all.get(&wait.name).cloned())
     }
 
     /// Returns a wait or a signal.
@@ -97,9 +129,9 @@ impl FakeSteps {
         self.jobs.get(&id)?.get(&(name.to_owned(), false))
     }
 
-    fn put(&mut self, id: JobId, name: String, state: StepState, value: Option<Payload>) -> StepView {
-        let step = StepView { name: name.clone(), state, value, at: now(), deadline: None };
-        self.jobs.entry(id).or_default().insert((name, state == StepState::Saved), step.clone());
-        step
+    fn put(&mut self, id: JobId, name: String, state: StepState, value: Option<Payload>) {
+        self.last_at = now().max(self.last_at.plus_ms(1));
+        let step = StepView { name: name.clone(), state, value, at: self.last_at, deadline: None };
+        self.jobs.entry(id).or_default().insert((name, state == StepState::Saved), step);
     }
 }

@@ -1,0 +1,239 @@
+//! Runs the handler of a scenario.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, select_all, try_join_all};
+use serde_json::{Value, json};
+use windlass_core::limits::STEP_VALUE_BYTES_MAX;
+use windlass_worker::{BoxError, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder};
+
+use super::scenarios::{Instruction, Scenario, duration, text_of};
+
+const POLL: Duration = Duration::from_millis(5);
+
+type Outcome<T = Value> = Result<T, BoxError>;
+
+/// The state that outlasts the runs of a scenario's jobs.
+#[derive(Default)]
+pub(super) struct Record {
+    pub(super) deployments: u64,
+    pub(super) runs: u64,
+    pub(super) is_holding: bool,
+    pub(super) child: Option<JobId>,
+    pub(super) ledger: Vec<String>,
+    counts: HashMap<String, u64>,
+}
+
+#[derive(Clone)]
+pub(super) struct Program {
+    handler: Arc<[Instruction]>,
+    record: Arc<Mutex<Record>>,
+}
+
+impl Program {
+    pub(super) fn of(scenario: &Scenario) -> Program {
+        Program { handler: scenario.handler.clone().into(), record: Arc::default() }
+    }
+
+    pub(super) fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().expect("not poisoned")
+    }
+
+    pub(super) fn add_to(&self, worker: WorkerBuilder) -> WorkerBuilder {
+        worker.state(self.clone()).handle("main", run).handle("child", run)
+    }
+}
+
+/// The payload of a child is its code.
+async fn run(code: Option<String>, State(program): State<Program>, job: JobCtx) -> Outcome {
+    program.record().runs += 1;
+    let scope = Scope { program, job, turns: Vec::new(), error: None };
+    let Some(code) = code else { return scope.sequence(&scope.program.handler).await };
+    scope.program.record().child = Some(scope.job.id());
+    let instruction: Instruction = serde_json::from_str(&code)?;
+    scope.evaluate(&instruction).await
+}
+
+/// Converts an error for a turn or a compensation, which must return the library's type.
+fn library_error(error: BoxError) -> Error {
+    error.downcast::<Error>().map_or_else(|source| Error::Step { name: String::new(), source }, |own| *own)
+}
+
+#[derive(Clone)]
+struct Scope {
+    program: Program,
+    job: JobCtx,
+    turns: Vec<u64>,
+    error: Option<String>,
+}
+
+impl Scope {
+    async fn values(&self, body: &[Instruction]) -> Outcome<Vec<Value>> {
+        let mut values = Vec::new();
+        for instruction in body {
+            values.push(self.evaluate(instruction).await?);
+        }
+        Ok(values)
+    }
+
+    async fn sequence(&self, body: &[Instruction]) -> Outcome {
+        Ok(self.values(body).await?.pop().unwrap_or_default())
+    }
+
+    fn effect(&self, mut parts: Vec<Value>) -> Value {
+        let words = parts.iter().map(text_of).chain(self.turns.iter().map(|turn| format!("@{turn}")));
+        self.program.record().ledger.push(Vec::from_iter(words).join(" "));
+        parts.pop().unwrap_or_default()
+    }
+
+    fn is_skipped(&self, Instruction { options, source, .. }: &Instruction) -> bool {
+        let mut record = self.program.record();
+        if options["version"].as_u64().is_some_and(|version| version != record.deployments + 1)
+            || options["turn"].as_u64().is_some_and(|turn| turn != self.turns[0])
+        {
+            return true;
+        }
+        let count = *record.counts.entry(source.clone()).and_modify(|count| *count += 1).or_insert(1);
+        options["times"].as_u64().is_some_and(|times| count > times)
+    }
+
+    fn evaluate<'a>(&'a self, it: &'a Instruction) -> BoxFuture<'a, Outcome> {
+        Box::pin(async move { if self.is_skipped(it) { Ok(Value::Null) } else { self.execute(it).await } })
+    }
+
+    fn branches<'a>(&'a self, body: &'a [Instruction]) -> Vec<BoxFuture<'a, Outcome>> {
+        body.iter().map(|branch| self.evaluate(branch)).collect()
+    }
+
+    async fn execute(&self, it: &Instruction) -> Outcome {
+        let (job, name, body) = (&self.job, it.name(), &it.body);
+        match it.operation.as_str() {
+            "value" => Ok(it.arguments[0].clone()),
+            "effect" => Ok(self.effect([it.arguments.clone(), self.values(body).await?].concat())),
+            "do" => self.sequence(body).await,
+            "list" => self.values(body).await.map(Value::Array),
+            "if" => {
+                let holds = self.evaluate(&body[0]).await? == true;
+                if holds { self.sequence(&body[1..]).await } else { Ok(Value::Null) }
+            }
+            "all" => try_join_all(self.branches(body)).await.map(Value::Array),
+            "race" => select_all(self.branches(body)).await.0,
+            "catch" => {
+                let error = match self.evaluate(&body[0]).await.map_err(library_error) {
+                    Err(Error::StepFailed { name, error }) => Some(format!("{name}: {error}")),
+                    Err(Error::ValueNotSaved { name, .. }) => Some(format!("{name}: unsaved")),
+                    Err(Error::Step { .. }) => None,
+                    other => return Ok(other?),
+                };
+                Scope { error, ..self.clone() }.sequence(&body[1..]).await
+            }
+            "error" => Ok(json!(self.error)),
+            // The other libraries put the name of the error's class before its text.
+            "throw" => Err(format!("Error: {name}").into()),
+            "dead" => Err(Verdict::dead(format!("Dead: {name}")).into_error()),
+            "retry_after" => Err(Verdict::retry_in(duration(name), "busy").into_error()),
+            "snooze" => Err(Verdict::Snooze(duration(name)).into_error()),
+            "throttle" => Err(job.throttle(duration(name)).into_error()),
+            "too_large" => Ok("x".repeat(STEP_VALUE_BYTES_MAX).into()),
+            "hang" => std::future::pending().await,
+            "turn" => Ok(job.turn().into()),
+            "step_key" => Ok(job.step_key().map(|key| key.replace(&job.id().to_string(), "ID")).into()),
+            "attempt" => Ok(job.attempt().into()),
+            "throttles" => Ok(job.throttles().into()),
+            "is_last_attempt" => Ok(job.is_last_attempt().into()),
+            "cancel" => Ok(Box::pin(job.client().cancel(job.id())).await.map(|_| Value::Null)?),
+            "hold" => {
+                self.program.record().is_holding = true;
+                while self.program.record().is_holding {
+                    job.check()?;
+                    tokio::time::sleep(POLL).await;
+                }
+                Ok(Value::Null)
+            }
+            _ => Ok(Box::pin(self.durable(it)).await?),
+        }
+    }
+
+    async fn work(&self, it: &Instruction) -> Outcome {
+        if it.body.is_empty() {
+            Ok(self.effect(vec![it.name().into()]))
+        } else {
+            self.sequence(&it.body).await
+        }
+    }
+
+    async fn turn(&self, it: &Instruction, number: u64) -> Result<Option<u64>, Error> {
+        let mut scope = self.clone();
+        scope.turns.push(number);
+        let value = scope.sequence(&it.body).await.map_err(library_error)?;
+        let turns = it.options["turns"].as_u64().unwrap_or(1);
+        let goes_on = it.options.get("until").map_or(number + 1 < turns, |last| value != *last);
+        Ok(goes_on.then_some(number + 1))
+    }
+
+    async fn durable(&self, it: &Instruction) -> Result<Value, Error> {
+        let (job, name, options) = (&self.job, it.name(), &it.options);
+        let timeout = || it.arguments.get(1).and_then(Value::as_str).map_or(Duration::MAX, duration);
+        let limit = options["timeout"].as_str().map_or(Duration::MAX, duration);
+        let or_timeout = |value: Option<Value>| value.unwrap_or_else(|| "timeout".into());
+        match it.operation.as_str() {
+            "step" => job.step_with_timeout(name, limit, || self.work(it)).await,
+            "try_step" => {
+                let attempts = options["attempts"].as_u64().unwrap_or(1) as u32;
+                let backoff = duration(options["backoff"].as_str().unwrap_or("1s"));
+                job.try_step(name, StepRetries::new(attempts, backoff).timeout(limit), || self.work(it)).await
+            }
+            "on_cancel" => {
+                let undo = || async { self.sequence(&it.body).await.map(drop).map_err(library_error) };
+                if options["own_names"] == true {
+                    return job.on_cancel_with_own_names(undo).await.map(Value::from);
+                }
+                job.on_cancel(undo).await.map(Value::from)
+            }
+            "loop" => {
+                let start = options["start"].as_u64().unwrap_or(0);
+                job.repeat(name, start, |number| self.turn(it, number)).await.map(Value::from)
+            }
+            "save" => job.save(name, &it.arguments[1]).await.map(Value::from),
+            "saved" => job.saved::<Value>(name).await.map(Value::from),
+            "linger" => {
+                for number in 0..10 {
+                    job.save("progress", &number).await?;
+                }
+                Ok(Value::Null)
+            }
+            "until_saved" => {
+                while job.saved::<Value>(name).await?.is_none() {
+                    tokio::time::sleep(POLL).await;
+                }
+                Ok(Value::Null)
+            }
+            "sleep" => job.sleep(name, timeout()).await.map(Value::from),
+            "sleep_until" => job.sleep_until(name, job.now().await? + timeout()).await.map(Value::from),
+            "patched" => job.patched(name).await.map(Value::from),
+            "close_series" => job.close_series(name).await.map(Value::from),
+            "wait_for" => job.wait_for(name, timeout()).await.map(or_timeout),
+            "receive" => job.receive(name, timeout()).await.map(or_timeout),
+            "wait_for_first" => {
+                let signals =
+                    Vec::from_iter(options["of"].as_array().into_iter().flatten().filter_map(Value::as_str));
+                let first = job.wait_for_first::<Value>(name, &signals, timeout()).await?;
+                Ok(or_timeout(first.map(|first| format!("{}={}", first.name, text_of(&first.value)).into())))
+            }
+            "run_all" => {
+                let mut children = Vec::new();
+                for code in &it.body {
+                    children.push(Job::new("child", &code.source)?.queue(job.queue().as_str()));
+                }
+                if options["on"] == "end" {
+                    job.run_all_to_end::<Value, _>(name, children).await.map(Value::from)
+                } else {
+                    job.run_all::<Value, _>(name, children).await.map(Value::from)
+                }
+            }
+            other => panic!("unknown instruction {other}"),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps the waits that a handler has begun and that have not returned, and decides which of them acts next.
+//!
+//! Waits return one at a time in the order of their ends, so that a race has the same winner in every run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use windlass_core::limits::OPEN_WAITS_MAX;
+use windlass_core::requests::StepState;
+use windlass_core::requests::calls::OpenWait;
+use windlass_core::time::Timestamp;
+
+use super::run_state::Stored;
+use crate::job::now;
+
+/// The time of an end, whether it was a signal, and the name of the wait. The server sorts ends in this way.
+type End = (Timestamp, bool, String);
+
+#[derive(Debug, Default)]
+pub(super) struct OpenWaits {
+    /// The waits without a known end.
+    undecided: BTreeMap<String, OpenWait>,
+    /// Those of them that this run has not sent. They may have ended before a wait whose end is known.
+    unsent: BTreeSet<String>,
+    /// The waits that are about to return.
+    ends: BTreeSet<End>,
+    ended: BTreeMap<String, End>,
+}
+
+/// The next action of a wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Move {
+    Return,
+    /// Ask the server, which suspends the job unless a wait has ended.
+    Send,
+}
+
+impl OpenWaits {
+    pub(super) fn open(&mut self, wait: OpenWait) {
+        self.unsent.insert(wait.name.clone());
+        self.undecided.insert(wait.name.clone(), wait);
+    }
+
+    pub(super) fn end(&mut self, name: &str, outcome: &Stored) {
+        if self.undecided.remove(name).is_some() {
+            let end = (outcome.at, outcome.state == StepState::Signalled, name.to_owned());
+            self.unsent.remove(name);
+            self.ends.insert(end.clone());
+            self.ended.insert(name.to_owned(), end);
+        }
+    }
+
+    pub(super) fn close(&mut self, name: &str) {
+        self.undecided.remove(name);
+        self.unsent.remove(name);
+        if let Some(end) = self.ended.remove(name) {
+            self.ends.remove(&end);
+        }
+    }
+
+    /// Lets the other waits go on without those that have ended, because the handler does not poll the first.
+    /// Returns whether there are any.
+    pub(super) fn skip_ended(&mut self) -> bool {
+        self.ends.clear();
+        !std::mem::take(&mut self.ended).is_empty()
+    }
+
+    /// Returns `None` while another wait or a step must act first.
+    pub(super) fn next_move(&self, name: &str, is_idle: bool) -> Option<Move> {
+        match self.ends.first() {
+            _ if !self.undecided.contains_key(name) && !self.ended.contains_key(name) => Some(Move::Return),
+            Some(_) if !self.unsent.is_empty() => Some(Move::Send),
+            Some((.., first)) => (first == name).then_some(Move::Return),
+            None => is_idle.then_some(Move::Send),
+        }
+    }
+
+    /// Returns the waits for the next request. The first ended one keeps the job from being suspended.
+    pub(super) fn to_send(&self) -> Vec<OpenWait> {
+        let first = self.ends.first().map(|(.., name)| OpenWait::new(name.clone(), Vec::new(), None));
+        let (mut waits, now) = (Vec::from_iter(self.undecided.values()), now());
+        let can_stay = |wait: &OpenWait| first.is_some() && !self.unsent.contains(&wait.name);
+        waits.sort_by_key(|wait| (can_stay(wait), wait.deadline(now).unwrap_or(Timestamp::MAX)));
+        first.into_iter().chain(waits.into_iter().cloned()).take(OPEN_WAITS_MAX).collect()
+    }
+
+    pub(super) fn note_sent(&mut self, waits: &[OpenWait]) {
+        waits.iter().for_each(|wait| _ = self.unsent.remove(&wait.name));
+    }
+}

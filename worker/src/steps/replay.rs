@@ -1,0 +1,99 @@
+//! Finds out whether earlier runs of a job have come further than the current one, so that changed code can
+//! leave such a job on its old path.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, PoisonError};
+
+use windlass_core::job::{OnCancel, Payload};
+use windlass_core::requests::calls::OpenWait;
+use windlass_core::requests::{StepKind, StepState};
+use windlass_core::time::Timestamp;
+
+use super::decode;
+use super::loops::{forget_if_older_than_turn, name_of_step};
+use super::run_state::RunState;
+use crate::context::JobCtx;
+use crate::error::Error;
+use crate::log;
+
+/// The beginning of the names under which the answers of `patched` are saved.
+const PATCH: &str = "windlass:patch:";
+
+/// The steps and waits of earlier runs that this run has not reached.
+#[derive(Debug, Default)]
+pub(super) struct Replay {
+    ahead: [HashMap<String, Place>; 2],
+    /// The place of the newest record that it has reached. An older record has been skipped, as a step inside a
+    /// finished one is.
+    reached: Option<Place>,
+}
+
+/// When a record was stored, and whether it is an open wait. A run that ends at a wait has saved its steps first.
+type Place = (Timestamp, bool);
+
+impl Replay {
+    pub(super) fn expect(&mut self, name: &str, state: StepState, at: Timestamp) {
+        self.ahead[state.kind() as usize].insert(name.to_owned(), (at, state == StepState::Suspended));
+    }
+
+    pub(super) fn visit(&mut self, name: &str, kind: StepKind) {
+        let place = self.ahead[kind as usize].remove(name);
+        // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+        let is_in_order =
+            |(_, is_open): &Place| *is_open || kind == StepKind::Step && !name.starts_with(PATCH);
+        self.reached = self.reached.max(place.filter(is_in_order));
+    }
+
+    fn any_ahead(&self, kind: StepKind) -> Option<String> {
+        self.ahead[kind as usize]
+            .iter()
+            .find(|(_, place)| Some(**place) >= self.reached)
+            .map(|it| it.0.clone())
+    }
+}
+
+impl JobCtx {
+    /// Returns `false` if the job had passed this point before the call was deployed, and otherwise `true`.
+    /// The answer is saved like a step, so each turn of a loop gets its own. Use it to add a step or wait that
+    /// jobs in progress must skip, and call it outside concurrent branches.
+    ///
+    /// ```
+    /// # async fn example(job: windlass_worker::JobCtx) -> Result<(), windlass_worker::Error> {
+    /// if job.patched("confirm").await? {
+    ///     job.wait_for::<()>("confirmed", std::time::Duration::MAX).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails like a step.
+    pub async fn patched(&self, name: &str) -> Result<bool, Error> {
+        let (state, name) = (self.run_state().await?, format!("{PATCH}{name}"));
+        let name = &*name_of_step(&name);
+        if !state.is_claimed(name, StepKind::Step) {
+            let claim = state.claim(name, StepKind::Step)?;
+            forget_if_older_than_turn(state, name);
+            if state.saved(name).is_none() {
+                let is_new = [StepKind::Step, StepKind::Wait]
+                    .into_iter()
+                    .all(|kind| state.replay().any_ahead(kind).is_none());
+                self.store_as_step(state, self.new_save(name, Payload::json(is_new.to_string()))).await?;
+            }
+            claim.keep();
+        }
+        decode(name, state.saved(name).as_ref())
+    }
+
+    /// Warns once for each kind if a job is about to stop at a new wait, before steps that it has finished.
+    pub(super) fn warn_of_new_wait(&self, state: &RunState, waits: &[OpenWait]) {
+        static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        let (job, wait) = (self, &waits[0].name);
+        if OnCancel::of(job.headers()) != Some(OnCancel::Woken)
+            && waits.iter().all(|wait| state.get(&wait.name, StepKind::Wait).is_none())
+            && let Some(step) = state.replay().any_ahead(StepKind::Step)
+            && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(job.kind().to_owned())
+        {
+            log::warning!(in job, wait, step, "a new wait comes before a finished step; guard it with `patched`");
+        }
+    }
+}

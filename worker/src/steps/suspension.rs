@@ -1,0 +1,113 @@
+//! Sends the open waits of a run to the server, and ends the run if that suspends the job.
+
+use windlass_core::requests::calls::{AwaitAny, OpenWait};
+use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
+
+use super::DROP_WAIT;
+use super::loops::{check_not_older_than_turn, note_opened, note_used};
+use super::run_state::{RunState, Stored};
+use crate::context::{JobCtx, lease_of};
+use crate::error::Error;
+use crate::job::{derived_id, now};
+use crate::stop::StopLevel;
+
+/// Keeps a wait open until it is dropped.
+struct Opened<'a>(&'a RunState, &'a str);
+
+impl Drop for Opened<'_> {
+    fn drop(&mut self) {
+        self.0.activity.change_waits(|open| open.close(self.1));
+    }
+}
+
+impl JobCtx {
+    /// Returns the signal or the timeout of a wait, or suspends the job.
+    pub(super) async fn wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
+        let name = &wait.name.clone();
+        check_not_older_than_turn(state, name)?;
+        let ended = state.ended_wait(name);
+        if ended.is_none() {
+            self.check_not_cancelled(state, name)?;
+            state.check_room(name, 0)?;
+        }
+        if let Some(begun) = state.get(name, StepKind::Wait) {
+            (wait.timeout_ms, wait.until_ms) = (None, begun.deadline);
+        }
+        note_opened(&wait);
+        state.replay().visit(name, StepKind::Wait);
+        state.activity.change_waits(|open| {
+            open.open(wait);
+            ended.inspect(|ended| open.end(name, ended));
+        });
+        let _opened = Opened(state, name);
+        let neglected = |step| {
+            state.misuse(format!(
+                "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \
+                 poll that step meanwhile; collect buffered steps before you wait"
+            ))
+        };
+        while let Some((waits, _in_flight)) = state.activity.next_request(name).await.map_err(neglected)? {
+            Box::pin(self.send_waits(state, waits)).await?;
+        }
+        state.ended_wait(name).ok_or(Error::UnexpectedAnswer("wait_for"))
+    }
+
+    async fn send_waits(&self, state: &RunState, mut waits: Vec<OpenWait>) -> Result<(), Error> {
+        self.warn_of_new_wait(state, &waits);
+        continue_joint_wait(state, &mut waits);
+        // The server ends the lease when it suspends the job, so the worker may learn of that before the
+        // response arrives. A resent request then finds its lease stale.
+        let stop = &self.running().stop;
+        let ended = tokio::select! {
+            biased;
+            _ = stop.raised(Some(StopLevel::Now)) => Vec::new(),
+            answer = self.ended_among(state, &waits) => match answer {
+                Err(error) if error.code() == Some(ErrorCode::StaleLease) => Vec::new(),
+                answer => answer?,
+            },
+        };
+        if ended.is_empty() {
+            stop.raise(StopLevel::Suspended);
+            tokio::time::sleep(DROP_WAIT).await;
+            return Err(Error::Suspended);
+        }
+        for step in ended {
+            let name = step.name.clone();
+            let outcome = state.insert(&name, step.into());
+            state.activity.change_waits(|open| open.end(&name, &outcome));
+        }
+        state.activity.change_waits(|open| open.note_sent(&waits));
+        Ok(())
+    }
+
+    async fn ended_among(&self, state: &RunState, waits: &[OpenWait]) -> Result<Vec<StepView>, Error> {
+        let lease = lease_of(&self.running().delivery);
+        match self.invoke(AwaitAny::new(lease.clone(), waits.to_vec())).await {
+            Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
+            answer => return Ok(answer?.ended),
+        }
+        // A server before 0.1.3 takes one wait: one whose signal is there, or that with the earliest deadline.
+        let has_signal = |wait: &&OpenWait| {
+            wait.signals.iter().chain([&wait.name]).any(|it| state.ended_wait(it).is_some())
+        };
+        let (first, now) = (waits.iter().find(has_signal).unwrap_or(&waits[0]), now());
+        let (name, timeout_ms) = (first.name.clone(), first.deadline(now).map(|at| at.since_ms(now)));
+        let request = match first.signals.clone() {
+            signals if signals.is_empty() => Request::AwaitSignal { lease, name, timeout_ms },
+            signals => Request::AwaitFirst { lease, name, signals, timeout_ms },
+        };
+        let step = *self.ask::<Box<StepView>>(request, "wait_for").await?;
+        Ok(Vec::from_iter((step.state != StepState::Suspended).then_some(step)))
+    }
+}
+
+/// Version 0.1.2 has stored concurrent waits as one. Their timeouts count from the start of that one.
+fn continue_joint_wait(state: &RunState, waits: &mut [OpenWait]) {
+    let mut names = Vec::from_iter(waits.iter().map(|wait| wait.name.as_str()));
+    names.sort_unstable();
+    let name = format!("first-{}", derived_id(&names.join("\n")));
+    if let Some(joint) = state.get(&name, StepKind::Wait) {
+        note_used(&name, StepKind::Wait);
+        waits.iter_mut().for_each(|wait| wait.until_ms = wait.deadline(joint.at));
+    }
+}
