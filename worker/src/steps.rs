@@ -110,8 +110,7 @@ impl JobCtx {
         let (state, name) = (self.run_state().await?, &*loops::name_of_step(&name));
         let claim = state.claim(name, StepKind::Step)?;
         loops::forget_if_older_than_turn(state, name);
-        let value = match state.saved(name).filter(|value| StepFailure::of(value).is_none_or(|it| it.unsaved))
-        {
+        let value = match state.finished(name) {
             Some(value) => value,
             None => {
                 self.run_step(state, name, async {
@@ -184,11 +183,8 @@ impl JobCtx {
     /// # Errors
     /// Returns [`Error::Value`] if the value does not have this type.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
-        self.run_state()
-            .await?
-            .saved(name)
-            .map(|value| decode(name, Some(&loops::without_cursor(value))))
-            .transpose()
+        let state = self.run_state().await?;
+        state.finished(name).map(|value| outcome_in(state, name, &loops::without_cursor(value))).transpose()
     }
 
     /// Releases a cancelled job. A step that still runs may need this one's value, or a lock of its caller.

@@ -205,10 +205,23 @@ impl JobHandle<'_> {
     /// # Errors
     /// See [`signal`](JobHandle::signal).
     pub async fn send<T: Serialize + ?Sized>(&self, series: &str, value: &T) -> Result<(), Error> {
+        self.send_with_key(series, value, crate::job::random_id().to_string()).await.map(drop)
+    }
+
+    /// Like [`send`](JobHandle::send), but a later signal with the same idempotency key is a duplicate.
+    ///
+    /// # Errors
+    /// See [`signal`](JobHandle::signal).
+    pub async fn send_with_key<T: Serialize + ?Sized>(
+        &self,
+        series: &str,
+        value: &T,
+        key: impl Into<String>,
+    ) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let (name, key) = (series.to_owned(), Some(crate::job::random_id().to_string()));
+        let (name, key) = (series.to_owned(), Some(key.into()));
         let request = Request::AppendSignal { id: self.id, queue: self.queue()?, name, value, key };
-        self.client.ask_with_retries::<SignalSent>(request, "send").await.map(drop)
+        self.client.ask_with_retries(request, "send").await
     }
 
     /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not

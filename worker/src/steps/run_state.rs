@@ -10,6 +10,7 @@ use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::{Forgotten, StepKind, StepState, StepView};
+use windlass_core::step::StepFailure;
 use windlass_core::time::Timestamp;
 
 use super::activity::Activity;
@@ -184,6 +185,11 @@ impl RunState {
     /// Returns the value of a saved step.
     pub(super) fn saved(&self, name: &str) -> Option<Payload> {
         self.get(name, StepKind::Step).map(|step| step.value.unwrap_or_else(|| Payload::json("null")))
+    }
+
+    /// Like [`RunState::saved`], but not for a step whose function has failed.
+    pub(super) fn finished(&self, name: &str) -> Option<Payload> {
+        self.saved(name).filter(|value| StepFailure::of(value).is_none_or(|it| it.unsaved))
     }
 
     /// Returns a wait that has got its signal or has timed out.

@@ -214,7 +214,9 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
                     kept.steps.forget(lease.id, &forgotten);
                     Ok(kept.steps.save(lease.id, name, value))
                 }
-                Request::AppendSignal { id, name, value, .. } => kept.steps.append(id, &name, value),
+                Request::AppendSignal { id, name, value, key, .. } => {
+                    kept.steps.append(id, &name, value, key)
+                }
                 Request::Call(call) => kept.steps.call(*call),
                 Request::WakeOnCancel { .. } => Ok(Response::Done { count: 1 }),
                 Request::SignalJob { id, name, value, .. } => kept.steps.signal(id, name, value),

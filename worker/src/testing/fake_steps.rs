@@ -20,6 +20,8 @@ pub(super) struct FakeSteps {
     /// The number of signals in each series.
     series: HashMap<(JobId, String), u64>,
     closed: HashSet<(JobId, String)>,
+    /// The idempotency keys of each series.
+    keys: HashSet<(JobId, String, String)>,
     /// The time of the last record. Each has a later one, so that waits end in a fixed order.
     last_at: Timestamp,
     /// The signals that any job gets when it waits for them.
@@ -65,9 +67,18 @@ impl FakeSteps {
         forgotten.names().for_each(|(name, kind)| _ = steps.remove(&(name.clone(), kind == StepKind::Step)));
     }
 
-    pub(super) fn append(&mut self, id: JobId, series: &str, value: Payload) -> Result<Response, ApiError> {
+    pub(super) fn append(
+        &mut self,
+        id: JobId,
+        series: &str,
+        value: Payload,
+        key: Option<String>,
+    ) -> Result<Response, ApiError> {
         if self.closed.contains(&(id, series.to_owned())) {
             return Err(ApiError::new(ErrorCode::Conflict, "the job has closed this series"));
+        }
+        if key.is_some_and(|key| !self.keys.insert((id, series.to_owned(), key))) {
+            return Ok(Response::SignalSent(SignalSent { duplicate: true }));
         }
         let number = *self.series.entry((id, series.to_owned())).and_modify(|count| *count += 1).or_insert(1);
         self.signal(id, format!("{series}#{number}"), value)

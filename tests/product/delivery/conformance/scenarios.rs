@@ -82,7 +82,12 @@ impl Instruction {
                 let options = self.options["turn"].as_str().into_iter().fold(options, SignalOptions::turn);
                 job.signal_with(self.name(), &self.arguments[1], options).await.map(|sent| sent.duplicate)
             }
-            "send" => job.send(self.name(), &self.arguments[1]).await.map(|()| false),
+            "send" => match self.options["key"].as_str() {
+                Some(key) => {
+                    job.send_with_key(self.name(), &self.arguments[1], key).await.map(|sent| sent.duplicate)
+                }
+                None => job.send(self.name(), &self.arguments[1]).await.map(|()| false),
+            },
             "reset_step" => job.reset(StepKind::Step, self.name()).await.map(|()| false),
             "reset_wait" => job.reset(StepKind::Wait, self.name()).await.map(|()| false),
             "cancel" => job.cancel().await.map(|_| false),
