@@ -58,7 +58,7 @@ export class Connection {
   }
 
   /** Makes one try. It sends the request again only in another form: for an older server, or with a rotated token. */
-  send<Body>(request: Request, timeoutMs: number): Promise<Answer<Body>> {
+  send<Body>(request: Request, timeoutMs: number, mayReloadToken = true): Promise<Answer<Body>> {
     const { authorization } = this.endpoint.headers;
     return new Promise<Answer<Body>>((resolve, reject) => new Race(this, request, timeoutMs, resolve, reject)).catch(
       (error) => {
@@ -70,14 +70,15 @@ export class Connection {
           return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
         if (feature && (lacksKey(error) || lacksRoute(error)))
           throw new WindlassError("unsupported", tooOld(feature), error);
-        if (error.status !== 401 && (request.isOnceOnly || classify(error).reason !== "token_ended")) throw error;
+        const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
+        if (!isStale || !mayReloadToken) throw error;
         try {
           reloadToken(this.endpoint);
         } catch (problem) {
           error.message += `; ${messageOf(problem)}`;
         }
         if (this.endpoint.headers.authorization === authorization) throw error;
-        return this.send(request, timeoutMs);
+        return this.send(request, timeoutMs, false);
       },
     );
   }

@@ -5,9 +5,9 @@ import { classify, foreignResponse, isForeign, isTransient, responseError, unrea
 import type { Connection } from "./connection.js";
 import type { Answer, Flight, Reply, Request } from "./request.js";
 
-/** After this much silence a request is also sent on a new connection. A large body adds time for its upload. */
+/** After this much silence a request is also sent on a new connection. A large body adds time for its upload and commit. */
 const SILENCE_MS = 1_000;
-const UPLOAD_BYTES_PER_MS = 250;
+const UPLOAD_BYTES_PER_MS = 50;
 /** The number of connections that one try may use, and of the tries that may use several at once. */
 const FLIGHTS_MAX = 5;
 const RACES_MAX = 8;
