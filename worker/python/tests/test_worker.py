@@ -50,7 +50,7 @@ def test_backlog_is_fetched_and_reported_in_batches_by_reused_threads(jobs, prox
 
     jobs.enqueue_many([nothing.job()] * 800)
     with running_worker(jobs):
-        until(lambda: sum(len(body["reports"]) for body in proxy.bodies("/reports")) == 800)
+        until(lambda: len({it["id"] for body in proxy.bodies("/reports") for it in body["reports"]}) == 800)
     assert states(server) == ["succeeded"] * 800
     assert len(proxy.bodies("/fetch")) < 200 and len(proxy.bodies("/reports")) < 200
     assert len(threads) <= 16

@@ -16,6 +16,7 @@ from .._client import Client
 from .._core import (
     RunningJob,
     encode_json,
+    has_event_loop,
     is_snooze,
     log,
     offload,
@@ -143,9 +144,13 @@ class Steps:
         """Called when the handler has returned."""
         self._has_returned = True
         unstarted, self._unstarted = self._unstarted.values(), {}
-        calls = [call for call, coroutine in unstarted if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED]
-        if calls:
-            raise TypeError(f"the handler never awaited {calls[0]}, so that call did nothing; write await before it")
+        if calls := {it: call for call, it in unstarted if inspect.getcoroutinestate(it) == inspect.CORO_CREATED}:
+            # Closing them prevents Python's own warning, which would appear later and not name the call.
+            for coroutine in calls.keys() - {it.get_coro() for it in (asyncio.all_tasks() if has_event_loop() else ())}:
+                coroutine.close()
+            raise TypeError(
+                f"the handler never awaited {next(iter(calls.values()))}, so that call did nothing; write await before it"
+            )
 
     def is_stale(self, key: Key) -> bool:
         """Whether an entry is from before the caller's turn, as after a deployment or in a compensation."""
