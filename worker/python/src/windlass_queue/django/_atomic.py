@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import weakref
 from collections.abc import Callable
 
@@ -58,13 +59,20 @@ def on_rollback(function: Callable[[], object], *, in_tests: bool) -> None:
     if not blocks or (not in_tests and any(getattr(block, "_from_testcase", False) for block in blocks)):
         return
 
+    # The first rollback counts, even while the transaction of another database is still open.
+    once = functools.cache(function)
+    for connection in _open_transactions():
+        _on_rollback_of(connection, once)
+
+
+def _on_rollback_of(connection: BaseDatabaseWrapper, function: Callable[[], object]) -> None:
     def committed() -> None:
         finalizer.detach()
 
     # Django has no callback for a rollback, but it then drops those for the commit.
     finalizer = weakref.finalize(committed, function)
     finalizer.atexit = False
-    _ON_COMMIT.defer(committed)
+    on_commit(connection, committed)
 
 
 def _is_manual(connection: BaseDatabaseWrapper) -> bool:
