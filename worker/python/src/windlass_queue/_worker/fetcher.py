@@ -189,10 +189,12 @@ class Fetcher:
     def _post(self, body: bytes, wait: float) -> bytes:
         """A silent fetch is abandoned instead of copied, because both copies would take jobs."""
         due = time.monotonic() + wait
+        # The jobs of an abandoned fetch return only after a part of their lease, so a long lease gets more time.
+        timeout = min(max(self._timeout, (self.options.lease_ms or 0) / 5000), _TIMEOUT_MAX)
         try:
-            return self.server.send_raw("POST", "/fetch", body, self._timeout, wait=wait)
+            return self.server.send_raw("POST", "/fetch", body, timeout, wait=wait)
         finally:
-            self._timeout = min(max(1.5 * (time.monotonic() - due), _TIMEOUT_MIN), _TIMEOUT_MAX)
+            self._timeout = max(1.5 * (time.monotonic() - due), _TIMEOUT_MIN)
 
     def _read(self, response: bytes) -> list[LeasedJob]:
         try:
