@@ -39,6 +39,9 @@ const FETCH_TIMEOUT_MS = 10_000;
 /** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
 const REQUEST_TIMEOUT_MS = 30_000;
 const LEAVE_TIMEOUT_MS = 2_000;
+const RACE_WAIT_MS_MIN = 1_000;
+/** How long a server counts as slow after it has responded to both a fetch and its copy. */
+const SLOW_SERVER_MS = 60_000;
 /**
  * A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked.
  */
@@ -89,6 +92,7 @@ export class Session {
   #fetchFailures = 0;
   #isServerAway = false;
   #pendingFetches = 0;
+  #slowUntil = 0;
   /** The value of `performance.now()` at which the last fetch failed whose response may have had jobs. */
   #lostFetchAt = -Infinity;
 
@@ -120,8 +124,12 @@ export class Session {
     if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number")
       this.#leaseMs = request.lease_ms;
     // The worker has no slots for the jobs of a second response.
-    const onSurplus = ({ jobs }: typeof response.body): void =>
-      jobs.forEach(({ id, lease }) => this.#reporter.add(id, lease, RELEASE));
+    const onSurplus = ({ jobs }: typeof response.body): void => {
+      this.#slowUntil = performance.now() + SLOW_SERVER_MS;
+      for (const { id, lease } of jobs) this.#reporter.add(id, lease, RELEASE);
+    };
+    // An empty response to a copy can overtake a slow one with jobs, so short fetches and slow servers get no copy.
+    const mayRace = request.wait_ms >= RACE_WAIT_MS_MIN && performance.now() > this.#slowUntil;
     this.#pendingFetches++;
     try {
       response = await this.#connection
@@ -132,7 +140,7 @@ export class Session {
             body,
             waitMs: request.wait_ms,
             expects: "heartbeat_ms",
-            mayRace: true,
+            mayRace,
             onSurplus,
           },
           FETCH_TIMEOUT_MS,
