@@ -52,7 +52,15 @@ export {
   WorkflowFailed,
 } from "./common/errors.js";
 export type { Fetch } from "./transport/fetch-transport.js";
-export type { JobChanges, JobHandle, JobState, JobStatus, ResultOptions } from "./client/handle.js";
+export type {
+  JobChanges,
+  JobHandle,
+  JobState,
+  JobStatus,
+  JobStep,
+  ResultOptions,
+  SignalOptions,
+} from "./client/handle.js";
 export type { Handler, HandlerOptions, Job, JobContext, ManyOptions, SingleOptions } from "./client/handler.js";
 export type { JobRequest, MessageRequest } from "./client/draft.js";
 export type { JobType, Subscription } from "./client/job-type.js";
@@ -60,7 +68,7 @@ export type { JsonOptions } from "./common/json.js";
 export type { Logger } from "./common/log.js";
 export type { JobDefaults, JobOptions, MessageOptions, Unique } from "./client/options.js";
 export type { OutboxRow, Transaction, TransactionOption } from "./client/outbox.js";
-export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle } from "./common/outcomes.js";
+export { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "./common/outcomes.js";
 export type { EnqueueOutcome, OutgoingJob, Published, PublishedMany } from "./client/producer.js";
 export { type Schema, SchemaError } from "./common/schema.js";
 export type { JobQuery, ListedJob } from "./client/search.js";
@@ -72,6 +80,7 @@ export type {
   FirstSignal,
   FlowMethods,
   StepMethods,
+  StepOptions,
   Stored,
   TryStepOptions,
   WaitOptions,

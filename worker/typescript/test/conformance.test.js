@@ -7,10 +7,8 @@ import { isDeepStrictEqual } from "node:util";
 import { Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { Program } from "./conformance/handler.js";
-import { parse, SCENARIOS } from "./conformance/scenarios.js";
+import { milliseconds, parse, SCENARIOS } from "./conformance/scenarios.js";
 import { proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
-
-const UNIT_MS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
 
 /** The library has not done what the scenario expects. No other error counts as a known difference. */
 class Mismatch extends Error {
@@ -42,8 +40,8 @@ class Script {
 
   async verify({ handler, script, job = {}, differsIn }, target) {
     this.program.load(handler);
-    const { max_attempts: maxAttempts, ...options } = job;
-    this.handle = await this.program.main.enqueue(null, { maxAttempts, ...options });
+    const { max_attempts: maxAttempts, expires_in: expiresIn, keep_expiry: keepExpiry, ...options } = job;
+    this.handle = await this.program.main.enqueue(null, { maxAttempts, expiresIn, keepExpiry, ...options });
     const play = async () => {
       for (const incident of script) await this.apply(incident);
     };
@@ -59,7 +57,8 @@ class Script {
       return this.check(incident, handle, options, args);
     }
     if (operation in this) return this[operation](...args);
-    if (options.key) args.push({ idempotencyKey: options.key });
+    const { key, turn } = options;
+    if (key || turn) args.push({ idempotencyKey: key, ...(turn && { turn }) });
     const answer = await handle[operation](...args).then(
       (sent) => (sent?.duplicate ? "duplicate" : "accepted"),
       (error) => `${error.code}: ${error.message}`,
@@ -122,7 +121,7 @@ class ServerScript extends Script {
   }
 
   advance(duration) {
-    return this.site.api("POST", "/test/advance", { ms: parseInt(duration) * UNIT_MS[duration.at(-1)] });
+    return this.site.api("POST", "/test/advance", { ms: milliseconds(duration) });
   }
 
   async run() {

@@ -146,8 +146,6 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       const { runAll } = await start(t);
       const reached = [];
       const cases = [
-        [/one wait at a time.*waitForFirst/, (job) => Promise.race([job.waitFor("yes"), job.waitFor("no")])],
-        [/one wait at a time/, (job) => Promise.race([job.receive("a"), job.waitForFirst("b", ["c"])])],
         [/1 to 16 signals, not 17/, (job) => job.waitForFirst("a", range(17).map(String))],
         [/name of one of its signals/, (job) => job.waitForFirst("a", ["a"])],
         [/must be an array/, (job) => job.waitForFirst("a", "b")],
@@ -171,7 +169,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         ],
         [
           /rename its key windlass_failed/,
-          (job) => job.step("a", () => ({ windlass_failed: { failures: 1, error: "", wait: null } })),
+          (job) => job.save("a", { windlass_failed: { failures: 1, error: "", wait: null } }),
         ],
         [
           /a turn of loop\("a"\) returned without waiting for step\("b"\)/,

@@ -1,6 +1,7 @@
 // Warnings and advice for uses of steps that work differently than in other workflow engines, and concurrent backoffs.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { describe, it } from "node:test";
 import { Windlass } from "windlass-queue";
 import { z } from "zod";
@@ -20,56 +21,29 @@ const decline = () => Promise.reject(new Error("declined"));
 
 for (const [helper, start] of Object.entries(HELPERS)) {
   describe(`in the ${helper}`, () => {
-    it("an undo after an error that is not saved gets a warning", async (t) => {
-      const { runAll } = await start(t);
-      for (const method of ["step", "tryStep"]) {
-        const { main, hasWarned } = application();
-        await main.enqueue();
-        const undoing = (_, job) =>
-          job[method]("pay", decline).catch((error) => job.step("release", () => 1).then(() => Promise.reject(error)));
-        await runAll([main.handle(undoing)], /declined/);
-        assert.equal(hasWarned('step("release") has run after an error of step("pay")'), method === "step");
-      }
-    });
-
-    it("a compensation that uses no step gets a warning", async (t) => {
-      const { runAll } = await start(t);
-      for (const readsSteps of [false, true]) {
-        const { main, hasWarned } = application();
+    it("a new wait before a finished step gets a warning", async (t) => {
+      const [{ runAll, advance }, { main, hasWarned }] = [await start(t), application()];
+      await main.enqueue();
+      for (const isNew of [false, true]) {
         const handler = main.handle(async (_, job) => {
-          const receipts = [];
-          await job.onCancel(() => (readsSteps ? job.saved("pay") : receipts));
-          receipts.push(await job.step("pay", () => 1));
-          await job.waitFor("closed");
+          if (isNew) await job.waitFor("confirmed");
+          await job.step("charge", () => 1);
+          await job.sleep("period", "1d");
         });
-        const handle = await main.enqueue();
-        await runAll([handler]);
-        await handle.cancel();
-        await runAll([handler]);
-        assert.deepEqual([(await handle.status()).state, hasWarned("has used no step")], ["cancelled", !readsSteps]);
+        await runAll([handler]).then(() => advance("1d"));
+        assert.equal(hasWarned("guard it with patched()"), isNew);
       }
     });
 
-    it("one signal that ends two waits gets a warning, unless a turn has deleted it", async (t) => {
-      const { runAll } = await start(t);
-      const FIRST = {
-        waitFor: (job) => job.waitFor("approved"),
-        waitForFirst: (job) => job.waitForFirst("adjuster", ["approved"]),
-        loop: (job, handle) =>
-          job.loop("rounds", async () => void (await FIRST.waitForFirst(job)), 0).then(() => handle.signal("approved")),
-      };
-      for (const [name, first] of Object.entries(FIRST)) {
-        const { main, hasWarned } = application();
-        const handle = await main.enqueue();
-        await handle.signal("approved");
-        await runAll([
-          main.handle((_, job) => first(job, handle).then(() => job.waitForFirst("manager", ["approved"]))),
-        ]);
-        assert.deepEqual(
-          [(await handle.status()).state, hasWarned('also ends waitForFirst("manager")')],
-          ["succeeded", name !== "loop"],
-        );
-      }
+    it("a wait that begins after the suspension gets a warning", async (t) => {
+      const [{ runAll }, { main, hasWarned }] = [await start(t), application()];
+      await main.enqueue();
+      await runAll([
+        main.handle((_, job) =>
+          Promise.all([job.waitFor("a"), once(job.signal, "abort").then(() => job.waitFor("b"))]),
+        ),
+      ]);
+      assert.ok(hasWarned('waitFor("b") began after the suspension'));
     });
 
     it("the error for a wrong signal names its repair", async (t) => {

@@ -72,7 +72,10 @@ describe("the option unwind", { concurrency: 3 }, () => {
   it("saves the steps beside a misused one first", async (t) => {
     let pdf = Buffer.from("pdf");
     const { events, handle, reaches } = await start(t, { unwind: true }, (job, note) =>
-      Promise.all([job.step("charge", () => sleep(100).then(() => note("charge"))), job.step("pdf", () => pdf)]),
+      Promise.all([
+        job.step("charge", () => sleep(100).then(() => note("charge"))),
+        sleep(1).then(() => job.save("pdf", pdf)),
+      ]),
     );
     await reaches("dead");
     pdf = "pdf";

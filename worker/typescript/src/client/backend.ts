@@ -15,7 +15,8 @@ import {
   type Transport,
   waitsThroughProxy,
 } from "../transport.js";
-import { ServerWorkflows, type WorkflowBackend } from "../workflow/backend.js";
+import type { StepJson } from "../worker/steps/step-backend.js";
+import { allPages, postSignal, ServerWorkflows, type Signal, type WorkflowBackend } from "../workflow/backend.js";
 import type { JobState } from "./handle.js";
 import { MergedEnqueues } from "./merged-enqueues.js";
 import { MergedWaits } from "./merged-waits.js";
@@ -282,19 +283,17 @@ export class ServerBackend implements Backend {
     });
   }
 
-  signal(id: string, queue: string | undefined, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.call("POST", jobPath(id, `/signals/${segment(name)}`, queue), "duplicate", { body: json });
+  signal(id: string, queue: string | undefined, signal: Signal): Promise<{ duplicate: boolean }> {
+    return postSignal((request) => this.#call(request), `/jobs/${segment(id)}`, signal, queue);
+  }
+
+  steps(id: string, queue: string | undefined): Promise<StepJson[]> {
+    return allPages((request) => this.#call(request), `/jobs/${segment(id)}/steps`, "steps", queue ? { queue } : {});
   }
 
   /** Appends a signal to a series, unless the job knows `key`. */
-  send(
-    id: string,
-    queue: string | undefined,
-    series: string,
-    json: string,
-    key: string,
-  ): Promise<{ duplicate: boolean }> {
-    return this.call("POST", jobPath(id, `/series/${segment(series)}`, queue), "duplicate", {
+  send(id: string, queue: string | undefined, { name, json, key }: Signal): Promise<{ duplicate: boolean }> {
+    return this.call("POST", jobPath(id, `/series/${segment(name)}`, queue), "duplicate", {
       body: json,
       idempotencyKey: key,
       feature: "send()",

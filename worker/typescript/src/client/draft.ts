@@ -94,8 +94,11 @@ export class Draft {
     fields.kind = this.kind;
     const redelivers = flag("redeliver", options.redeliver ?? (!!this.rules?.defaults && options.maxAttempts !== 1));
     // Only the option decides, so that a handler does not pass the header on with the others of its job.
-    if (redelivers || fields.headers)
-      fields.headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+    const keepsExpiry = flag("keepExpiry", options.keepExpiry ?? false);
+    if (redelivers || keepsExpiry || fields.headers) {
+      const headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+      fields.headers = withHeader(headers, "windlass-keep-expiry", keepsExpiry ? "1" : undefined);
+    }
     return fields;
   }
 

@@ -12,6 +12,7 @@ import {
   type JsonOptions,
   messageOf,
   milliseconds,
+  noOptions,
   optional,
   optionsLast,
   received,
@@ -29,6 +30,7 @@ import {
   withoutOptions,
 } from "../common.js";
 import { classify, noteResultWait, retry } from "../transport.js";
+import type { Signal } from "../workflow/backend.js";
 import type { Backend, JobJson } from "./backend.js";
 import { checkPayload } from "./draft.js";
 import { encodeOptions } from "./options.js";
@@ -82,6 +84,43 @@ export interface JobChanges<Payload = unknown> {
   runAt?: Date | undefined;
   /** The new number of attempts, which must exceed the attempts used. */
   maxAttempts?: number | undefined;
+}
+
+/** The options of {@link JobHandle.signal}. They need a server of version 0.1.3 or later. */
+export interface SignalOptions {
+  /** A signal with the same name and key is a `duplicate`, also in a later turn. By default each call has its own. */
+  idempotencyKey?: string | undefined;
+  /** A value of {@link JobContext.turn}. In any other turn, the error has the code `conflict`. */
+  turn?: string | undefined;
+}
+
+/** A step, wait or signal, as {@link JobHandle.steps} returns it. */
+export interface JobStep {
+  /** A step and a wait can have the same name. */
+  name: string;
+  /** `saved` for a step, and `suspended` for an open wait. */
+  state: "saved" | "suspended" | "signalled" | "timed_out";
+  /** The stored value of a step or signal, and otherwise `null`. */
+  value: unknown;
+}
+
+/** @internal */
+export async function encodeSignal(
+  name: string,
+  value: unknown,
+  options?: SignalOptions,
+  rules?: JsonOptions,
+): Promise<Signal> {
+  noOptions("signal()", options, ["idempotencyKey", "turn"]);
+  const json = stepValue(stepName(name), value, rules);
+  const key = optional(trimmedName, "idempotencyKey", options?.idempotencyKey);
+  // A header cannot carry every text.
+  return {
+    name,
+    json,
+    key: key ? await derivedId(key) : crypto.randomUUID(),
+    turn: optional(trimmedName, "turn", options?.turn),
+  };
 }
 
 type JobCall<Response> = (backend: Backend, queue: string | undefined) => Promise<Response>;
@@ -222,10 +261,17 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    * one is a `duplicate`. Throws an error with the code `conflict` if `waitFor` has timed out or the job has ended. A
    * signal that is late for `waitForFirst` is kept for a later wait.
    */
-  @withoutOptions(2)
-  async signal(name: string, value?: unknown): Promise<{ duplicate: boolean }> {
-    const json = stepValue(stepName(name), value, this.#source.rules);
-    return this.#onceArrived((backend, queue) => backend.signal(this.id, queue, name, json));
+  @optionsLast(3)
+  async signal(name: string, value?: unknown, options?: SignalOptions): Promise<{ duplicate: boolean }> {
+    const signal = await encodeSignal(name, value, options, this.#source.rules);
+    return this.#onceArrived((backend, queue) => backend.signal(this.id, queue, signal));
+  }
+
+  /** Returns the job's stored steps, waits and signals. Those of finished turns have been deleted. */
+  @withoutOptions(0)
+  async steps(): Promise<JobStep[]> {
+    const steps = await this.#onceArrived((backend, queue) => backend.steps(this.id, queue));
+    return steps.map(({ name, state, value }) => ({ name, state, value: received(name, value, this.#source.rules) }));
   }
 
   /**
@@ -239,13 +285,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     options: { idempotencyKey?: string | undefined } = {},
   ): Promise<{ duplicate: boolean }> {
     checkKeys("send()", options, ["idempotencyKey"]);
-    const json = stepValue(seriesName(series), value, this.#source.rules);
-    // A header cannot carry every text.
-    const key =
-      options.idempotencyKey === undefined
-        ? crypto.randomUUID()
-        : await derivedId(trimmedName("idempotencyKey", options.idempotencyKey));
-    return this.#onceArrived((backend, queue) => backend.send(this.id, queue, series, json, key));
+    const signal = await encodeSignal(seriesName(series), value, options, this.#source.rules);
+    return this.#onceArrived((backend, queue) => backend.send(this.id, queue, signal));
   }
 
   /**

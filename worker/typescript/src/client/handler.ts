@@ -15,7 +15,7 @@ import {
 import { checks } from "../development.js";
 import type { RunningJob } from "../worker/running-job.js";
 import type { Producer } from "./producer.js";
-import type { FlowMethods, StepMethods } from "./steps.js";
+import type { FlowMethods, StepMethods, StepOptions, Stored } from "./steps.js";
 
 /**
  * The basic members of a running job. A handler gets a {@link JobContext}, which adds `stopping` and the
@@ -82,6 +82,29 @@ export interface JobContext extends Job, FlowMethods {
    * attempts. That needs a server of version 0.1.3 or later.
    */
   isLastAttempt(): boolean;
+  /** The running turn, such as `"turns:3"` or `"shops:1@pages:7"`, or undefined outside of loops. */
+  readonly turn: string | undefined;
+  /** Inside a step, an idempotency key for other services: `"JOB:STEP@LOOP:TURN"`. Every try has the same one. */
+  readonly stepKey: string | undefined;
+  /** With a timeout, the function gets a signal that is aborted at that timeout, or together with `job.signal`. */
+  step<Value>(
+    name: string,
+    run: (signal: AbortSignal) => Value,
+    options: Required<StepOptions>,
+  ): Promise<Stored<Awaited<Value>>>;
+  /** See {@link StepMethods.step}. */
+  step<Value>(name: string, run: () => Value, options?: StepOptions): Promise<Stored<Awaited<Value>>>;
+  /**
+   * Returns false if the job had passed this point before the call was deployed. Use it to add a step or wait that such
+   * jobs must skip, outside of concurrent branches. The answer is saved, and each turn of a loop gets its own.
+   */
+  patched(name: string): Promise<boolean>;
+  /** Makes the server refuse further values of a series. `receive` returns those that are left, and then undefined. */
+  closeSeries(series: string): Promise<void>;
+  /** Suspends the job until this time. The first call for this name fixes it. */
+  sleepUntil(name: string, date: Date): Promise<void>;
+  /** Returns the server's time, which follows the test clock. It is not saved. An older server gives the local time. */
+  now(): Promise<Date>;
 }
 
 /** The options that {@link JobType.handle} and {@link JobType.handleMany} share. */

@@ -55,6 +55,8 @@ export interface JobDefaults<Payload = unknown> {
   delay?: Duration | undefined;
   /** The job expires if it has not started within this time. By default it never expires. */
   expiresIn?: Duration | undefined;
+  /** Whether the expiry also applies after a step or wait, which otherwise removes it. Defaults to `false`. */
+  keepExpiry?: boolean | undefined;
   /**
    * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue; without
    * one, only recent jobs are kept, in memory.
@@ -153,6 +155,7 @@ const COMMON = [
   "priority",
   "maxAttempts",
   "redeliver",
+  "keepExpiry",
   "backoff",
   "timeout",
   "delay",

@@ -84,8 +84,14 @@ export interface WaitOptions<Value = unknown> {
   schema?: Schema<unknown, Value> | undefined;
 }
 
+/** The options of {@link JobContext.step}. */
+export interface StepOptions {
+  /** The time after which a call of the function fails with {@link TimeoutError}. By default there is no limit. */
+  timeout?: Duration | undefined;
+}
+
 /** The options of {@link FlowMethods.tryStep}. */
-export interface TryStepOptions {
+export interface TryStepOptions extends StepOptions {
   /** How often the function is called before `tryStep` throws. Defaults to 1. */
   attempts?: number | undefined;
   /**
@@ -120,7 +126,9 @@ type Results<Jobs, Failed> = {
  * - **A suspension ends the run.** With the option `unwind` of `handle`, the wait rejects with {@link RunEnded}.
  *   Without it, the promise never settles, so `catch` and `finally` blocks around it do not run. `job.signal` is
  *   aborted, and the slot is free.
- * - **Do not race a wait against a timer.** The job is suspended, while the code after the race still runs.
+ * - **Waits may run concurrently,** and any of them wakes the job. A race of waits has the same winner in every run.
+ *   Race against `sleep`, because a timer ends with the run.
+ * - **A step whose value cannot be saved** throws {@link ValueNotSaved} in every run, and does not run again.
  * - **Steps may run concurrently,** as with `Promise.all`. A wait lets the running steps finish first, and so does a
  *   failure. `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler catches
  *   the error.
@@ -141,17 +149,14 @@ type Results<Jobs, Failed> = {
  * |---|---|
  * | one name for two steps, or for two waits, in a run | use `loop`, or put a number into the names |
  * | a step or wait without `await` | await a wait at once, and a step before the handler or the turn of a loop returns |
- * | two waits at once, in `Promise.all` or `Promise.race` | use `waitForFirst`, the option `timeout`, or one `runAll` for all jobs |
  * | a wait, or a `tryStep` with several attempts, inside a step | wait between the steps |
  * | `onCancel` twice, or inside a step or loop | call it once, at the start of the handler |
  * | an unfinished step or wait before `onCancel` after a cancellation | call `onCancel` first |
- * | a value that is not JSON or is over 4 MiB | store the data elsewhere |
  * | over 10,000 steps or 64 MiB in a job, not counting the unread signals of a series | use `loop` |
  * | a wait in a turn with the name of one that began or timed out before the turn | use another name, or reset the wait |
  * | `waitForFirst` takes a signal that has the name of a wait outside of the turn, and the loop goes on | use a series, or another name |
  * | a step or wait that has lost its async context, during a loop beside other steps | wrap the callback of the limiter in `AsyncResource.bind` |
  * | a value that is unfinished work | await the work |
- * | a value that a proxy refuses, as with status 413 | raise the proxy's limit |
  *
  * @example
  * ```ts
@@ -184,7 +189,7 @@ export interface StepMethods {
    * Saves a value, such as a cursor, durably, and replaces an earlier one. Unlike a step, it may be repeated in a run.
    */
   save(name: string, value: unknown): Promise<void>;
-  /** Returns the value that is saved under `name`, or undefined. */
+  /** Returns the value that is saved under `name`, the state of a loop with that name, or undefined. */
   saved<Value = unknown>(name: string): Promise<Value | undefined>;
   /** Suspends the job for this time, counted from the first call for this name. A negative number counts as 0. */
   sleep(name: string, duration: Duration): Promise<void>;
@@ -248,10 +253,15 @@ export interface FlowMethods {
    * A {@link Dead} error from the function ends the retries, and the `after` of a {@link Retry} replaces the backoff. A
    * {@link Snooze} or a timeout of the job is not saved as a failure, nor is a {@link StoreFull} or {@link QueueFull}
    * that snoozes the job. The job snoozes even if the handler catches such an error, and later steps and waits throw it
-   * again. A retry may wait for the longer backoff of a concurrent call, and a wait beside them begins when they have
-   * ended.
+   * again.
    */
   tryStep<Value>(name: string, run: () => Value, options?: TryStepOptions): Promise<Stored<Awaited<Value>>>;
+  /** With a timeout, the function gets a signal, as in {@link JobContext.step}. */
+  tryStep<Value>(
+    name: string,
+    run: (signal: AbortSignal) => Value,
+    options: TryStepOptions & Required<StepOptions>,
+  ): Promise<Stored<Awaited<Value>>>;
   /**
    * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the
    * run after a cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails
@@ -259,7 +269,8 @@ export interface FlowMethods {
    *
    * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A
    * list of compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step
-   * whose name the handler has already saved does not run again, so give the steps of `undo` names of their own.
+   * whose name the handler has already saved does not run again. With `ownNames`, the names of the steps, loops,
+   * sleeps and `runAll` in `undo` get the prefix `undo:`.
    *
    * @example
    * ```ts
@@ -290,7 +301,7 @@ export interface FlowMethods {
    * });
    * ```
    */
-  onCancel(undo: () => unknown): Promise<void>;
+  onCancel(undo: () => unknown, options?: { ownNames?: boolean | undefined }): Promise<void>;
   /**
    * Suspends the job until it has one of up to 16 signals, and returns the name and value of the one that came first.
    * `name` is the name of the wait itself.

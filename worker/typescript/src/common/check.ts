@@ -16,9 +16,9 @@ export function checkKeys(what: string, options: object, known: readonly string[
 
 /**
  * Throws if a method without options was given some, or a transaction, in its first unused argument. Any other value
- * passes, because a method that is used as a callback also gets indexes and events.
+ * passes, because a method that is used as a callback also gets indexes and events. The options in `known` pass too.
  */
-export function noOptions(what: string, extra: unknown): void {
+export function noOptions(what: string, extra: unknown, known?: string[]): void {
   if (tagOf(extra) !== "Object") return;
   if (typeof (extra as { query?: unknown }).query === "function" || (extra as { tx?: unknown }).tx !== undefined) {
     throw new TypeError(
@@ -26,9 +26,12 @@ export function noOptions(what: string, extra: unknown): void {
     );
   }
   const [key] = isPlain(extra as object)
-    ? (Object.entries(extra as object).find(([, value]) => value !== undefined) ?? [])
+    ? (Object.entries(extra as object).find(([key, value]) => value !== undefined && !known?.includes(key)) ?? [])
     : [];
-  if (key !== undefined) throw new TypeError(`${what} has no options, but was given ${key}`);
+  if (key !== undefined)
+    throw new TypeError(
+      `${what} has no options, but was given ${key}${known ? `; exceptions: ${known.join(", ")}` : ""}`,
+    );
 }
 
 /** Throws if a method was given more options after its own, as BullMQ's `add(name, data, options)` would take them. */

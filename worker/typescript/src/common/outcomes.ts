@@ -55,6 +55,24 @@ export class StepFailed extends Dead {
 }
 
 /**
+ * The function of a step has returned a value that cannot be saved, in this run or an earlier one. The step does not
+ * run again. If the handler does not catch this error, the job is dead.
+ */
+export class ValueNotSaved extends Dead {
+  static {
+    brand(this, "ValueNotSaved");
+  }
+  override name = "ValueNotSaved";
+  /** The name of the step. */
+  readonly step: string;
+
+  constructor(step: string, reason: string) {
+    super(`the step ${quote(step)} has run, but its value was not saved: ${reason}`);
+    this.step = step;
+  }
+}
+
+/**
  * Throw this in a handler to choose the time of the next attempt: `throw new Retry("busy", { after: "30s" })`. It fails
  * the attempt like any other error, but `after` replaces the job's backoff.
  */

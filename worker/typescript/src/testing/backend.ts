@@ -8,7 +8,8 @@ import type { ListedJson, Search } from "../client/search.js";
 import { callsOf, type Messages } from "../client/transaction.js";
 import { copyOf, milliseconds } from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
-import type { StepBackend } from "../worker/steps/step-backend.js";
+import type { StepBackend, StepJson } from "../worker/steps/step-backend.js";
+import type { Signal } from "../workflow/backend.js";
 import type { Recorded } from "./fake.js";
 import { cancelJob, conflict, decode, MemorySteps, notFound, staleLease } from "./steps.js";
 import { holdsKey } from "./unique.js";
@@ -70,10 +71,10 @@ export class MemoryBackend implements Backend {
   }
 
   expireIfDue(entry: Entry): void {
-    if (entry.job.state !== "ready" || entry.expiry > this.now) return;
+    if (!WAITING.includes(entry.job.state) || entry.expiry > this.now) return;
     entry.expiry = Infinity;
     Object.assign(entry.job, {
-      state: entry.membership ? "dead" : "expired",
+      state: entry.membership || (entry.steps && entry.recorded.keepExpiry) ? "dead" : "expired",
       reason: "the job expired before it started",
     });
   }
@@ -83,27 +84,31 @@ export class MemoryBackend implements Backend {
   }
 
   stepsOf(entry: Entry): StepBackend {
-    const steps = (entry.steps ??= new MemorySteps(entry.job));
+    const steps = (entry.steps ??= new MemorySteps(entry.job, this));
     return {
       workflows: this.workflows,
       load: async () => steps.load(),
       save: async (name, json, options) => steps.save(name, json, options),
-      wait: async (name, timeoutMs, signals) => steps.wait(name, timeoutMs, signals, this.now),
+      wait: async (waits) => steps.wait(waits),
+      now: async () => Date.now() + this.now,
       wakeOnCancel: async () => {
         if ((steps.onCancel ??= "wake") === "wake") return;
         const signal = this.workflows.awaitEarlierChildren(entry.recorded.id);
-        if (signal !== undefined && steps.wait(signal, undefined, undefined, this.now).state === "suspended")
-          throw staleLease();
+        if (signal !== undefined && steps.wait([{ name: signal }]).length === 0) throw staleLease();
       },
     };
   }
 
-  async signal(id: string, _: unknown, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).signal(name, json, this.now);
+  async signal(id: string, _: unknown, signal: Signal): Promise<{ duplicate: boolean }> {
+    return this.#stepsIn(id, UNFINISHED).signal(signal);
   }
 
-  async send(id: string, _: unknown, series: string, json: string, key: string): Promise<{ duplicate: boolean }> {
-    return this.#stepsIn(id, UNFINISHED).send(series, json, key, this.now);
+  async send(id: string, _: unknown, signal: Signal): Promise<{ duplicate: boolean }> {
+    return this.#stepsIn(id, UNFINISHED).send(signal);
+  }
+
+  async steps(id: string): Promise<StepJson[]> {
+    return this.#entry(id).steps?.load() ?? [];
   }
 
   async reset(id: string, _: unknown, table: "steps" | "signals", name: string): Promise<void> {
@@ -113,7 +118,7 @@ export class MemoryBackend implements Backend {
 
   #stepsIn(id: string, states: JobState[]): MemorySteps {
     const entry = this.#entry(id, states);
-    return (entry.steps ??= new MemorySteps(entry.job));
+    return (entry.steps ??= new MemorySteps(entry.job, this));
   }
 
   async publish(message: EncodedJob): Promise<number> {

@@ -128,7 +128,7 @@ export class Fake {
   async advance(duration: Duration): Promise<void> {
     this.#backend.now += milliseconds("the duration", duration);
     for (const entry of this.#backend.entries.values()) {
-      entry.steps?.wakeIfDue(this.#backend.now);
+      entry.steps?.wakeIfDue();
       this.#backend.expireIfDue(entry);
     }
     this.#backend.workflows.updateAll();
@@ -178,7 +178,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
 function start(backend: MemoryBackend, entry: Entry): RunningJob {
   const { recorded, job, steps, membership } = entry;
   const { id, kind, queue = "", tags, group, maxAttempts = 20 } = recorded;
-  entry.expiry = Infinity;
+  if (!recorded.keepExpiry) entry.expiry = Infinity;
   job.state = "running";
   job.attempt += 1;
   const own = Object.entries(recorded.headers).filter(
@@ -188,6 +188,7 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     ...(group && { "windlass-group": group }),
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
+    ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
   };
   const headers = {
     ...Object.fromEntries(own),

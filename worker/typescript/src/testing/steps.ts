@@ -1,9 +1,14 @@
 // The steps, waits and signals of the fake's jobs.
 
 import type { JobJson } from "../client/backend.js";
-import { parseValue, WindlassError } from "../common.js";
-import type { SaveOptions, StepJson } from "../worker/steps/step-backend.js";
+import { parseValue, WindlassError, withMember } from "../common.js";
+import { loopIn } from "../worker/steps/records.js";
+import { type SaveOptions, type StepJson, timeoutIn, type WaitJson } from "../worker/steps/step-backend.js";
+import type { Signal } from "../workflow/backend.js";
 import type { Entry } from "./backend.js";
+
+/** The fake's time stands still, so each write is this much later than the one before. */
+const WRITE_MS = 2 ** -12;
 
 interface Step {
   state: StepJson["state"];
@@ -12,13 +17,9 @@ interface Step {
   deadline?: number;
   /** The signals that end a suspended wait, beside the one with its own name. */
   signals?: string[] | undefined;
-  /** When a signal has arrived. */
-  at?: number;
-  /**
-   * The number of the write that has saved a step or begun a wait. It replaces the server's time, because the fake's
-   * stands still.
-   */
-  write?: number;
+  at: number;
+  /** The turn for which a signal was sent. */
+  turn?: string;
   /** The signal that has ended a wait for several. */
   taken?: string;
 }
@@ -28,11 +29,11 @@ export const conflict = (message: string): WindlassError => new WindlassError("c
 /** Keeps large integers, as a response of the server does. */
 export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
 
-const view = (name: string, { state, json, write }: Step): StepJson => ({
+const view = (name: string, { state, json, at }: Step): StepJson => ({
   name,
   state,
   value: decode(json),
-  at: write,
+  at,
 });
 
 export const staleLease = (): WindlassError =>
@@ -46,32 +47,36 @@ export function cancelJob(member: Entry, mayCompensate: boolean): void {
   else if (job.state !== "running") job.state = "cancelled";
 }
 
-/** The steps of one job. `now` is the fake's time in milliseconds. */
+/** The steps of one job.  */
 export class MemorySteps {
   /** The header `windlass-on-cancel`. */
   onCancel: "wake" | "woken" | undefined;
+  /** The header `windlass-woken-by`. */
+  wokenBy: string | undefined;
   readonly #job: JobJson;
+  readonly #clock: { now: number };
   readonly #saved = new Map<string, Step>();
   /** The waits and signals. The signals are in the order of their arrival. */
   readonly #waits = new Map<string, Step>();
-  /** The idempotency keys of each series. */
-  readonly #series = new Map<string, Set<string>>();
+  /** The names of signals and series, each with an idempotency key. */
+  readonly #receipts = new Set<string>();
   /** The highest number that each series has used. */
   readonly #counts = new Map<string, number>();
-  /** The name of the wait at which the job is suspended. */
-  #awaited = "";
+  /** The waits at which the job is suspended. */
+  #awaited: string[] = [];
   #isCancelRequested = false;
-  #writes = 0;
+  #writtenAt = 0;
 
-  constructor(job: JobJson) {
+  constructor(job: JobJson, clock: { now: number }) {
     this.#job = job;
+    this.#clock = clock;
   }
 
   load(): StepJson[] {
     return [...this.#saved, ...this.#waits].map(([name, step]) => view(name, step));
   }
 
-  save(name: string, json: string, { forget, keepsAttempts }: SaveOptions): { cancelled: boolean } {
+  save(name: string, json: string, { forget, abandon = [], keepsAttempts }: SaveOptions): { cancelled: boolean } {
     if (this.#job.state !== "running") throw staleLease();
     if (!keepsAttempts && (forget || !this.#saved.has(name))) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
@@ -80,64 +85,61 @@ export class MemorySteps {
       if (number > this.#countOf(series)) this.#counts.set(series, number);
       this.#waits.delete(wait);
     }
-    this.#saved.set(name, { state: "saved", json, write: ++this.#writes });
+    for (const loser of abandon) {
+      const wait = this.#waits.get(loser);
+      if (wait?.state !== "signalled" || wait.turn) this.#waits.delete(loser);
+    }
+    this.#saved.set(name, { state: "saved", json, at: this.#stamp() });
     return { cancelled: this.#isCancelRequested && this.onCancel === "wake" };
   }
 
-  wait(name: string, timeoutMs: number | undefined, signals: string[] | undefined, now: number): StepJson {
+  wait(waits: WaitJson[]): StepJson[] {
     if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
-    const known = this.#waits.get(name);
-    const wait = known ?? {
-      state: "suspended",
-      json: "null",
-      deadline: now + (timeoutMs ?? Infinity),
-      signals,
-      write: ++this.#writes,
-    };
-    this.#waits.set(name, wait);
-    // A later run may wait for another signal of a series.
-    if (wait.state === "suspended") wait.signals = signals;
-    const first = this.#firstSignal(wait, known?.deadline);
-    if (first) endWith(wait, first[0], first[1].json);
-    if (hasTimedOut(wait, now)) wait.state = "timed_out";
-    if (wait.state === "suspended") {
-      this.#awaited = name;
-      Object.assign(this.#job, {
-        state: "scheduled",
-        attempt: 0,
-        reason: `waits for ${signals?.join(" or ") ?? name}`,
-      });
-    }
-    return view(name, wait);
+    const [{ now }, at] = [this.#clock, this.#stamp()];
+    const ended = waits.flatMap((request) => {
+      const { name, signals } = request;
+      const deadline = now + (timeoutIn(request, Date.now() + now) ?? Infinity);
+      // A later run may wait for another signal of a series.
+      const wait: Step = { state: "suspended", json: "null", at, deadline, ...this.#waits.get(name), signals };
+      const end = this.#endOf(wait);
+      this.#waits.set(name, end ?? wait);
+      return end ? [view(name, end)] : [];
+    });
+    if (ended.length > 0) return ended;
+    this.#awaited = waits.map(({ name }) => name);
+    const reason = `waits for ${waits.flatMap(({ name, signals }) => signals ?? name).join(" or ")}`;
+    Object.assign(this.#job, { state: "scheduled", attempt: 0, reason });
+    return [];
   }
 
-  signal(name: string, json: string, now: number): { duplicate: boolean } {
-    const own = this.#waits.get(name);
-    if (own?.state === "signalled") return { duplicate: true };
-    if (own && hasTimedOut(own, now)) throw conflict(`the wait for ${name} has timed out`);
-    if (own?.signals) {
-      endWith(own, name, json);
-    } else {
-      this.#waits.delete(name);
-      this.#waits.set(name, { state: "signalled", json, at: now });
+  signal({ name, json, key, turn }: Signal): { duplicate: boolean } {
+    const receipt = `signal ${name} ${key}`;
+    if (key && this.#receipts.has(receipt)) return { duplicate: true };
+    for (const part of turn?.split(/(?<=:\d+)@/) ?? []) {
+      const [loop, number] = part.split(/:(?=\d+$)/);
+      const position = loopIn(this.#saved.get(loop)?.json);
+      if (position?.turn !== Number(number) || position.done)
+        throw conflict("the signal is for another turn of its loop");
     }
-    this.wakeIfDue(now);
-    // A job that waits for an earlier signal of the series has lost its position, and finds it again when it runs.
-    if (
-      this.#job.state === "scheduled" &&
-      this.#waits.get(this.#awaited)?.signals?.some((awaited) => precedes(awaited, name))
-    )
-      this.#makeReady();
+    const own = this.#waits.get(name);
+    if (own && this.#endOf(own)?.state === "timed_out") throw conflict(`the wait for ${name} has timed out`);
+    this.#receipts.add(receipt);
+    if (own?.state === "signalled") return { duplicate: true };
+    const at = this.#stamp();
+    this.#waits.delete(name);
+    this.#waits.set(name, own?.signals ? endedBy(name, json, at) : { state: "signalled", json, at, turn });
+    this.wakeIfDue(name);
     return { duplicate: false };
   }
 
-  send(series: string, json: string, key: string, now: number): { duplicate: boolean } {
-    const keys = this.#series.get(series) ?? new Set();
-    if (keys.has(key)) return { duplicate: true };
-    this.#series.set(series, keys.add(key));
+  send({ name: series, json, key }: Signal): { duplicate: boolean } {
+    const receipt = `series ${series} ${key}`;
+    if (this.#receipts.has(receipt)) return { duplicate: true };
+    if (this.#isClosed(series)) throw conflict("the job has closed this series");
+    this.#receipts.add(receipt);
     // A single signal may already have the next name.
     do this.#counts.set(series, this.#countOf(series) + 1);
-    while (this.signal(`${series}#${this.#countOf(series)}`, json, now).duplicate);
+    while (this.signal({ name: `${series}#${this.#countOf(series)}`, json }).duplicate);
     return { duplicate: false };
   }
 
@@ -151,17 +153,17 @@ export class MemorySteps {
       throw conflict(`the job has no ${table === "steps" ? "step" : "wait or signal"} ${name}`);
     if (table === "signals")
       for (const [wait, { taken }] of this.#waits) if (wait === signal || taken === signal) this.#waits.delete(wait);
-    if (table === "signals" && name === this.#awaited && this.#job.state === "scheduled") this.#makeReady();
+    this.wakeIfDue();
   }
 
-  wakeIfDue(now: number): void {
-    const wait = this.#waits.get(this.#awaited);
-    if (
-      this.#job.state === "scheduled" &&
-      wait &&
-      (wait.state === "signalled" || hasTimedOut(wait, now) || this.#firstSignal(wait))
-    )
-      this.#makeReady();
+  /** A job that waits for an earlier signal of a series than the `arrived` one finds its position when it runs. */
+  wakeIfDue(arrived = ""): void {
+    if (this.#job.state !== "scheduled") return;
+    this.wokenBy = this.#awaited.find((name) => {
+      const wait = this.#waits.get(name);
+      return !wait || this.#endOf(wait) || wait.signals?.some((signal) => precedes(signal, arrived));
+    });
+    if (this.wokenBy) this.#makeReady();
   }
 
   /** A running job goes on until its next save, wait or failure. */
@@ -179,12 +181,25 @@ export class MemorySteps {
     return true;
   }
 
-  /** Returns the signal that ends a wait for several. As on the server, the wait takes it only when the job runs. */
-  #firstSignal({ state, signals }: Step, before = Infinity): [string, Step] | undefined {
-    if (state !== "suspended" || !signals) return undefined;
-    return [...this.#waits].find(
-      ([name, { state, at = 0 }]) => state === "signalled" && at < before && signals.includes(name),
-    );
+  /** Returns the end of a wait, if it has come. As on the server, it is stored only when the job runs. */
+  #endOf(wait: Step): Step | undefined {
+    const { state, signals, at, deadline = Infinity } = wait;
+    if (state !== "suspended") return wait;
+    const latest = Math.max(at, deadline);
+    for (const [name, signal] of signals ? this.#waits : [])
+      if (signal.state === "signalled" && signal.at <= latest && signals?.includes(name))
+        return endedBy(name, signal.json, Math.max(at, signal.at));
+    if (deadline <= this.#clock.now) return { ...wait, state: "timed_out", at: latest };
+    if (signals?.every((signal) => this.#isClosed(placeInSeries(signal)[0])))
+      return { ...wait, state: "timed_out", at: this.#writtenAt };
+  }
+
+  #isClosed(series: string): boolean {
+    return this.#saved.has(`windlass:close:${series}`);
+  }
+
+  #stamp(): number {
+    return (this.#writtenAt = Math.max(this.#writtenAt, this.#clock.now) + WRITE_MS);
   }
 
   #countOf(series: string): number {
@@ -207,13 +222,8 @@ function precedes(first: string, second: string): boolean {
   return series === otherSeries && number < otherNumber;
 }
 
-function endWith(wait: Step, signal: string, json: string): void {
-  wait.taken = signal;
-  [wait.state, wait.json] = ["signalled", `{"signal":${JSON.stringify(signal)},"value":${json}}`];
-}
-
-function hasTimedOut({ state, deadline = Infinity }: Step, now: number): boolean {
-  return state === "timed_out" || (state === "suspended" && now >= deadline);
+function endedBy(signal: string, json: string, at: number): Step {
+  return { state: "signalled", json: withMember({ signal }, "value", json), at, taken: signal };
 }
 
 export const notFound = (message: string): WindlassError => new WindlassError("not_found", message, { status: 404 });

@@ -8,6 +8,7 @@ import type {
   NodeJob,
   NodeJson,
   NodeSpec,
+  Signal,
   WorkflowBackend,
   WorkflowJson,
   WorkflowSpec,
@@ -27,7 +28,7 @@ interface Node {
   /** The number of jobs that were added with each idempotency key. */
   keys: Map<string, number>;
   /** The JSON of the signals that came while the node was held. */
-  signals: Map<string, string>;
+  signals: Map<string, Signal>;
   /** Why the node is dead without a job. */
   error?: string;
 }
@@ -174,16 +175,17 @@ export class MemoryWorkflows implements WorkflowBackend {
     this.#remove(flow);
   }
 
-  async signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
+  async signal(workflow: string, node: string, signal: Signal): Promise<{ duplicate: boolean }> {
     this.#update(this.#flow(workflow));
     const { spec, state, members, signals } = this.#node(workflow, node);
-    if (!spec.batch && members.length > 0) return this.#jobs.signal(members[0].recorded.id, undefined, name, json);
+    if (!spec.batch && members.length > 0) return this.#jobs.signal(members[0].recorded.id, undefined, signal);
     if (state !== "held")
       throw conflict(
         `the node ${node} has no job that could get the signal, because it is ${spec.batch ? "a batch" : state}`,
       );
-    if (signals.has(name)) return { duplicate: true };
-    signals.set(name, json);
+    if (signal.turn) throw conflict("the job is in no turn of a loop");
+    if (signals.has(signal.name)) return { duplicate: true };
+    signals.set(signal.name, signal);
     return { duplicate: false };
   }
 
@@ -283,7 +285,7 @@ export class MemoryWorkflows implements WorkflowBackend {
     const membership = `${flow.id}/${[...flow.nodes.values()].indexOf(node)}/${node.members.length}`;
     const id = timeOrderedId();
     node.members.push(this.#jobs.record({ ...job, id }, membership));
-    for (const [name, json] of node.signals) void this.#jobs.signal(id, undefined, name, json);
+    for (const signal of node.signals.values()) void this.#jobs.signal(id, undefined, signal);
   }
 
   #update(flow: Flow): Flow {
@@ -296,7 +298,7 @@ export class MemoryWorkflows implements WorkflowBackend {
     if (flow.failureNode) this.#updateFailureNode(flow, flow.failureNode);
     if (flow.parent && flow.isEndAwaited && !hasParentEnded && !this.#canRun(flow)) {
       flow.isEndAwaited = false;
-      void this.#jobs.signal(flow.parent.job, undefined, endSignal(flow), "null");
+      void this.#jobs.signal(flow.parent.job, undefined, { name: endSignal(flow), json: "null" });
     }
     if (!flow.parent || flow.hasSignalled || hasParentEnded || (isParentWoken && flow.failure)) return flow;
     flow.isDetached = stateOfFlow(flow) === "dead" && !hasDeadCompensator(flow);
@@ -385,7 +387,7 @@ export class MemoryWorkflows implements WorkflowBackend {
       if (!(error instanceof UnusableInput)) throw error;
       json = JSON.stringify({ error: error.message });
     }
-    void this.#jobs.signal(job, undefined, step, json);
+    void this.#jobs.signal(job, undefined, { name: step, json });
   }
 }
 

@@ -48,7 +48,8 @@ export function lacksKey(error: unknown): boolean {
   return hasCode(error, "invalid") && /there is no key "|unknown field|a digest .*may have/.test(error.message);
 }
 
-export const tooOld = (what: string): string => `${what} needs a Windlass server of version 0.1.2 or later`;
+export const tooOld = (what: string, version = "0.1.2"): string =>
+  `${what} needs a Windlass server of version ${version} or later`;
 
 /** Returns the error of the network behind that of a transport. `fetch` wraps it. */
 function networkError(failure: unknown): { code: string; message: string } {

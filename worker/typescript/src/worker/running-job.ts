@@ -2,7 +2,7 @@
 
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
-import { type Logger, noOptions, parseResponse, RunEnded, sleep } from "../common.js";
+import { type Logger, parseResponse, RunEnded, sleep } from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -16,7 +16,7 @@ import { serverSteps, type StepBackend } from "./steps/step-backend.js";
 import { UNWIND_MS, Unwinding } from "./steps/unwinding.js";
 import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
-import * as stepMethods from "./steps.js";
+import { callMethod, STEP_METHODS, type StepMethod } from "./steps.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
@@ -43,6 +43,10 @@ export function linkTo(call: JobCall): JobLink {
       ),
   };
 }
+
+/* eslint-disable @typescript-eslint/no-unsafe-declaration-merging, @typescript-eslint/no-empty-object-type --
+   The static block of the class defines these methods. */
+export interface RunningJob extends Pick<JobContext, StepMethod> {}
 
 export class RunningJob implements JobContext {
   readonly id: string;
@@ -84,6 +88,8 @@ export class RunningJob implements JobContext {
   isWorkerStopping = false;
   /** Whether `isLastAttempt()` has returned true, so that steps no longer restore the attempts. */
   keepsAttempts = false;
+  /** Whether the server may have suspended the job without the response having arrived. */
+  isWaitInFlight = false;
   readonly #delivery: Delivery;
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
@@ -216,65 +222,32 @@ export class RunningJob implements JobContext {
   }
 
   // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
-  get step() {
-    return this.#method("step", 2);
+  static {
+    for (const name of Object.keys(STEP_METHODS) as StepMethod[]) {
+      Object.defineProperty(this.prototype, name, {
+        configurable: true,
+        get(this: RunningJob) {
+          return (...args: never[]) => callMethod(this.#stepsFor(name), name, args);
+        },
+      });
+    }
   }
 
-  get save() {
-    return this.#method("save", 2);
+  #stepsFor(method: string): StepRun {
+    if (!this.#run)
+      throw new TypeError(
+        `${method}() works only inside a function of handle(), not in handleMany() or before next() in a hook`,
+      );
+    return (this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this)));
   }
 
-  get saved() {
-    return this.#method("saved", 1);
+  get turn(): string | undefined {
+    return this.#steps?.calls.currentTurn?.suffix.slice(1);
   }
 
-  get sleep() {
-    return this.#method("sleep", 2);
-  }
-
-  get waitFor() {
-    return this.#method("waitFor", 2);
-  }
-
-  get runAll() {
-    return this.#method("runAll", 3);
-  }
-
-  get addToBatch() {
-    return this.#method("addToBatch", 1);
-  }
-
-  get tryStep() {
-    return this.#method("tryStep", 3);
-  }
-
-  get onCancel() {
-    return this.#method("onCancel", 1);
-  }
-
-  get waitForFirst() {
-    return this.#method("waitForFirst", 3);
-  }
-
-  get receive() {
-    return this.#method("receive", 2);
-  }
-
-  get loop() {
-    return this.#method("loop", 3);
-  }
-
-  #method<Name extends keyof typeof stepMethods>(name: Name, parameters: number): JobContext[Name] {
-    const method = (...args: unknown[]): unknown => {
-      if (!this.#run)
-        throw new TypeError(
-          `${name}() works only inside a function of handle(), not in handleMany() or before next() in a hook`,
-        );
-      noOptions(`${name}()`, args[parameters]);
-      this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this));
-      return Reflect.apply(stepMethods[name], undefined, [this.#steps, ...args]);
-    };
-    return method as JobContext[Name];
+  get stepKey(): string | undefined {
+    const step = this.#steps?.calls.place().inside;
+    return step && `${this.id}:${step.name}${step.turn?.suffix ?? ""}`;
   }
 
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
@@ -305,7 +278,7 @@ export class RunningJob implements JobContext {
         unwinding?.begin();
         const advice = unwinding
           ? "throw RunEnded again where it is caught, also after Promise.allSettled"
-          : "do not use a wait in Promise.race";
+          : "use only waits in Promise.race, and put other work into steps";
         if (hasReturned && this.isSuspended) warn(`went on after the job was suspended; ${advice}`);
         if (this.#interruption) settle(this.#interruption);
         else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
@@ -333,6 +306,7 @@ export class RunningJob implements JobContext {
   #endRun(ending: Ending): void {
     if (this.#interruption) return;
     this.#interruption = ending;
+    this.#steps?.notify();
     this.#run?.end(ending);
   }
 
@@ -383,7 +357,7 @@ export class RunningJob implements JobContext {
   applyState(state: LeaseState): void {
     if (this.hasEnded || this.hasReturned || this.isSuspended || state === "held") return;
     // The end of the lease can arrive before the response to the wait that has caused it.
-    if (state === "lost" && this.#steps?.isWaitInFlight) return this.suspend();
+    if (state === "lost" && this.isWaitInFlight) return this.suspend();
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
     else if (state === "unconfirmed") this.abort(new Unconfirmed());
     else if (this.#timeout?.isDueOnServer) this.timeOut();

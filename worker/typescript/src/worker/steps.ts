@@ -1,8 +1,47 @@
-// The methods of a running job that use steps. Each takes the `StepRun` as its first argument.
+// The methods of a running job that use steps.
 
-export { addToBatch, runAll } from "./steps/children.js";
-export { onCancel } from "./steps/compensation.js";
-export { loop } from "./steps/loop.js";
-export { save, saved, step } from "./steps/saving.js";
-export { tryStep } from "./steps/try-step.js";
-export { receive, sleep, waitFor, waitForFirst } from "./steps/waits.js";
+import { noOptions } from "../common.js";
+import { addToBatch, runAll } from "./steps/children.js";
+import { onCancel } from "./steps/compensation.js";
+import { loop } from "./steps/loop.js";
+import type { Operation } from "./steps/place.js";
+import type { StepRun } from "./steps/run.js";
+import { closeSeries, patched, save, saved, step } from "./steps/saving.js";
+import { receive } from "./steps/series.js";
+import { tryStep } from "./steps/try-step.js";
+import { now, sleep, sleepUntil, waitFor, waitForFirst } from "./steps/waits.js";
+
+/** `options` are the keys that an object after the method's `parameters` may have. */
+type Method = [
+  perform: (run: StepRun, operation: Operation, ...args: never[]) => Promise<unknown>,
+  parameters: number,
+  options?: string[],
+];
+
+export const STEP_METHODS = {
+  addToBatch: [addToBatch, 1],
+  closeSeries: [closeSeries, 1],
+  loop: [loop, 3],
+  now: [now, 0],
+  onCancel: [onCancel, 1, ["ownNames"]],
+  patched: [patched, 1],
+  receive: [receive, 2],
+  runAll: [runAll, 3],
+  save: [save, 2],
+  saved: [saved, 1],
+  sleep: [sleep, 2],
+  sleepUntil: [sleepUntil, 2],
+  step: [step, 2, ["timeout"]],
+  tryStep: [tryStep, 3],
+  waitFor: [waitFor, 2],
+  waitForFirst: [waitForFirst, 3],
+} satisfies Record<string, Method>;
+
+export type StepMethod = keyof typeof STEP_METHODS;
+
+export function callMethod(run: StepRun, method: StepMethod, args: never[]): Promise<unknown> {
+  const [perform, parameters, options]: Method = STEP_METHODS[method];
+  noOptions(`${method}()`, args[parameters], options);
+  const rest = method === "addToBatch" || method === "onCancel" ? args : args.slice(1);
+  return run.begin(method, args[0], (operation) => perform(run, operation, ...rest));
+}

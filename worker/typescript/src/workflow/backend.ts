@@ -1,8 +1,8 @@
 // The requests about workflows. The fake of `windlass-queue/testing` also implements them.
 
 import type { EncodedJob } from "../client/backend.js";
-import { withMember, withPayload } from "../common.js";
-import { type Pool, type Request, segment } from "../transport.js";
+import { WindlassError, withMember, withPayload } from "../common.js";
+import { lacksRoute, type Pool, type Request, segment, tooOld } from "../transport.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
 
@@ -98,6 +98,41 @@ export async function allPages<Item>(
   return items;
 }
 
+/** Returns the server's time in milliseconds, or undefined before version 0.1.3. */
+export function serverTime(call: Call): Promise<number | undefined> {
+  return call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" }).then(
+    ({ now_ms }) => now_ms,
+    (error) => (lacksRoute(error) ? undefined : Promise.reject(error)),
+  );
+}
+
+/** A checked signal with its idempotency key. */
+export interface Signal {
+  name: string;
+  json: string;
+  key?: string;
+  turn?: string;
+}
+
+/** Sends a signal to the job or node that has the path `owner`. */
+export async function postSignal(
+  call: Call,
+  owner: string,
+  { name, json, key, turn }: Signal,
+  queue?: string,
+): Promise<{ duplicate: boolean }> {
+  // An older server would ignore the turn.
+  if (turn && !(await serverTime(call))) throw new WindlassError("unsupported", tooOld("the option turn", "0.1.3"));
+  const query = new URLSearchParams({ ...(queue && { queue }), ...(turn && { turn }) });
+  return call({
+    method: "POST",
+    path: `${owner}/signals/${segment(name)}?${query}`,
+    body: json,
+    idempotencyKey: key,
+    expects: "duplicate",
+  });
+}
+
 const pathOf = (workflow: string, node?: string): string =>
   `/workflows/${segment(workflow)}${node === undefined ? "" : `/nodes/${segment(node)}`}`;
 
@@ -180,13 +215,8 @@ export class ServerWorkflows implements WorkflowBackend {
     });
   }
 
-  signal(workflow: string, node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
-    return this.#call({
-      method: "POST",
-      path: `${pathOf(workflow, node)}/signals/${segment(name)}`,
-      body: json,
-      expects: "duplicate",
-    });
+  signal(workflow: string, node: string, signal: Signal): Promise<{ duplicate: boolean }> {
+    return postSignal(this.#call, pathOf(workflow, node), signal);
   }
 
   /** Returns the number of retried jobs. */

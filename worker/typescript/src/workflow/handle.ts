@@ -1,14 +1,13 @@
 // The handle of a started workflow.
 
 import type { Backend } from "../client/backend.js";
-import { awaitEnd, type ResultOptions } from "../client/handle.js";
+import { awaitEnd, encodeSignal, type ResultOptions, type SignalOptions } from "../client/handle.js";
 import type { Producer } from "../client/producer.js";
 import {
   checkKeys,
   hasCode,
+  optionsLast,
   received,
-  stepName,
-  stepValue,
   text,
   trimmedName,
   validate,
@@ -18,7 +17,7 @@ import {
 } from "../common.js";
 import { lacksRoute, tooOld } from "../transport.js";
 import { addAll, type JobSource, keysByContent } from "./additions.js";
-import type { NodeJson, WorkflowJson } from "./backend.js";
+import type { NodeJson, Signal, WorkflowJson } from "./backend.js";
 import { type BatchCounts, BatchNode, Dependency, JobNode, WorkflowNode } from "./nodes.js";
 
 /**
@@ -180,12 +179,17 @@ export class WorkflowHandle<Final = unknown> {
    * Sends a signal to the job of a node. A held node keeps up to 8 KiB of signals for its job. The error has the code
    * `conflict` if the job cannot run.
    */
-  @withoutOptions(3)
-  async signal(node: JobNode | string, name: string, value?: unknown): Promise<{ duplicate: boolean }> {
-    const [own, json] = [this.#nameOf(node), stepValue(stepName(name), value, this.#producer.options)];
+  @optionsLast(4)
+  async signal(
+    node: JobNode | string,
+    name: string,
+    value?: unknown,
+    options?: SignalOptions,
+  ): Promise<{ duplicate: boolean }> {
+    const [own, signal] = [this.#nameOf(node), await encodeSignal(name, value, options, this.#producer.options)];
     return this.#backend.workflows
-      .signal(this.#address, own, name, json)
-      .catch((error) => (lacksRoute(error) ? this.#signalJobOf(own, name, json) : Promise.reject(error)));
+      .signal(this.#address, own, signal)
+      .catch((error) => (lacksRoute(error) && !signal.turn ? this.#signalJobOf(own, signal) : Promise.reject(error)));
   }
 
   /**
@@ -227,9 +231,9 @@ export class WorkflowHandle<Final = unknown> {
   }
 
   /** Servers before 0.1.2 take signals only for jobs. */
-  async #signalJobOf(node: string, name: string, json: string): Promise<{ duplicate: boolean }> {
+  async #signalJobOf(node: string, signal: Signal): Promise<{ duplicate: boolean }> {
     const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.#address), node);
-    if (job !== null) return this.#backend.signal(job, queues[0], name, json);
+    if (job !== null) return this.#backend.signal(job, queues[0], signal);
     const hint = state === "held" ? `; ${tooOld("an early signal")}` : "";
     throw new WindlassError(
       "conflict",

@@ -1,9 +1,9 @@
 // Runs the handler of a scenario.
 
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle } from "windlass-queue";
+import { Dead, Retry, RunEnded, Snooze, StepFailed, Throttle, ValueNotSaved } from "windlass-queue";
 import { until } from "../support/server.js";
-import { parse } from "./scenarios.js";
+import { milliseconds, parse } from "./scenarios.js";
 
 /** The job types of a scenario, and the state that outlasts their runs. */
 export class Program {
@@ -67,7 +67,8 @@ const INSTRUCTIONS = {
   catch: ({ scope, body }) =>
     evaluate(scope, body[0]).catch((caught) => {
       if (caught instanceof RunEnded) throw caught;
-      const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : null;
+      const unsaved = caught instanceof ValueNotSaved ? `${caught.step}: unsaved` : null;
+      const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : unsaved;
       return sequence({ ...scope, error }, body.slice(1));
     }),
   error: ({ scope }) => scope.error,
@@ -92,10 +93,19 @@ const INSTRUCTIONS = {
   },
   untilSaved: async ({ job }, name) => void (await until(() => job.saved(name))),
 
-  step: ({ scope, job, body }, name) => job.step(name, work(scope, name, body)),
-  tryStep: ({ scope, job, body, options: { attempts, backoff } }, name) =>
-    job.tryStep(name, work(scope, name, body), { attempts, backoff }),
-  onCancel: ({ scope, job, body }) => job.onCancel(() => sequence(scope, body)),
+  step: ({ scope, job, body, options: { timeout } }, name) => job.step(name, work(scope, name, body), { timeout }),
+  tryStep: ({ scope, job, body, options: { attempts, backoff, timeout } }, name) =>
+    job.tryStep(name, work(scope, name, body), { attempts, backoff, timeout }),
+  onCancel: ({ scope, job, body, options }) =>
+    job.onCancel(() => sequence(scope, body), { ownNames: options.own_names }),
+  turn: ({ job }) => job.turn,
+  stepKey: ({ job }) => job.stepKey.replace(job.id, "ID"),
+  tooLarge: () => "x".repeat(4 << 20),
+  hang: () => new Promise(() => {}),
+  patched: ({ job }, name) => job.patched(name),
+  closeSeries: ({ job }, name) => job.closeSeries(name),
+  sleepUntil: async ({ job }, name, duration) =>
+    job.sleepUntil(name, new Date(+(await job.now()) + milliseconds(duration))),
   loop({ scope, job, body, options }, name) {
     const turn = async (number) => {
       const value = await sequence({ ...scope, turns: [...scope.turns, number] }, body);

@@ -6,6 +6,9 @@ const FOLDER = new URL("../../../conformance/", import.meta.url);
 const read = (path) => JSON.parse(readFileSync(new URL(path, FOLDER), "utf8"));
 const DIFFERENCES = read("differences.json");
 
+const UNIT_MS = { s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 };
+export const milliseconds = (duration) => parseInt(duration) * UNIT_MS[duration.at(-1)];
+
 /** Splits an instruction or incident into its parts. The operation is in camel case, as the library's methods are. */
 export function parse([operation, ...rest]) {
   return {

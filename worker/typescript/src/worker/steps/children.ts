@@ -32,72 +32,65 @@ const UNUSABLE_RESULTS = /^the result of \S+ cannot be passed on|^the results of
 /** The server has a batch for this wait, with other jobs. */
 class OtherChildren extends Error {}
 
-export function runAll(
+export async function runAll(
   run: StepRun,
-  name: string,
+  operation: Operation,
   jobs: readonly JobRequest[],
   options: { on?: "success" | "end"; results?: boolean } = {},
 ): Promise<unknown[] | undefined> {
-  return run.beginWait("runAll", name, async (operation) => {
-    const step = run.checked(() => waitNameOf(stepName(name), operation));
-    run.claim(operation, "waits", step);
-    const drafts = run.checked(() => {
-      checkKeys("runAll()", options, ["on", "results"]);
-      flag("the option results of runAll()", options.results ?? true);
-      if (![undefined, "success", "end"].includes(options.on))
-        throw new TypeError('the option on of runAll() must be "success" or "end"');
-      if (!Array.isArray(jobs))
-        throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
-      return jobs.map(draftOf);
-    });
-    const [on, results] = [options.on ?? "success", options.results ?? true];
-    const digest = digestOf(drafts);
-    const failAsChanged = (cause?: unknown): Promise<never> =>
-      run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
-    const prepare = (): Promise<void> =>
-      startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
-    const signal = await outcomeOf(run, operation, step, { prepare }).catch((error) =>
-      error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error),
-    );
-    const {
-      result,
-      digest: earlier,
-      error = "the signal with this name was not sent by a batch that keeps its results",
-    } = Object(signal);
-    const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
-    // A deployment has added the option for a batch that keeps its results.
-    if (hasSucceeded && !results) return undefined;
-    const count = Array.isArray(result) ? result.length : results ? undefined : result?.total;
-    if (count === undefined) {
-      const reset = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
-      const advice = hasSucceeded ? `if the handler needs no results, pass { results: false }; ${reset}` : reset;
-      throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
-    }
-    if (count !== drafts.length) {
-      run.refuse(
-        `${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`,
-      );
-    }
-    // The batches of older versions have no digest.
-    if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
-    return results ? checkedResults(result, drafts, on === "end") : undefined;
+  const step = run.checked(() => waitNameOf(stepName(operation.name), operation));
+  run.claim(operation, "waits", step);
+  const drafts = run.checked(() => {
+    checkKeys("runAll()", options, ["on", "results"]);
+    flag("the option results of runAll()", options.results ?? true);
+    if (![undefined, "success", "end"].includes(options.on))
+      throw new TypeError('the option on of runAll() must be "success" or "end"');
+    if (!Array.isArray(jobs))
+      throw new TypeError('runAll() takes a name and an array of jobs, as in runAll("thumbs", [shrink.job(photo)])');
+    return jobs.map(draftOf);
   });
+  const [on, results] = [options.on ?? "success", options.results ?? true];
+  const digest = digestOf(drafts);
+  const failAsChanged = (cause?: unknown): Promise<never> =>
+    run.fail(new Error(`${operation.label} ${OTHER_CHILDREN}`, { cause }));
+  const prepare = (): Promise<void> =>
+    startChildren(run, { job: run.job.id, lease: run.job.lease, step, node: NODE, on, digest }, drafts, results);
+  const signal = await outcomeOf(run, operation, { name: step }, prepare).catch((error) =>
+    error instanceof OtherChildren ? failAsChanged(error.cause) : Promise.reject(error),
+  );
+  const {
+    result,
+    digest: earlier,
+    error = "the signal with this name was not sent by a batch that keeps its results",
+  } = Object(signal);
+  const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
+  // A deployment has added the option for a batch that keeps its results.
+  if (hasSucceeded && !results) return undefined;
+  const count = Array.isArray(result) ? result.length : results ? undefined : result?.total;
+  if (count === undefined) {
+    const reset = `to run all its jobs again, use \`windlass job reset ${run.job.id} --wait ${shellWord(step)}\``;
+    const advice = hasSucceeded ? `if the handler needs no results, pass { results: false }; ${reset}` : reset;
+    throw new WindlassError("batch_failed", `${operation.label} has no results: ${error}; ${advice}`);
+  }
+  if (count !== drafts.length) {
+    run.refuse(
+      `${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`,
+    );
+  }
+  // The batches of older versions have no digest.
+  if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
+  return results ? checkedResults(result, drafts, on === "end") : undefined;
 }
 
-export function addToBatch(run: StepRun, jobs: JobSource): Promise<number> {
-  return run.begin("addToBatch", undefined, async (operation) => {
-    const { job, producer, backend } = run;
-    const [workflow, node] =
-      job.headers["windlass-workflow"]?.split("/") ??
-      run.refuse("addToBatch() needs a job that is a member of a batch");
-    const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
-    const { batchKeys } = operation.turn ?? run;
-    const keys = batchKeys.get(scope) ?? keysByContent(scope);
-    batchKeys.set(scope, keys);
-    return run.exclusiveOfWaits(operation, () =>
-      addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys),
-    );
-  });
+export async function addToBatch(run: StepRun, operation: Operation, jobs: JobSource): Promise<number> {
+  const { job, producer, backend } = run;
+  const [workflow, node] =
+    job.headers["windlass-workflow"]?.split("/") ?? run.refuse("addToBatch() needs a job that is a member of a batch");
+  const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
+  const { batchKeys } = operation.turn ?? run.names;
+  const keys = batchKeys.get(scope) ?? keysByContent(scope);
+  batchKeys.set(scope, keys);
+  return run.work(operation, () => addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys));
 }
 
 /** The server names the children after the wait, so each turn of each loop needs another name. */

@@ -2,58 +2,49 @@
 
 import { errorIn, quote, stringifyExactly, withMember } from "../../common.js";
 import { checks } from "../../development.js";
-import { isPosition, type SeriesPosition, Turn } from "./names.js";
-import type { Operation } from "./place.js";
+import { BIND_ADVICE, Turn } from "./names.js";
+import { isWithin, type Operation } from "./place.js";
+import { loopIn, type LoopPosition } from "./records.js";
 import type { StepRun } from "./run.js";
-import { encode, savedStep, store } from "./saving.js";
+import { encode, replayed, store } from "./saving.js";
 
-/** The value of the loop's step, in the format of all Windlass libraries. Here `state` is still JSON. */
-interface Progress {
-  /** The number of finished turns. */
-  turn: number;
-  state: string;
-  done: boolean;
-  series: Record<string, SeriesPosition>;
+/** The record of a loop. Here `state` is still JSON. */
+type Progress = LoopPosition & { state: string };
+type TurnFunction = (state: unknown) => unknown;
+
+const toJson = ({ state, ...position }: Progress): string => withMember(position, "state", state);
+
+export async function loop(run: StepRun, operation: Operation, work: TurnFunction, start: unknown): Promise<unknown> {
+  const { name } = operation;
+  run.claim(operation, "steps");
+  if (typeof work !== "function")
+    run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
+  let json = (await run.work(operation, () => replayed(run, operation)))?.json;
+  if (!json) {
+    // This keeps the first state, and marks the start of the first turn, so that it inherits no earlier step.
+    json = toJson({ turn: 0, done: false, series: {}, state: encode(run, name, start) });
+    run.checkMayWork(operation);
+    await store(run, operation, name, json);
+  }
+  const position =
+    loopIn(json) ?? run.refuse(`the step ${quote(name)} was not saved by loop(); give the loop another name`);
+  for (const [series, reached] of Object.entries(position.series)) run.names.advance(series, reached, operation.turn);
+  let progress = { ...position, state: stringifyExactly(Object(run.decode(name, json)).state) };
+  while (!progress.done) progress = await runTurn(run, operation, work, progress);
+  return run.decode(name, progress.state);
 }
 
-export function loop(run: StepRun, name: string, work: (state: unknown) => unknown, start: unknown): Promise<unknown> {
-  return run.begin("loop", name, async (operation) => {
-    run.claim(operation, "steps", name);
-    if (typeof work !== "function")
-      run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
-    const record = await run.exclusiveOfWaits(operation, () => savedStep(run, name, operation.turn));
-    let progress = record ? decodeProgress(run, name, record.json) : await saveStart(run, operation, name, start);
-    for (const [series, position] of Object.entries(progress.series))
-      run.names.advance(series, position, operation.turn);
-    while (!progress.done) progress = await runTurn(run, operation, name, work, progress);
-    return run.decode(name, progress.state);
-  });
-}
-
-/** Keeps the first state, and marks the start of the first turn, so that it inherits no earlier step. */
-async function saveStart(run: StepRun, operation: Operation, name: string, start: unknown): Promise<Progress> {
-  const [rest, state] = [{ turn: 0, done: false, series: {} }, encode(run, name, start)];
+async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, before: Progress): Promise<Progress> {
+  const { name } = operation;
   run.checkMayWork(operation);
-  await run.exclusiveOfWaits(operation, () => store(run, operation, name, withMember(rest, "state", state)));
-  return { ...rest, state };
-}
-
-async function runTurn(
-  run: StepRun,
-  operation: Operation,
-  name: string,
-  work: (state: unknown) => unknown,
-  before: Progress,
-): Promise<Progress> {
-  const record = await savedStep(run, name, operation.turn);
-  run.checkMayWork(operation);
-  const turn = new Turn(operation, name, before.turn, record?.at);
+  const turn = new Turn(operation, name, before.turn, run.values.steps.get(name)?.at);
+  const isOwn = (call: Operation): boolean => isWithin(call, operation);
   const checkTransactions = checks?.watchStep(run, operation, turn);
   const given = run.decode(name, before.state);
   let next: unknown;
-  run.openTurns.add(turn);
+  run.calls.turns.add(turn);
   try {
-    next = await run.within(operation, { turn }, async () => work(given));
+    next = await run.calls.within(operation, { turn }, async () => work(given));
     if (errorIn(next)) throw errorIn(next);
     checkTransactions?.();
   } catch (error) {
@@ -63,9 +54,15 @@ async function runTurn(
     throw error;
   } finally {
     turn.hasEnded = true;
-    run.openTurns.delete(turn);
+    run.calls.turns.delete(turn);
   }
-  run.checkTurnIsComplete(operation, turn);
+  // The names of the turn are about to be deleted, so all of its calls must have ended.
+  const forgotten = run.calls.forgottenBy(`a turn of ${operation.label}`, (call) => call.turn === turn);
+  if (forgotten) run.refuse(`${forgotten}; ${BIND_ADVICE}`);
+  // The signal of a `waitFor` that has lost a race has the wait's name, and must stay for the next turn.
+  const losers = run.waits
+    .abandon(isOwn)
+    .flatMap(({ operation: wait }) => (wait.method === "waitFor" ? wait.name : []));
   // The turn may have returned early because of the stop.
   if (run.job.canNoticeStop) run.job.throwIfStopped();
   const done = next === undefined || next === null;
@@ -78,26 +75,12 @@ async function runTurn(
   const series = Object.fromEntries(
     [...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]),
   );
-  const rest = { turn: before.turn + 1, done, series };
+  const after = { turn: before.turn + 1, done, series, state };
   const { steps, waits } = turn.used;
-  await run.exclusiveOfWaits(operation, () =>
-    store(run, operation, name, withMember(rest, "state", state), { steps: [...steps], waits: [...waits] }),
-  );
+  // The server counts a save with `forget` as progress, even if the lists are empty.
+  const forget = { steps: [...steps], waits: [...waits].filter((wait) => !losers.includes(wait)) };
+  await store(run, operation, name, toJson(after), { forget, abandon: losers.length > 0 ? losers : undefined });
   run.names.free("steps", steps);
   run.names.free("waits", waits);
-  return { ...rest, state };
-}
-
-function decodeProgress(run: StepRun, name: string, json: string): Progress {
-  const { turn, state, done, series = {} } = Object(run.decode(name, json));
-  if (
-    !Number.isInteger(turn) ||
-    state === undefined ||
-    typeof done !== "boolean" ||
-    Object(series) !== series ||
-    !Object.values(series).every(isPosition)
-  ) {
-    run.refuse(`the step ${quote(name)} was not saved by loop(); give the loop another name`);
-  }
-  return { turn, state: stringifyExactly(state), done, series };
+  return after;
 }

@@ -3,6 +3,7 @@
 import { quote, stepName } from "../../common.js";
 import type { Keys } from "../../workflow/additions.js";
 import type { Operation } from "./place.js";
+import type { Reader } from "./series.js";
 import type { Known, Table } from "./values.js";
 
 /** The number of names that the server deletes in one commit. */
@@ -36,8 +37,8 @@ export class Turn {
   }
 
   /** Returns whether an entry is left from before this turn, as when other code has finished the turn that wrote it. */
-  isNewerThan({ at }: Known): boolean {
-    return at !== undefined && at < this.#beganAt;
+  isNewerThan(known: Known | undefined): boolean {
+    return (known?.at ?? Infinity) < this.#beganAt;
   }
 
   /** Throws a `TypeError` if the turn has too many names. */
@@ -62,14 +63,23 @@ export const later = (one: SeriesPosition, other: SeriesPosition): SeriesPositio
 ];
 
 export class Names {
+  /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the other keys. */
+  readonly batchKeys = new Map<string, Keys>();
+  readonly readers = new Map<string, Reader>();
+  /** The steps whose last call has thrown an error into the handler. */
+  readonly failed = new Set<string>();
+  /** The prefix of the names in the compensation. It is set by `onCancel`. */
+  undoPrefix: string | undefined;
   readonly #series = new Map<string, SeriesPosition>();
   /** The method that has used each name. */
   readonly #methods: Record<Table, Map<string, string>> = { steps: new Map(), waits: new Map() };
-  /** The signals that have ended a `waitForFirst`. */
-  readonly #taken = new Set<string>();
+
+  has(table: Table, name: string): boolean {
+    return this.#methods[table].has(name);
+  }
 
   /** Throws a `TypeError` if the name is invalid or in use. */
-  claim(table: Table, name: string, method: string, turn: Turn | undefined, isDuringLoop: boolean): void {
+  claim(table: Table, name: string, { method, turn, inside }: Operation, isDuringLoop: boolean): void {
     const earlier = this.#methods[table].get(stepName(name));
     if (earlier !== undefined && !(earlier === "save" && method === "save")) {
       throw new TypeError(
@@ -77,31 +87,13 @@ export class Names {
       );
     }
     this.#methods[table].set(name, method);
-    if (method !== "save") turn?.add(table, name);
-  }
-
-  /** Lets the turn delete a signal that it has consumed, unless a wait outside of the turn needs it in later runs. */
-  consume(signal: string, turn: Turn | undefined): void {
-    if (!this.#methods.waits.has(signal)) turn?.add("waits", signal);
-  }
-
-  /** Marks the turns that cannot delete a consumed signal. Call it after `consume`. */
-  markIfKept(signal: string, turn: Turn | undefined): void {
-    for (let own = turn; own && !own.used.waits.has(signal); own = own.outer) own.keptSignal ??= signal;
-  }
-
-  /** Returns false if the signal has already ended another wait of this run. */
-  take(signal: string): boolean {
-    const isNew = !this.#taken.has(signal) && !this.#methods.waits.has(signal);
-    this.#taken.add(signal);
-    return isNew;
+    if (method === "save") return;
+    turn?.add(table, name);
+    for (let outer = inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
   }
 
   free(table: Table, names: Iterable<string>): void {
-    for (const name of names) {
-      this.#methods[table].delete(name);
-      if (table === "waits") this.#taken.delete(name);
-    }
+    for (const name of names) this.#methods[table].delete(name);
   }
 
   positionOf(series: string): SeriesPosition {

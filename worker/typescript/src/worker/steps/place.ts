@@ -6,8 +6,8 @@ import type { Turn } from "./names.js";
 /** The place in the handler from which a method is called. */
 export interface Place {
   /** The step whose function is running. A wait inside it would wait for that step for ever. */
-  inside: Operation | undefined;
-  turn: Turn | undefined;
+  inside?: Operation;
+  turn?: Turn;
   /** Whether the code runs in the function of `onCancel`. */
   isCompensation: boolean;
 }
@@ -15,6 +15,11 @@ export interface Place {
 /** A call of a method by the handler. */
 export interface Operation extends Place {
   method: string;
+  /** The first argument, with the prefix of a compensation. */
+  name: string;
+  isWait: boolean;
+  /** The promise that the handler has got. */
+  promise?: { hasLost: boolean };
   /** Describes it in messages, such as `sleep("grace")`. */
   label: string;
   /** Whether a step inside this one has thrown the job's reason to stop. */
@@ -23,16 +28,8 @@ export interface Operation extends Place {
   wasAbandoned?: boolean;
   /** Whether this is a `tryStep` whose last attempt has failed. */
   hasFailed?: boolean;
-  /** When the next attempt of this `tryStep` is due, while it waits for that. */
-  retryAt?: number | undefined;
-  /**
-   * Resolves when this step has settled, or when `onFailure` is called. Both are set by the first step that waits for
-   * it.
-   */
-  outcome?: Promise<unknown>;
-  onFailure?: () => void;
-  /** Whether this is a wait beside a step that has failed. The handler may no longer be awaiting it. */
-  isSetAside?: boolean;
+  /** Whether another wait has returned or a call has failed during this wait, which can settle a combinator. */
+  mayHaveLost?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
   /** Whether the handler has had a step or wait beside this loop, which shows that it has another branch. */

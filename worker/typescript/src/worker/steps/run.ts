@@ -1,193 +1,275 @@
-// Coordinates the steps and waits of one run of a handler, and detects their misuse.
+// The state machine of one run of a handler that uses steps.
+//
+// Every event calls `notify`. Once the handler has reacted to it, `#advance` resumes the code that waits for a
+// condition, or else lets the open waits act.
 
-import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
+import { setImmediate } from "node:timers";
 import type { Producer } from "../../client/producer.js";
-import { Dead, deadlineIn, hasCode, messageOf, never, parseValue, quote, within } from "../../common.js";
-import { checks } from "../../development.js";
-import type { Keys } from "../../workflow/additions.js";
-import { currentCall, subjectOf } from "../call-context.js";
+import { Dead, hasCode, messageOf, never, parseValue, quote, within } from "../../common.js";
+import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { LeaseLost } from "../stop-reasons.js";
-import { BIND_ADVICE, Names, type Turn } from "./names.js";
-import { currentPlace, isWithin, type Operation, type Place } from "./place.js";
+import { Calls } from "./calls.js";
+import { Names } from "./names.js";
+import { OpenWaits } from "./open-waits.js";
+import type { Operation } from "./place.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
-import { UnreadSignals } from "./stored-series.js";
 import { StepValues, type Table } from "./values.js";
-import { watch } from "./watched-promise.js";
+import { WatchedPromise } from "./watched-promise.js";
 
 /** Unwinds an operation after the run has ended. The handler never sees it. */
 export const RUN_HAS_ENDED = Symbol("the run has ended");
-/** Unwinds work that must not begin because the worker is stopping. The handler never sees it. */
-const WORKER_IS_STOPPING = Symbol("the worker is stopping");
 
-/** A call of these methods can be unfinished without having an entry in `#running`. */
-const LONG_METHODS = ["tryStep", "loop", "onCancel"];
-/** These methods do the same inside and outside of a turn. */
-const TURNLESS_METHODS = ["save", "saved"];
+/** How long an error or the end of a run waits for other steps. One of them may be waiting for that error or end. */
+export const SIBLINGS_WAIT_MS = 60_000;
 
-/** How long one run holds back `StepFailed` for other steps. One of them may wait for that error. */
-const SIBLINGS_WAIT_MS = 60_000;
-/** A wait beside a failed step suspends the job only after the handler has been idle for this time. */
-const QUIET_MS = 2_000;
-const POLL_MS = 10;
+/** A run only moves down this list. From `releasing` on, it ends as soon as no step is running. */
+const PHASES = [
+  "running",
+  // The job's expiry has passed, so no further step begins.
+  "expired",
+  // A step was left for the next run. A suspension would delay it.
+  "releasing",
+  // A save has shown that the job was cancelled. Its compensation follows in the next run.
+  "cancelled",
+  // The same, but the server has already ended the lease.
+  "revoked",
+  "misused",
+] as const;
+type Phase = (typeof PHASES)[number];
+
+const WAIT_METHODS = ["sleep", "sleepUntil", "waitFor", "waitForFirst", "receive", "runAll"];
+/** A compensation can have its own names for these. Senders know the names of the other waits. */
+const PREFIXED_METHODS = ["step", "tryStep", "loop", "sleep", "sleepUntil", "runAll"];
 
 export class StepRun {
   readonly job: RunningJob;
   readonly producer: Producer;
   readonly backend: StepBackend;
   readonly values: StepValues;
-  readonly unread: UnreadSignals;
+  readonly waits: OpenWaits;
   readonly names = new Names();
-  /**
-   * By the step that adds the jobs. A finished step is skipped, so its additions must not shift the keys of the others.
-   */
-  readonly batchKeys = new Map<string, Keys>();
-  /** The turns whose functions are running, in the order of their start. */
-  readonly openTurns = new Set<Turn>();
-  /** The steps whose last call has thrown an error into the handler. */
-  readonly failedSteps = new Set<string>();
-  /** The first step that has begun after such an error. */
-  #stepAfterError: Operation | undefined;
-  /** The number of methods that the handler has called. */
-  calls = 0;
-  /** Whether the server may have suspended the job without the response having arrived. */
-  isWaitInFlight = false;
-  /** The value of the header `windlass-on-cancel` on the server. */
+  readonly calls = new Calls(this);
+  /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
   onCancelState: string | undefined;
-  hasCalledOnCancel = false;
-  readonly #owner = Symbol();
-  /** The loops among the pending operations. */
-  readonly #loops = new Set<Operation>();
-  readonly #unawaited = new Set<Operation>();
-  /** The operations that have not settled. The promises never reject. */
-  readonly #pending = new Map<Operation, Promise<unknown>>();
-  /** The work that a wait and the end of the run must wait for. The promises never reject. */
-  readonly #running = new Map<Operation, Promise<unknown>>();
-  /**
-   * No step starts while this set has a promise, because a wait may still suspend the job or prove to lack its `await`.
-   */
-  readonly #gates = new Set<Promise<unknown>>();
-  /** The wait that the handler has called. */
-  #wait: Operation | undefined;
+  #phase: Phase = "running";
+  /** The outcome of the run, whatever the handler does: a misuse, or the error with which a `tryStep` has snoozed. */
+  #verdict: unknown;
   #hasHandlerEnded = false;
-  #isCompensating = false;
-  /** Whether the server has ended the lease of a job that asked to be woken. */
-  #hasLeaseEnded = false;
-  /** Whether a save has shown that the job was cancelled. The run ends once no step is running. */
-  #isCancelled = false;
-  #settledAt = 0;
-  #misuse: Dead | undefined;
-  /**
-   * The error with which a `tryStep` has snoozed the job. Later steps and waits throw it, and it is the outcome of the
-   * run.
-   */
-  #snooze: unknown;
-  #hasWarnedOfDelay = false;
-  /**
-   * Whether a step was left for the next run. A wait must then not suspend the job, because that would delay the step.
-   */
-  #isReleasing = false;
+  /** The number of reasons for which no step may start, such as a request that may suspend the job. */
+  #holds = 0;
+  readonly #conditions = new Map<() => void, () => boolean>();
+  #tick: NodeJS.Immediate | undefined;
+  #delayWarning: Promise<unknown> | undefined;
 
   constructor(job: RunningJob, producer: Producer, backend: StepBackend) {
     this.job = job;
     this.producer = producer;
     this.backend = backend;
-    this.values = new StepValues(backend, "windlass-steps" in job.headers);
-    this.unread = new UnreadSignals(this.values);
+    this.values = new StepValues(backend, job.headers);
+    this.waits = new OpenWaits(this);
     this.onCancelState = job.headers[ON_CANCEL_HEADER];
   }
 
+  get isWoken(): boolean {
+    return this.onCancelState === "woken" || this.onCancelState === "compensating";
+  }
+
+  readonly isIdle = (): boolean => this.calls.running.size === 0;
+
+  readonly notify = (): void => {
+    this.#tick ??= setImmediate(() => this.#advance());
+    // Only cleanup is left, which an isolated process must not take for work of the handler.
+    if (this.job.isInterrupted && !this.job.unwinding) this.#tick.unref();
+  };
+
+  #advance(): void {
+    this.#tick = undefined;
+    for (const [resume, isMet] of this.#conditions) {
+      if (!this.job.isInterrupted && !isMet()) continue;
+      this.#conditions.delete(resume);
+      resume();
+      this.notify();
+    }
+    if (this.#tick) return;
+    if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached("releasing"))
+      this.waits.rejectAll(RUN_HAS_ENDED);
+    // A wait that is still starting its children belongs to the same race as the open ones.
+    else if (this.#holds === 0 && ![...this.calls.running].some(({ isWait }) => isWait)) this.waits.advance();
+  }
+
+  /** Resolves when the condition holds after the handler has reacted to an event, or when the run has ended. */
+  until(isMet: () => boolean): Promise<void> {
+    this.notify();
+    return new Promise((resume) => this.#conditions.set(resume, isMet));
+  }
+
+  /** Moves to a later phase. The running steps finish first, so that the next run does not repeat them. */
+  async enter(phase: Phase): Promise<void> {
+    if (this.#hasReached(phase)) return;
+    this.#phase = phase;
+    if (phase === "expired") return;
+    this.explainDelay();
+    // A step that contains an abandoned one may never end.
+    if (phase === "misused")
+      await within(
+        this.until(() => [...this.calls.running].every((step) => step.wasAbandoned)),
+        SIBLINGS_WAIT_MS,
+      );
+    else await this.until(this.isIdle);
+
+    if (this.#phase !== phase || this.job.isInterrupted || this.job.hasReturned) return;
+    if (phase === "misused") this.job.interrupt(this.#verdict);
+    else if (phase === "revoked") this.job.suspend();
+    else if (!this.#hasHandlerEnded) this.job.release();
+  }
+
+  #hasReached(phase: Phase): boolean {
+    return PHASES.indexOf(this.#phase) >= PHASES.indexOf(phase);
+  }
+
   /** Runs a call of the handler. The promise is abandoned if the run ends first. */
-  begin<Value>(
-    method: string,
-    name: string | undefined,
-    run: (operation: Operation) => Promise<Value>,
-  ): Promise<Value> {
+  begin<Value>(method: string, name: string, perform: (operation: Operation) => Promise<Value>): Promise<Value> {
+    const { isLost, ...place } = this.calls.place();
+    const hasName = typeof name === "string";
+    if (hasName && place.isCompensation && PREFIXED_METHODS.includes(method)) name = this.names.undoPrefix + name;
     const operation: Operation = {
       method,
-      label: `${method}(${typeof name === "string" ? JSON.stringify(name) : ""})`,
-      ...this.#place(),
+      name,
+      label: `${method}(${hasName ? quote(name) : ""})`,
+      isWait: WAIT_METHODS.includes(method),
+      ...place,
     };
-    const misplacement = TURNLESS_METHODS.includes(method) ? undefined : this.#findTurn(operation);
-    if (this.#isCompensating && !operation.isCompensation && !this.job.isInterrupted) {
+    if (this.onCancelState === "compensating" && !place.isCompensation && !this.job.isInterrupted)
       this.warn(
         `${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`,
       );
-    }
-    if (this.#isOver(operation)) return watch(this.#abandon(operation, true), () => {});
-    this.calls++;
-    if (
-      this.failedSteps.size > 0 &&
-      !operation.inside &&
-      (method === "step" || method === "tryStep") &&
-      !this.failedSteps.has(name ?? "")
-    )
-      this.#stepAfterError ??= operation;
-    this.#unawaited.add(operation);
-    if (method === "loop") this.#loops.add(operation);
-    const refusal = misplacement && (async (): Promise<never> => this.refuse(misplacement));
-    const work = (refusal || run)(operation).catch((error) =>
-      error === WORKER_IS_STOPPING ? this.#releaseJob() : Promise.reject(error),
+    if (operation.isWait && this.job.isSuspended)
+      this.warnOnce(
+        "late wait",
+        `${operation.label} began after the suspension and cannot wake the job; put the I/O before it into a step`,
+      );
+    const promise = WatchedPromise.of(
+      this.#isOver(operation) ? this.#abandon(operation, true) : this.#perform(operation, isLost, perform),
     );
-    const settle = (): void => {
-      this.#pending.delete(operation);
-      this.#loops.delete(operation);
-      this.#settledAt = performance.now();
+    promise.ignoreRejection();
+    promise.onAwait = () => {
+      this.calls.unawaited.delete(operation);
+      if (!operation.isWait || !this.calls.pending.has(operation)) return;
+      this.waits.otherWork.stop();
+      this.notify();
     };
-    this.#pending.set(operation, work.then(settle, settle));
-    const outcome = work.then(
-      (value) => (this.#isHidden(operation) ? this.#abandon(operation) : value),
-      (error) =>
-        error === RUN_HAS_ENDED || this.#isHidden(operation) ? this.#abandon(operation) : Promise.reject(error),
-    );
-    return watch(outcome, () => this.#unawaited.delete(operation));
+    return (operation.promise = promise);
   }
 
-  /** Like `begin`, for a method that may suspend the job. */
-  beginWait<Value>(method: string, name: string, run: (operation: Operation) => Promise<Value>): Promise<Value> {
-    return this.begin(method, name, async (operation) => {
-      this.checkNotInStep(operation);
-      if (this.#wait && this.#unawaited.has(this.#wait)) await Promise.all(this.#gates);
-      if (this.#wait) {
-        const advice = "use waitForFirst(), the option timeout, or one runAll() for all jobs";
-        this.refuse(
-          `${operation.label} began during ${this.#wait.label}, but a job has one wait at a time, also in Promise.all and Promise.race; ${advice}`,
-        );
-      }
-      this.#wait = operation;
-      try {
+  async #perform<Value>(
+    operation: Operation,
+    isLost: boolean,
+    perform: (operation: Operation) => Promise<Value>,
+  ): Promise<Value> {
+    let mayDecideRace = operation.isWait;
+    try {
+      this.calls.add(operation, isLost);
+      if (operation.isWait) {
+        this.checkNotInStep(operation);
         await this.checkAwaited(operation);
-        return await run(operation);
-      } finally {
-        if (this.#wait === operation) this.#wait = undefined;
       }
+      const value = await perform(operation);
+      if (!this.#isHidden(operation)) return value;
+    } catch (error) {
+      mayDecideRace = true;
+      if (error !== RUN_HAS_ENDED && !this.#isHidden(operation)) throw error;
+    } finally {
+      this.#settle(operation, mayDecideRace);
+    }
+    return this.#abandon(operation);
+  }
+
+  #settle(operation: Operation, mayDecideRace: boolean): void {
+    this.calls.pending.delete(operation);
+    this.calls.loops.delete(operation);
+    this.notify();
+    if (operation.inside || this.job.isInterrupted) return;
+    this.waits.noteResumed();
+    // Calls of `receive` for one series take turns instead of racing.
+    if (mayDecideRace)
+      for (const other of this.calls.pending) other.mayHaveLost ||= other.isWait && other.label !== operation.label;
+  }
+
+  /** Returns whether the handler can still use the outcome of an open wait. */
+  needs(operation: Operation): boolean {
+    return !(operation.isWait && operation.promise?.hasLost) && !operation.turn?.hasEnded && !this.#isHidden(operation);
+  }
+
+  /** Runs work that a suspension must not interrupt. */
+  async work<Value>(operation: Operation, run: () => Promise<Value>): Promise<Value> {
+    while (this.#holds > 0 && !this.job.isInterrupted) await this.until(() => this.#holds === 0);
+    if (this.#isOver(operation)) throw RUN_HAS_ENDED;
+    if (this.#verdict && !operation.inside) throw this.#verdict;
+    return this.track(operation, run);
+  }
+
+  async track<Value>(operation: Operation, run: () => Promise<Value>): Promise<Value> {
+    this.calls.running.add(operation);
+    try {
+      return await run();
+    } catch (error) {
+      if (!hasCode(error, "stale_lease")) throw error;
+      if (this.onCancelState === "wake") void this.enter("revoked");
+      else this.job.applyState("lost");
+      throw error;
+    } finally {
+      this.calls.running.delete(operation);
+      this.notify();
+    }
+  }
+
+  holdSteps<Value>(work: Promise<Value>): Promise<Value> {
+    this.#holds++;
+    return work.finally(() => {
+      this.#holds--;
+      this.notify();
     });
   }
 
-  /** Calls a function of the handler. The methods that it calls have the place of `operation`, with these changes. */
-  within<Value>({ inside, turn, isCompensation }: Operation, changes: Partial<Place>, run: () => Value): Value {
-    return currentPlace.run({ owner: this.#owner, inside, turn, isCompensation, ...changes }, run);
+  /** Sends a request that returns whether it has suspended the job, and then ends the run. */
+  async maySuspend(operation: Operation, send: () => Promise<boolean>): Promise<void> {
+    this.job.isWaitInFlight = true;
+    // After `stale_lease`, the job was cancelled and woken, or an earlier try has suspended it and lost its response.
+    const sending = send()
+      .catch((error) => hasCode(error, "stale_lease") || Promise.reject(error))
+      .then((isSuspended) => isSuspended && this.job.suspend())
+      .finally(() => (this.job.isWaitInFlight = false));
+    await this.holdSteps(this.track(operation, () => sending));
+    if (this.job.isInterrupted) throw RUN_HAS_ENDED;
   }
 
   /** Call this before the function of a step or the turn of a loop. It throws if new work must not begin. */
   checkMayWork(operation: Operation): void {
-    if (this.#isHidden(operation) || (this.#isCancelled && !operation.inside)) throw RUN_HAS_ENDED;
-    if (this.#hasLeaseEnded) throw new LeaseLost("the job's lease has ended");
-    this.#checkNotCancelled(operation);
+    if (this.#isHidden(operation) || (this.#hasReached("cancelled") && !operation.inside)) throw RUN_HAS_ENDED;
+    if (this.#phase === "revoked") throw new LeaseLost("the job's lease has ended");
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
-    this.job.throwIfStopped();
+    this.#checkNotStopped(operation);
     // A step inside another one is part of work that has already begun.
-    if (this.job.isWorkerStopping && !operation.inside) {
-      this.#isReleasing = true;
-      throw WORKER_IS_STOPPING;
+    if ((this.job.isWorkerStopping || this.#hasReached("expired")) && !operation.inside) {
+      void this.enter("releasing");
+      throw RUN_HAS_ENDED;
     }
   }
 
   /** Throws if a wait must not begin. */
   checkMayWait(operation: Operation): void {
-    if (this.#isOver(operation) || this.#isReleasing) throw RUN_HAS_ENDED;
-    if (this.#snooze) throw this.#snooze;
-    this.#checkNotCancelled(operation);
+    if (this.#isOver(operation) || this.#hasReached("releasing")) throw RUN_HAS_ENDED;
+    if (this.#verdict) throw this.#verdict;
+    this.#checkNotStopped(operation);
+  }
+
+  #checkNotStopped({ label }: Operation): void {
+    // All steps and waits before `onCancel` had finished when it was first called, so any other one is new work.
+    if (this.onCancelState === "woken")
+      this.refuse(
+        `the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`,
+      );
     this.job.throwIfStopped();
   }
 
@@ -196,135 +278,18 @@ export class StepRun {
       this.refuse(`${label} is inside ${inside.label}, but a step cannot be suspended; wait between the steps`);
   }
 
-  /** Holds back all steps until it is known whether the handler awaits the operation. */
-  checkAwaited(operation: Operation): Promise<void> {
-    const check = (): void => {
-      if (this.#unawaited.has(operation) && !this.#hasHandlerEnded)
-        this.refuse(`${operation.label} is not awaited; write await before it`);
-    };
-    return this.withGateClosed(nextTurn().then(check));
+  /** Holds back all steps until it is known that the handler awaits the operation, or another wait first. */
+  async checkAwaited(operation: Operation): Promise<void> {
+    await this.holdSteps(this.until(() => true));
+    const { pending, unawaited } = this.calls;
+    if (!unawaited.has(operation) || this.#hasHandlerEnded) return;
+    if (!operation.isWait || ![...pending].some((other) => other.isWait && !unawaited.has(other)))
+      this.refuse(`${operation.label} is not awaited; write await before it`);
   }
 
-  /** The names of a turn are about to be deleted, so all of its calls must have ended. */
-  checkTurnIsComplete(loop: Operation, turn: Turn): void {
-    const forgotten = [...this.#unawaited, ...this.#pending.keys()].find(
-      (operation) => operation.turn === turn && !operation.isSetAside,
-    );
-    if (forgotten) this.refuse(`${withoutWaiting(`a turn of ${loop.label}`, forgotten)}; ${BIND_ADVICE}`);
-  }
-
-  /** Runs work that a suspension must not interrupt. */
-  async exclusiveOfWaits<Value>(operation: Operation, run: () => Promise<Value>): Promise<Value> {
-    while (this.#gates.size > 0) await Promise.all(this.#gates);
-    if (this.#isOver(operation)) throw RUN_HAS_ENDED;
-    if (this.#snooze && !operation.inside) throw this.#snooze;
-    return this.track(operation, run());
-  }
-
-  /**
-   * Sends a wait once no step is running. The retries of `tryStep` go first, because the handler's wait may last for
-   * days.
-   */
-  async exclusiveOfSteps<Value>(operation: Operation, send: () => Promise<Value>): Promise<Value> {
-    const earlier = (): Promise<unknown>[] => [
-      ...this.#running.values(),
-      ...[...this.#pending].flatMap(([{ method }, settled]) =>
-        method === "tryStep" && operation.method !== "tryStep" ? [settled] : [],
-      ),
-    ];
-    // A step that has finished may start the next one of its branch.
-    do {
-      await this.#explainingDelay(Promise.all(earlier())).then(() => nextTurn());
-      if (operation.isSetAside) await this.#quiet(operation);
-      while (this.#hasEarlierBackoff(operation) && !this.#isOver(operation)) await sleep(POLL_MS);
-    } while (earlier().length > 0);
-    this.checkMayWait(operation);
-    checks?.warnIfInTransaction(
-      this,
-      operation,
-      `which ${this.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`,
-    );
-    return this.withGateClosed(this.track(operation, send()));
-  }
-
-  /**
-   * Waits while steps run, for at most this time, and returns the rest of it. Returns undefined if they have outlasted
-   * it.
-   */
-  async restAfterSteps(timeMs: number): Promise<number | undefined> {
-    if (this.#running.size === 0) return timeMs;
-    const leftMs = deadlineIn(timeMs);
-    return (await within(this.#runningEnded(), timeMs)) ? leftMs() : undefined;
-  }
-
-  /**
-   * Holds back the last failure of a step until the steps beside it have ended, so that the handler knows what to undo.
-   */
-  async awaitSiblings(operation: Operation): Promise<void> {
-    if (operation.inside) return;
-    await nextTurn();
-    operation.hasFailed = true;
-    operation.onFailure?.();
-    const steps = [...this.#pending].filter(([{ method }]) => method === "step" || method === "tryStep");
-    const own = steps.findIndex(([other]) => other === operation);
-    // Failures arrive in the order of the calls, so that every run catches the same one.
-    const outcomes = steps.map(([other, settled], index) =>
-      index < own ? settled : other.hasFailed || (other.outcome ??= outcomeOf(other, settled)),
-    );
-    let timer: NodeJS.Timeout | undefined;
-    await Promise.race([
-      Promise.all(outcomes),
-      new Promise((resolve) => (timer = setTimeout(resolve, SIBLINGS_WAIT_MS).unref())),
-    ]);
-    clearTimeout(timer);
-    await nextTurn();
-    this.setWaitAside();
-  }
-
-  track<Value>(operation: Operation, work: Promise<Value>): Promise<Value> {
-    const tracked = work.finally(() => this.#running.delete(operation));
-    this.#running.set(
-      operation,
-      tracked.catch((error) => hasCode(error, "stale_lease") && this.#onStaleLease()),
-    );
-    return tracked;
-  }
-
-  withGateClosed<Value>(work: Promise<Value>): Promise<Value> {
-    const gated = work.finally(() => this.#gates.delete(gate));
-    const gate: Promise<unknown> = gated.catch(() => {});
-    this.#gates.add(gate);
-    return gated;
-  }
-
-  yieldToCancellation(): void {
-    if (this.#isCancelled) return;
-    this.#isCancelled = true;
-    // A running step may need a lock that a blocked branch holds, and no timeout ends that wait.
-    const timer = setTimeout(() => this.job.unwinding?.begin(), SIBLINGS_WAIT_MS).unref();
-    this.#releaseJob().catch(() => clearTimeout(timer));
-  }
-
-  /**
-   * Call this before the error of a step reaches the handler. `Promise.all` then rejects, and a suspension would delay
-   * the undo.
-   */
-  setWaitAside(): void {
-    if (this.#wait) this.#wait.isSetAside = true;
-    this.#wait = undefined;
-  }
-
-  /**
-   * The step has no outcome yet, so a handler that catches the error must neither go on without it nor undo its work.
-   */
+  /** The step has no outcome yet, so a handler that catches the error must neither go on nor undo its work. */
   keepSnooze({ inside }: Operation, error: unknown): void {
-    if (!inside && !this.#hasHandlerEnded) this.#snooze ??= error;
-  }
-
-  /** From now on, only the calls in the function of `onCancel` run. */
-  beginCompensation(): void {
-    this.#isCompensating = true;
-    this.#wait = undefined;
+    if (!inside && !this.#hasHandlerEnded) this.#verdict ??= error;
   }
 
   /**
@@ -333,26 +298,40 @@ export class StepRun {
    */
   async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
     this.#hasHandlerEnded = true;
-    const long = [...this.#pending.keys()].filter(
-      ({ method, hasFailed }) => !hasFailed && LONG_METHODS.includes(method),
-    );
-    const open = hasReturned
-      ? [...this.#unawaited, ...this.#running.keys(), ...(this.#wait ? [this.#wait] : []), ...long]
-      : [];
-    const forgotten = open.find((operation) => !operation.isSetAside && (operation.isCompensation || !isCompensation));
-    while (this.#running.size > 0) await Promise.all(this.#running.values());
-    if (this.#misuse) throw this.#misuse;
-    if (this.#isCancelled) this.job.release();
-    if (this.#snooze) throw this.#snooze;
-    if (!hasReturned) this.#warnOfUndo();
-    if (forgotten)
-      throw new Dead(withoutWaiting(isCompensation ? "the function of onCancel()" : "the handler", forgotten));
+    this.notify();
+    const subject = isCompensation ? "the function of onCancel()" : "the handler";
+    const forgotten = hasReturned && this.calls.forgottenBy(subject, (call) => call.isCompensation || !isCompensation);
+    if (!this.isIdle()) await this.until(this.isIdle);
+    if (this.#phase === "cancelled") this.job.release();
+    if (this.#verdict) throw this.#verdict;
+    if (forgotten) throw new Dead(forgotten);
   }
 
-  claim(operation: Operation, table: Table, name: string): void {
-    this.checked(() => this.names.claim(table, name, operation.method, operation.turn, this.openTurns.size > 0));
-    if (operation.method !== "save")
-      for (let outer = operation.inside; outer; outer = outer.inside) (outer.inner ??= new Set()).add(name);
+  /** Makes the job dead. The handler cannot catch a misuse, because it might undo work that has not failed. */
+  refuse(message: string): never {
+    if (this.#phase !== "misused") this.#verdict = new Dead(message);
+    void this.enter("misused");
+    throw RUN_HAS_ENDED;
+  }
+
+  /** Returns the value of `check`, or refuses with its error. */
+  checked<Value>(check: () => Value): Value {
+    try {
+      return check();
+    } catch (error) {
+      return this.refuse(messageOf(error));
+    }
+  }
+
+  /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
+  async fail(error: unknown): Promise<never> {
+    await this.finish(false).catch((earlier) => (error = earlier));
+    this.job.interrupt(error);
+    throw RUN_HAS_ENDED;
+  }
+
+  claim(operation: Operation, table: Table, name = operation.name): void {
+    this.checked(() => this.names.claim(table, name, operation, this.calls.turns.size > 0));
   }
 
   decode(name: string, json: string): unknown {
@@ -368,187 +347,38 @@ export class StepRun {
     this.producer.warnOnce(`${subjectOf([this.job])}: ${message}`, `${topic}:${this.job.kind}`);
   }
 
-  /** Returns the value of `check`, or refuses with its error. */
-  checked<Value>(check: () => Value): Value {
-    try {
-      return check();
-    } catch (error) {
-      return this.refuse(messageOf(error));
-    }
-  }
-
-  /**
-   * Makes the job dead. The handler cannot catch a misuse, because its `catch` block may undo work that has not failed.
-   */
-  refuse(message: string): never {
-    if (!this.#misuse) void this.#endAfterSteps((this.#misuse = new Dead(message)));
-    throw RUN_HAS_ENDED;
-  }
-
-  /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
-  async fail(error: unknown): Promise<never> {
-    this.job.interrupt(
-      await this.finish(false).then(
-        () => error,
-        (earlier: unknown) => earlier,
-      ),
-    );
-    throw RUN_HAS_ENDED;
-  }
-
-  #warnOfUndo(): void {
-    const [failed] = this.failedSteps;
-    if (failed === undefined || !this.#stepAfterError) return;
-    const cause = `${this.#stepAfterError.label} has run after an error of step(${quote(failed)}), and a retry runs the failed step again`;
-    this.warnOnce("undo", `${cause}; use tryStep(), which saves the error`);
-  }
-
-  /** A suspension for this backoff would also delay the steps whose next attempt is due sooner. */
-  #hasEarlierBackoff({ retryAt = 0 }: Operation): boolean {
-    return (
-      retryAt > Date.now() &&
-      [...this.#pending.keys()].some((other) => other.retryAt !== undefined && other.retryAt < retryAt)
-    );
-  }
-
-  async #quiet(wait: Operation): Promise<void> {
-    do {
-      await sleep(POLL_MS);
-      if (this.#isOver(wait) || wait.turn?.hasEnded) throw RUN_HAS_ENDED;
-    } while (performance.now() < this.#settledAt + QUIET_MS || this.#wait);
-  }
-
-  /**
-   * Lets the running steps finish, so that a retry does not repeat them. It skips those that contain an abandoned step,
-   * which may never end.
-   */
-  async #endAfterSteps(misuse: Dead): Promise<void> {
-    const deadline = performance.now() + SIBLINGS_WAIT_MS;
-    while ([...this.#running.keys()].some(({ wasAbandoned }) => !wasAbandoned) && performance.now() < deadline)
-      await sleep(POLL_MS);
-    this.job.interrupt(misuse);
-  }
-
   /** Names the step that keeps the run from ending, because it may be waiting for a branch that waits for that end. */
-  #explainingDelay<Value>(waiting: Promise<Value>): Promise<Value> {
-    const explain = (): void => {
-      const [step] = this.#running.keys();
-      if (!step || this.#hasWarnedOfDelay) return;
-      this.#hasWarnedOfDelay = true;
+  explainDelay(): void {
+    if (this.#delayWarning) return;
+    const timer = setTimeout(() => {
+      const [step] = this.calls.running;
       this.warn(
-        `the run ends once ${step.label} has; that never happens if it needs a lock or connection that a waiting branch holds`,
+        `the run ends once ${step?.label} has; that never happens if it needs a lock or connection that a waiting branch holds`,
       );
-    };
-    const timer = setTimeout(explain, SIBLINGS_WAIT_MS).unref();
-    return waiting.finally(() => clearTimeout(timer));
+      if (this.#phase === "cancelled") this.job.unwinding?.begin();
+    }, SIBLINGS_WAIT_MS).unref();
+    this.#delayWarning = this.until(this.isIdle).then(() => {
+      clearTimeout(timer);
+      this.#delayWarning = undefined;
+    });
   }
 
   #abandon({ inside }: Operation, isNew = false): Promise<never> {
     for (let outer = inside; outer; outer = outer.inside) outer.wasAbandoned = true;
+    this.notify();
     return this.job.unwinding?.abandon(isNew) ?? never();
-  }
-
-  #place(): Place {
-    const place = currentPlace.getStore();
-    if (place?.owner !== this.#owner)
-      return { inside: undefined, turn: undefined, isCompensation: this.#isCompensating && this.#isContextLost };
-    let { turn } = place;
-    while (turn?.hasEnded) turn = turn.outer;
-    return {
-      inside: place.inside && this.#running.has(place.inside) ? place.inside : undefined,
-      turn,
-      isCompensation: place.isCompensation,
-    };
-  }
-
-  /**
-   * Whether the async context cannot be that of the caller. A limiter such as p-queue runs a callback in the context of
-   * an earlier one, which may be that of another job, or of a turn or step that has ended.
-   */
-  get #isContextLost(): boolean {
-    const place = currentPlace.getStore();
-    if (place?.owner !== this.#owner) return currentCall.getStore() !== this.job.context;
-    return !!place.turn?.hasEnded || (!!place.inside && !this.#running.has(place.inside));
-  }
-
-  /**
-   * Gives the running turn to a call whose context is lost. Returns the misuse if another branch may have made that
-   * call.
-   */
-  #findTurn(operation: Operation): string | undefined {
-    const outside = [...this.openTurns].filter(({ loop }) => !isWithin(operation, loop));
-    const innermost = outside.at(-1);
-    if (innermost) {
-      const hasBranches = outside.some(({ loop }) => loop.hasNeighbour);
-      const { label } = innermost.loop;
-      if (this.#isContextLost) {
-        if (hasBranches)
-          return `${operation.label} has lost its async context, and may or may not belong to ${label}; ${BIND_ADVICE}`;
-        operation.turn = innermost;
-      } else if (!hasBranches) {
-        // The first call of another branch looks the same as a callback that a limiter runs in the handler's own
-        // context.
-        this.warnOnce(
-          "outside of a turn",
-          `${operation.label} is not part of the running turn of ${label}, so it runs only once; ${BIND_ADVICE}`,
-        );
-      }
-    }
-    for (const loop of this.#loops) loop.hasNeighbour ||= !isWithin(operation, loop);
-    const isNeighbour = (other: Operation): boolean =>
-      other.method !== "onCancel" && !TURNLESS_METHODS.includes(other.method) && !isWithin(operation, other);
-    if (operation.method === "loop") operation.hasNeighbour = [...this.#pending.keys()].some(isNeighbour);
-    return undefined;
-  }
-
-  /** All steps and waits before `onCancel` had finished when it was first called, so any other one is new work. */
-  #checkNotCancelled({ label }: Operation): void {
-    if (this.onCancelState !== "woken" || this.#isCompensating) return;
-    this.refuse(
-      `the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`,
-    );
-  }
-
-  #onStaleLease(): void {
-    if (this.onCancelState !== "wake") return this.job.applyState("lost");
-    // The compensation follows in another run. This one ends without a failure, and without aborting the other steps.
-    this.#hasLeaseEnded = true;
-    void this.#runningEnded().then(() => this.job.hasReturned || this.job.suspend());
-  }
-
-  /** Lets the running steps finish, and ends the run. An error of one of them reaches the handler first. */
-  async #releaseJob(): Promise<never> {
-    await this.#explainingDelay(this.#runningEnded());
-    if (!this.#hasHandlerEnded && !this.job.isInterrupted) this.job.release();
-    throw RUN_HAS_ENDED;
-  }
-
-  async #runningEnded(): Promise<void> {
-    while (this.#running.size > 0) await Promise.all(this.#running.values()).then(() => nextTurn());
   }
 
   /** Returns whether the handler must not get the outcome of the operation. */
   #isHidden({ inside, isCompensation }: Operation): boolean {
-    // A step that still runs may need this one's value, or a lock of its caller.
-    const isLast = this.#isCancelled && this.#running.size === 0;
-    return (
-      this.job.isInterrupted ||
-      !!this.#misuse ||
-      ((this.#hasLeaseEnded || isLast) && !inside) ||
-      (this.#isCompensating && !isCompensation)
-    );
+    if (this.job.isInterrupted || this.#phase === "misused") return true;
+    if (this.onCancelState === "compensating") return !isCompensation;
+    // After a cancellation, a step that still runs may need this one's value, or a lock of its caller.
+    return !inside && this.#hasReached(this.isIdle() ? "cancelled" : "revoked");
   }
 
   /** After the end of the handler, only the steps that are still running may begin further ones. */
   #isOver(operation: Operation): boolean {
-    return this.#isHidden(operation) || ((this.#hasHandlerEnded || this.#isCancelled) && !operation.inside);
+    return this.#isHidden(operation) || ((this.#hasHandlerEnded || this.#hasReached("cancelled")) && !operation.inside);
   }
-}
-
-function outcomeOf(step: Operation, settled: Promise<unknown>): Promise<unknown> {
-  return Promise.race([settled, new Promise<void>((resolve) => (step.onFailure = resolve))]);
-}
-
-function withoutWaiting(subject: string, { label }: Operation): string {
-  return `${subject} returned without waiting for ${label}; await it, and not in Promise.race; to catch the errors of concurrent steps, use Promise.allSettled`;
 }

@@ -1,169 +1,253 @@
 // Runs steps, and saves and reads their values.
 
-import { byteLength, hasCode, quote, stepName, stepValue } from "../../common.js";
+import type { StepOptions } from "../../client/steps.js";
+import {
+  boundedDuration,
+  hasCode,
+  messageOf,
+  onAbort,
+  optional,
+  quote,
+  seriesName,
+  stepName,
+  stepValue,
+  TimeoutError,
+  ValueNotSaved,
+  within,
+} from "../../common.js";
 import { checks } from "../../development.js";
 import { lacksKey, tooOld } from "../../transport.js";
-import { failureIn } from "./failure.js";
-import type { Turn } from "./names.js";
 import type { Operation } from "./place.js";
+import { encodeFailure, failureIn, loopIn } from "./records.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
-import type { Forget } from "./step-backend.js";
-import type { Known } from "./values.js";
+import type { SaveOptions } from "./step-backend.js";
+import { type Known, PATCH_PREFIX } from "./values.js";
 
-export function step(run: StepRun, name: string, work: () => unknown): Promise<unknown> {
-  return run.begin("step", name, async (operation) => {
-    claimStep(run, operation, name, work);
-    try {
-      const json = await run.exclusiveOfWaits(
-        operation,
-        async () =>
-          checkedNotLoop(run, operation, await savedValue(run, name, operation.turn)) ??
-          runStep(run, operation, name, work),
-      );
-      run.failedSteps.delete(name);
-      return run.decode(name, json);
-    } catch (error) {
-      // The handler may catch the error and try the step again.
-      run.names.free("steps", [name]);
-      if (operation.inside) throw error;
-      run.failedSteps.add(name);
-      run.setWaitAside();
-      throw error;
-    }
-  });
-}
+export type Work = (signal?: AbortSignal) => unknown;
 
-export function save(run: StepRun, name: string, value: unknown): Promise<void> {
-  return run.begin("save", name, async (operation) => {
-    run.claim(operation, "steps", name);
-    const json = encode(run, name, value);
-    checks?.warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
-    await run.exclusiveOfWaits(operation, async () => {
-      await savedJson(run, name);
-      await store(run, operation, name, json);
+/** The job's limits or a proxy have refused a value, and would do so again. */
+class Refused extends Error {}
+
+export async function step(run: StepRun, operation: Operation, given: Work, options?: StepOptions): Promise<unknown> {
+  const { name } = operation;
+  const work = claimStep(run, operation, given, options);
+  try {
+    const json = await run.work(operation, async () => {
+      const saved = await savedStep(run, operation);
+      const failure = failureIn(saved);
+      return saved && (!failure || failure.unsaved) ? saved : runStep(run, operation, work);
     });
-  });
+    run.names.failed.delete(name);
+    return valueOf(run, name, json);
+  } catch (error) {
+    // The handler may catch the error and try the step again.
+    run.names.free("steps", [name]);
+    if (!operation.inside && !(error instanceof ValueNotSaved)) run.names.failed.add(name);
+    throw error;
+  }
 }
 
-export function saved(run: StepRun, name: string): Promise<unknown> {
-  return run.begin("saved", name, async () => {
-    run.checked(() => stepName(name));
-    const json = await savedValue(run, name);
-    return json === undefined ? undefined : run.decode(name, json);
-  });
+export async function save(run: StepRun, operation: Operation, value: unknown): Promise<void> {
+  run.claim(operation, "steps");
+  const json = encode(run, operation.name, value);
+  checks?.warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
+  await store(run, operation, operation.name, json);
 }
 
-export function claimStep(run: StepRun, operation: Operation, name: string, work: unknown): void {
-  run.claim(operation, "steps", name);
+export async function saved(run: StepRun, { name }: Operation): Promise<unknown> {
+  run.checked(() => stepName(name));
+  await run.values.load();
+  const json = run.values.steps.get(name)?.json;
+  if (!json || failureIn(json)) return undefined;
+  const value = run.decode(name, json);
+  return loopIn(json) ? Object(value).state : value;
+}
+
+export async function patched(run: StepRun, operation: Operation): Promise<boolean> {
+  const name = PATCH_PREFIX + run.checked(() => stepName(operation.name));
+  const isRepeated = run.names.has("steps", name);
+  if (!isRepeated) run.claim(operation, "steps", name);
+  const known = await replayed(run, { name, turn: isRepeated ? undefined : operation.turn });
+  if (known) return known.json === "true";
+  const isNew = !run.values.unreached("steps") && !run.values.unreached("waits");
+  await store(run, operation, name, String(isNew));
+  return isNew;
+}
+
+export async function closeSeries(run: StepRun, operation: Operation): Promise<void> {
+  const close = run.checked(() => seriesName(operation.name));
+  const name = `windlass:close:${close}`;
+  if (!(await replayed(run, { name }))) await store(run, operation, name, "null", { close });
+}
+
+/** Checks the arguments of a step, and returns its function with the timeout applied. */
+export function claimStep(run: StepRun, operation: Operation, work: Work, options?: StepOptions): Work {
+  const { label, method } = operation;
+  run.claim(operation, "steps");
   if (typeof work !== "function")
-    run.refuse(`${operation.label} needs a function, as in ${operation.method}("charge", () => charge(order))`);
+    run.refuse(`${label} needs a function, as in ${method}("charge", () => charge(order))`);
+  const timeoutMs = run.checked(() => optional(boundedDuration, "timeout", options?.timeout));
+  if (timeoutMs === undefined) return work;
+  return async () => {
+    const controller = new AbortController();
+    const result = Promise.resolve(work(controller.signal));
+    const stopListening = onAbort(run.job.signal, () => controller.abort(run.job.signal.reason));
+    if (await within(result, timeoutMs).finally(stopListening)) return result;
+    controller.abort(new TimeoutError(`${label} has exceeded its timeout of ${timeoutMs} ms`));
+    throw controller.signal.reason;
+  };
 }
 
-/** A deployment may have replaced a loop with a step of the same name. */
-export function checkedNotLoop(run: StepRun, { label }: Operation, json: string | undefined): string | undefined {
-  const record = json?.includes('"series":{') ? Object(JSON.parse(json)) : {};
-  if (Object.keys(record).sort().join() === "done,series,state,turn")
-    run.refuse(`${label} has the name of a loop that the job has saved; give the step another name`);
-  return json;
-}
-
-/** With `turn`, a step from before that turn counts as absent. */
-export async function savedStep(run: StepRun, name: string, turn?: Turn): Promise<Known | undefined> {
-  const known = await run.values.get("steps", name);
+/** Returns the record of a step that the run has reached. One from before `turn` counts as absent. */
+export async function replayed(
+  run: StepRun,
+  { name, turn }: Pick<Operation, "name" | "turn">,
+): Promise<Known | undefined> {
+  const known = await run.values.reach("steps", name);
   return known && turn?.isNewerThan(known) ? undefined : known;
 }
 
-export async function savedJson(run: StepRun, name: string, turn?: Turn): Promise<string | undefined> {
-  return (await savedStep(run, name, turn))?.json;
-}
-
-/** Like `savedJson`, but a failure of `tryStep` counts as absent. */
-async function savedValue(run: StepRun, name: string, turn?: Turn): Promise<string | undefined> {
-  const json = await savedJson(run, name, turn);
-  return failureIn(json) ? undefined : json;
-}
-
-/**
- * Calls the function of a step, and saves and returns the JSON of its value. `onError` may return JSON to save instead
- * of throwing.
- */
-export async function runStep(
-  run: StepRun,
-  operation: Operation,
-  name: string,
-  work: () => unknown,
-  onError?: (error: unknown) => string,
-): Promise<string> {
-  const { job } = run;
-  const retryWait = failureIn(await savedJson(run, name))?.wait;
-  run.checked(() => run.values.checkRoom("steps", name, ""));
-  run.checkMayWork(operation);
-  let [value, json]: [unknown, string | undefined] = [undefined, undefined];
-  const checkTransactions = checks?.watchStep(run, operation);
-  try {
-    // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
-    value = await run.within(operation, { inside: operation }, async () => work());
-  } catch (error) {
-    if (!onError || operation.wasAbandoned) throw error;
-    await job.awaitStopSignal(error);
-    json = onError(error);
-  }
-  if (operation.wasAbandoned) throw RUN_HAS_ENDED;
-  if (json === undefined) checkTransactions?.();
-  // The function may have returned early because of the stop, and later attempts would take its value as complete.
-  if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
-  json ??= encode(run, name, value);
-  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse
-  // their values.
-  const inner = operation.turn && !failureIn(json)?.wait ? [...(operation.inner ?? [])] : [];
-  await store(run, operation, name, json, { steps: inner, waits: retryWait ? [retryWait] : [] });
+export async function savedStep(run: StepRun, operation: Operation): Promise<string | undefined> {
+  const json = (await replayed(run, operation))?.json;
+  // A deployment may have replaced a loop with a step of the same name.
+  if (loopIn(json))
+    run.refuse(`${operation.label} has the name of a loop that the job has saved; give the step another name`);
   return json;
 }
 
-export function encode(run: StepRun, name: string, value: unknown): string {
-  const unfinished = checks?.unfinishedIn(`${name}: value`, value);
-  if (unfinished) run.refuse(unfinished.message);
-  const json = run.checked(() => stepValue(name, value, run.producer.options));
-  return failureIn(json)
-    ? run.refuse(`${name}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`)
-    : json;
+/** Decodes the record of a step whose function has returned. */
+export function valueOf(run: StepRun, name: string, json: string): unknown {
+  const failure = failureIn(json);
+  if (failure) throw new ValueNotSaved(name, failure.error);
+  return run.decode(name, json);
 }
 
-/** Saves a value, and deletes the names in `obsolete` in the same commit. The steps must have been loaded. */
-export async function store(
+/** Calls the function of a step, and saves and returns its record. `onError` may return a record instead of throwing. */
+export async function runStep(
+  run: StepRun,
+  operation: Operation,
+  work: Work,
+  onError?: (error: unknown) => string,
+): Promise<string> {
+  const { job, values } = run;
+  const { name } = operation;
+  const retryWait = failureIn(values.steps.get(name)?.json)?.wait;
+  run.checked(() => values.checkRoom("steps", name));
+  run.checkMayWork(operation);
+  let value: unknown;
+  let failure: string | undefined;
+  const checkTransactions = checks?.watchStep(run, operation);
+  try {
+    // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
+    value = await run.calls.within(operation, { inside: operation }, async () => work());
+  } catch (error) {
+    if (!onError || operation.wasAbandoned) throw error;
+    await job.awaitStopSignal(error);
+    failure = onError(error);
+  }
+  if (operation.wasAbandoned) throw RUN_HAS_ENDED;
+  if (!failure) checkTransactions?.();
+  // The function may have returned early because of the stop, and later attempts would take its value as complete.
+  if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
+  checkFinished(run, name, value);
+
+  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse
+  // their values.
+  const steps = operation.turn && !failureIn(failure)?.wait ? [...(operation.inner ?? [])] : [];
+  const forget = retryWait || steps.length > 0 ? { steps, waits: retryWait ? [retryWait] : [] } : undefined;
+  try {
+    return await write(run, operation, name, failure ?? encodeResult(run, name, value), { forget });
+  } catch (error) {
+    if (!(error instanceof Refused)) throw error;
+    if (failure) run.refuse(error.message);
+    const loss = encodeFailure({ failures: 1, error: error.message, wait: null, unsaved: true });
+    return write(run, operation, name, loss, { forget }).catch(refuseFor(run));
+  }
+}
+
+function checkFinished(run: StepRun, name: string, value: unknown): void {
+  const unfinished = checks?.unfinishedIn(`${name}: value`, value);
+  if (unfinished) run.refuse(unfinished.message);
+}
+
+function toRecord(...args: Parameters<typeof stepValue>): string {
+  const json = stepValue(...args);
+  if (failureIn(json))
+    throw new TypeError(
+      `${args[0]}: the value would be taken for a failure of tryStep(); rename its key windlass_failed`,
+    );
+  // The server replaces half of a surrogate pair, and the first run must get the same value as later ones.
+  return json.replace(/(\\\\)|\\ud[89a-f]../g, (_, backslash) => backslash ?? "\ufffd");
+}
+
+export function encode(run: StepRun, name: string, value: unknown): string {
+  checkFinished(run, name, value);
+  return run.checked(() => toRecord(name, value, run.producer.options));
+}
+
+/** The step has had its effect, so a conversion is better than the loss of its value, even with `strictJson`. */
+function encodeResult(run: StepRun, name: string, value: unknown, rules = run.producer.options): string {
+  try {
+    return toRecord(name, value, rules);
+  } catch (error) {
+    if (!rules.strictJson) throw new Refused(messageOf(error));
+    const json = encodeResult(run, name, value, { ...rules, strictJson: false });
+    run.warnOnce("conversion", `the value of a step was converted: ${messageOf(error)}`);
+    return json;
+  }
+}
+
+const refuseFor = (run: StepRun) => (error: unknown) =>
+  error instanceof Refused ? run.refuse(error.message) : Promise.reject(error);
+
+/** Saves a record that is not the result of a step's function. */
+export function store(
   run: StepRun,
   operation: Operation,
   name: string,
   json: string,
-  obsolete?: Forget,
-): Promise<void> {
-  run.checked(() => run.values.checkRoom("steps", name, json));
-  const steps = obsolete?.steps.filter((step) => run.values.hasStep(step)) ?? [];
-  // The server counts a save with `forget` as progress, so a turn of a loop also sends empty lists.
-  const forget =
-    obsolete && (operation.method === "loop" || steps.length + obsolete.waits.length > 0)
-      ? { steps, waits: obsolete.waits }
-      : undefined;
-  const isProgress = forget || !run.values.hasStep(name);
+  options: SaveOptions = {},
+): Promise<string> {
+  return run.work(operation, async () => {
+    await run.values.reach("steps", name);
+    return write(run, operation, name, json, options).catch(refuseFor(run));
+  });
+}
+
+async function write(
+  run: StepRun,
+  operation: Operation,
+  name: string,
+  json: string,
+  options: SaveOptions,
+): Promise<string> {
+  const { job, values } = run;
+  const { forget, abandon = [], close } = options;
+  if (!failureIn(json)?.unsaved && !values.hasBytesFor(name, json))
+    throw new Refused(`${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
+  run.checked(() => values.checkRoom("steps", name));
+  const isProgress = forget || !values.steps.has(name);
   // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
-  if (isProgress && !run.job.keepsAttempts) run.job.hasAdvanced = true;
+  if (isProgress && !job.keepsAttempts) job.hasAdvanced = true;
   // Only these values are never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
   try {
-    if ((await run.backend.save(name, json, { forget, keepsAttempts: run.job.keepsAttempts, mayRace })).cancelled)
-      run.yieldToCancellation();
+    const { cancelled, expired } = await run.backend.save(name, json, {
+      ...options,
+      keepsAttempts: job.keepsAttempts,
+      mayRace,
+    });
+    if (cancelled || expired) void run.enter(cancelled ? "cancelled" : "expired");
   } catch (error) {
-    if (forget && lacksKey(error)) {
+    if (lacksKey(error)) {
+      if (close || operation.method === "loop") run.refuse(tooOld(operation.label, close && "0.1.3"));
       // Outside of loops no name is used again, so an old server may keep them all.
-      return operation.method === "loop" ? run.refuse(tooOld(operation.label)) : store(run, operation, name, json);
+      if (forget) return write(run, operation, name, json, {});
     }
-    // Each further attempt would repeat the step, and be refused again.
-    if (!hasCode(error, "http", "too_large")) throw error;
-    run.refuse(
-      `${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value, and retry the job`,
-    );
+    throw hasCode(error, "http", "too_large") ? new Refused(`${quote(name)} cannot be saved: ${error.message}`) : error;
   }
-  if (isProgress) run.job.hasEnqueued = false;
-  if (forget) run.values.forget(forget);
-  run.values.set(name, "saved", json);
+  if (isProgress) job.hasEnqueued = false;
+  if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
+  values.set(name, { state: "saved", json });
+  return json;
 }

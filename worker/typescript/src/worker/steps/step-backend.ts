@@ -1,8 +1,8 @@
 // The requests that a running job makes under its lease. The fake of `windlass-queue/testing` also implements them.
 
 import { withMember } from "../../common.js";
-import { segment } from "../../transport.js";
-import { allPages, type Call, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
+import { lacksRoute, segment } from "../../transport.js";
+import { allPages, type Call, serverTime, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
 import type { Delivery } from "../protocol.js";
 
 /** Its value is `wake` once the handler has called `onCancel`, and `woken` in the runs after a cancellation. */
@@ -14,8 +14,21 @@ export interface StepJson {
   state: "saved" | "suspended" | "signalled" | "timed_out";
   value: unknown;
   /** When it was last written, in milliseconds. */
-  at?: number | undefined;
+  at: number;
+  deadline?: number | null;
 }
+
+/** A wait in the HTTP API. With `signals`, its value is `{ signal, value }` of the first. */
+export interface WaitJson {
+  name: string;
+  timeout_ms?: number;
+  until_ms?: number;
+  signals?: string[];
+}
+
+/** Returns the timeout of a wait that begins `now`. */
+export const timeoutIn = ({ timeout_ms, until_ms }: WaitJson, now = Date.now()): number | undefined =>
+  until_ms === undefined ? timeout_ms : Math.max(until_ms - now, 0);
 
 /** The names that a save deletes in the same commit. `waits` also names signals. */
 export interface Forget {
@@ -24,9 +37,13 @@ export interface Forget {
 }
 
 export interface SaveOptions {
-  forget: Forget | undefined;
-  keepsAttempts: boolean;
-  mayRace: boolean;
+  forget?: Forget;
+  /** Further waits to delete, whose signals stay. */
+  abandon?: string[];
+  /** A series that takes no further signals. */
+  close?: string;
+  keepsAttempts?: boolean;
+  mayRace?: boolean;
 }
 
 export interface StepBackend {
@@ -34,36 +51,40 @@ export interface StepBackend {
   readonly workflows: WorkflowBackend;
   load(): Promise<StepJson[]>;
   /** `cancelled` means that the job should be released for its compensation. */
-  save(name: string, json: string, options: SaveOptions): Promise<{ cancelled?: boolean }>;
-  /**
-   * The state `suspended` means that the lease has ended. With `signals`, the value is `{ signal, value }` of the
-   * first.
-   */
-  wait(name: string, timeoutMs: number | undefined, signals?: string[]): Promise<StepJson>;
+  save(name: string, json: string, options: SaveOptions): Promise<{ cancelled?: boolean; expired?: boolean }>;
+  /** Returns the waits that have ended, or none if the job is suspended. An older server gets only the first. */
+  wait(waits: WaitJson[]): Promise<StepJson[]>;
+  now(): Promise<number>;
   wakeOnCancel(): Promise<void>;
 }
 
 export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBackend {
   const path = `/jobs/${id}/steps`;
+  const post = <Body>(route: string, expects: string, fields?: object): Promise<Body> =>
+    call({ method: "POST", path: `/jobs/${id}/${route}`, body: JSON.stringify({ lease, ...fields }), expects });
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
-    save(name, json, { forget, keepsAttempts, mayRace }) {
-      const body = withMember({ lease, forget }, "value", json);
-      const keeping = keepsAttempts && {
-        body: withMember({ lease, forget, keep_attempts: true }, "value", json),
-        olderBody: body,
-      };
-      return call({ method: "PUT", path: `${path}/${segment(name)}`, body, ...keeping, expects: "count", mayRace });
+    save(name, json, { forget, abandon, close, keepsAttempts, mayRace }) {
+      const encode = (optional?: object): string => withMember({ lease, forget, close, ...optional }, "value", json);
+      const body = encode({ abandon, keep_attempts: keepsAttempts || undefined });
+      const olderBody = abandon || keepsAttempts ? encode() : undefined;
+      return call({ method: "PUT", path: `${path}/${segment(name)}`, body, olderBody, expects: "count", mayRace });
     },
-    wait: (name, timeoutMs, signals) =>
-      call({
-        method: "POST",
-        path: `${path}/${segment(name)}/wait`,
-        body: JSON.stringify({ lease, timeout_ms: timeoutMs, signals }),
-        expects: "state",
-      }),
-    wakeOnCancel: () =>
-      call({ method: "POST", path: `/jobs/${id}/wake-on-cancel`, body: JSON.stringify({ lease }), expects: "count" }),
+    async wait(waits) {
+      const [{ name, signals, until_ms }] = waits;
+      try {
+        if (waits.length > 1 || until_ms) return (await post<{ ended: StepJson[] }>("waits", "ended", { waits })).ended;
+      } catch (error) {
+        if (!lacksRoute(error)) throw error;
+      }
+      const step = await post<StepJson>(`steps/${segment(name)}/wait`, "state", {
+        timeout_ms: timeoutIn(waits[0]),
+        signals,
+      });
+      return step.state === "suspended" ? [] : [step];
+    },
+    now: async () => (await serverTime(call)) ?? Date.now(),
+    wakeOnCancel: () => post("wake-on-cancel", "count"),
   };
 }

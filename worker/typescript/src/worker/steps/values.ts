@@ -7,6 +7,8 @@ import type { Forget, StepBackend, StepJson } from "./step-backend.js";
 const STEPS_MAX = 10_000;
 const STEPS_BYTES_MAX = 64 * 1024 * 1024;
 
+export const PATCH_PREFIX = "windlass:patch:";
+
 /** Steps have their own names, and waits share theirs with signals. */
 export type Table = keyof Forget;
 
@@ -15,86 +17,100 @@ export interface Known {
   state: StepJson["state"];
   json: string;
   /** When it was written. Only an entry that was loaded, and that this run has not replaced, has it. */
-  at: number | undefined;
+  at?: number;
+  deadline?: number | null;
 }
 
 /** A handler cannot limit the unread signals of a series, so the server does, and they do not count here. */
 const isCounted = (table: Table, name: string): boolean => table === "steps" || !/#\d+$/.test(name);
 
+/** A run that ends at a wait has saved its steps first, even within the same millisecond. */
+const isBefore = (one: Known, other: Known): boolean =>
+  one.at === other.at ? one.state !== "suspended" && other.state === "suspended" : Number(one.at) < Number(other.at);
+
 export class StepValues {
+  /** Both tables are valid only after `load`. */
+  readonly steps = new Map<string, Known>();
+  readonly waits = new Map<string, Known>();
   readonly #backend: StepBackend;
-  readonly #known: Record<Table, Map<string, Known>> = { steps: new Map(), waits: new Map() };
+  readonly #wokenBy: string | undefined;
+  /** The entries of earlier runs that this run has not reached. */
+  readonly #ahead = new WeakSet<Known>();
+  /** The newest entry that it has reached. Older ones were skipped, as a step inside a finished one is. */
+  #reached: Known | undefined;
   #count = 0;
   #bytes = 0;
   #loading: Promise<void> | undefined;
 
-  /** `hasSteps` is whether the server has anything to load. */
-  constructor(backend: StepBackend, hasSteps: boolean) {
+  constructor(backend: StepBackend, headers: Record<string, string>) {
     this.#backend = backend;
-    if (!hasSteps) this.#loading = Promise.resolve();
+    this.#wokenBy = headers["windlass-woken-by"];
+    if (!("windlass-steps" in headers)) this.#loading = Promise.resolve();
   }
 
-  /** Loads all steps at the first call. */
-  async get(table: Table, name: string): Promise<Known | undefined> {
-    this.#loading ??= this.#backend
-      .load()
-      .then((steps) =>
-        steps.forEach(({ name, state, value, at }) => this.set(name, state, stringifyExactly(value), at)),
-      );
-    await this.#loading;
-    return this.#known[table].get(name);
+  load(): Promise<void> {
+    return (this.#loading ??= this.#backend.load().then((steps) => {
+      for (const { name, value, ...rest } of steps) {
+        const known = { ...rest, json: stringifyExactly(value) };
+        this.set(name, known);
+        // Any other signal may have arrived before the job has reached its wait.
+        if (known.state !== "signalled" || name === this.#wokenBy) this.#ahead.add(known);
+      }
+    }));
   }
 
-  async hasAnyStep(): Promise<boolean> {
-    await this.get("steps", "");
-    return this.#known.steps.size > 0;
+  /** Returns an entry, and notes that the handler has come this far. */
+  async reach(table: Table, name: string): Promise<Known | undefined> {
+    await this.load();
+    const known = this[table].get(name);
+    if (!known || !this.#ahead.delete(known)) return known;
+    // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+    const isInOrder = table === "steps" ? !name.startsWith(PATCH_PREFIX) : known.state === "suspended";
+    if (isInOrder && !this.#isPassed(known)) this.#reached = known;
+    return known;
   }
 
-  /** Only valid after `get`. */
-  hasStep(name: string): boolean {
-    return this.#known.steps.has(name);
+  /** Returns the name of an entry which shows that an earlier run has come further than this one. */
+  unreached(table: Table): string | undefined {
+    for (const [name, known] of this[table]) if (this.#ahead.has(known) && !this.#isPassed(known)) return name;
   }
 
-  /** Only valid after `get`. */
-  entries(table: Table): Iterable<[string, Known]> {
-    return this.#known[table];
+  #isPassed(known: Known): boolean {
+    return !!this.#reached && isBefore(known, this.#reached);
   }
 
-  set(name: string, state: Known["state"], json: string, at?: number): void {
-    const table = state === "saved" ? "steps" : "waits";
-    this.#bytes += this.#growth(table, name, json);
-    if (this.#isNew(table, name)) this.#count++;
-    this.#known[table].set(name, { state, json, at });
+  set(name: string, known: Known): void {
+    const table = known.state === "saved" ? "steps" : "waits";
+    this.#account(table, name, -1);
+    this[table].set(name, known);
+    this.#account(table, name, 1);
   }
 
   forget(names: Forget): void {
     for (const table of ["steps", "waits"] as const) {
       for (const name of names[table]) {
-        this.#bytes += this.#growth(table, name, "");
-        if (this.#known[table].delete(name) && isCounted(table, name)) this.#count--;
+        this.#account(table, name, -1);
+        this[table].delete(name);
       }
     }
   }
 
-  /** Throws a `TypeError` if the job has no room for this value. */
-  checkRoom(table: Table, name: string, json: string): void {
-    if (this.#isNew(table, name) && this.#count >= STEPS_MAX) {
+  /** Throws a `TypeError` if the job has no room for this name. */
+  checkRoom(table: Table, name: string): void {
+    if (this.#count >= STEPS_MAX && !this[table].has(name))
       throw new TypeError(
         `${quote(name)} exceeds the limit of ${STEPS_MAX} steps in a job; use loop(), or save() for the cursor of a long loop`,
       );
-    }
-    if (this.#bytes + this.#growth(table, name, json) > STEPS_BYTES_MAX) {
-      throw new TypeError(
-        `${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`,
-      );
-    }
   }
 
-  #isNew(table: Table, name: string): boolean {
-    return isCounted(table, name) && !this.#known[table].has(name);
+  hasBytesFor(step: string, json: string): boolean {
+    return this.#bytes + byteLength(json) - byteLength(this.steps.get(step)?.json ?? "") <= STEPS_BYTES_MAX;
   }
 
-  #growth(table: Table, name: string, json: string): number {
-    return isCounted(table, name) ? byteLength(json) - byteLength(this.#known[table].get(name)?.json ?? "") : 0;
+  #account(table: Table, name: string, sign: 1 | -1): void {
+    const known = this[table].get(name);
+    if (!known || !isCounted(table, name)) return;
+    this.#count += sign;
+    this.#bytes += sign * byteLength(known.json);
   }
 }

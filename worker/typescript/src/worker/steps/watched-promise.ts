@@ -1,26 +1,63 @@
-// A promise that reports when it is awaited, which is the only way to detect a missing `await` at run time.
+// A promise that knows whether it is awaited. That reveals a missing `await`, and the loser of a race.
 
-/** `await` calls `then` only on promises of a subclass. */
-class WatchedPromise<Value> extends Promise<Value> {
+/** `Promise.race`, `any` and `all` pass one function to all their promises. These have been called by one of them. */
+const decided = new WeakSet<object>();
+
+const isResolver = (callback: unknown): callback is object =>
+  typeof callback === "function" && callback.name === "" && String(callback).includes("[native code]");
+
+export class WatchedPromise<Value> extends Promise<Value> {
   onAwait: (() => void) | undefined;
+  /** The uses by `await`, which does not call `then`. */
+  #awaits = 0;
+  /** For each call of `then`, whether its outcome can no longer matter. */
+  readonly #uses: (() => boolean)[] = [];
 
-  static override get [Symbol.species](): PromiseConstructor {
-    return Promise;
+  static {
+    // The language specifies that `await`, `then` and the combinators each read this property once.
+    Object.defineProperty(this.prototype, "constructor", {
+      get(this: WatchedPromise<unknown>) {
+        if (#awaits in this) this.#awaits++;
+        this.onAwait?.();
+        return Promise;
+      },
+    });
+  }
+
+  static of<Value>(source: Promise<Value>): WatchedPromise<Value> {
+    return new WatchedPromise((resolve, reject) => source.then(resolve, reject));
+  }
+
+  /** Whether only combinators that have settled use it. It cannot see through an async function. */
+  get hasLost(): boolean {
+    return this.#awaits === 0 && this.#uses.length > 0 && this.#uses.every((isOver) => isOver());
+  }
+
+  /** Keeps a rejection from ending the process, without counting as a use. */
+  ignoreRejection(): void {
+    super.then(undefined, () => {});
+    this.#awaits--;
   }
 
   override then<Fulfilled = Value, Rejected = never>(
     onFulfilled?: ((value: Value) => Fulfilled | PromiseLike<Fulfilled>) | null,
     onRejected?: ((reason: unknown) => Rejected | PromiseLike<Rejected>) | null,
   ): Promise<Fulfilled | Rejected> {
-    this.onAwait?.();
-    return super.then(onFulfilled, onRejected);
+    const awaits = this.#awaits;
+    const next = WatchedPromise.of(super.then(onFulfilled, onRejected));
+    next.onAwait = this.onAwait;
+    if (isResolver(onFulfilled) && isResolver(onRejected)) {
+      super.then(
+        () => decided.add(onFulfilled),
+        () => decided.add(onRejected),
+      );
+      this.#uses.push(() => decided.has(onFulfilled) || decided.has(onRejected));
+      // The combinator has read `constructor` just before this call.
+      this.#awaits = Math.max(awaits - 1, 0);
+    } else {
+      this.#uses.push(() => next.hasLost);
+      this.#awaits = awaits;
+    }
+    return next;
   }
-}
-
-/** Returns a promise with the outcome of `source`. If nobody awaits it, its rejection does not end the process. */
-export function watch<Value>(source: Promise<Value>, onAwait: () => void): Promise<Value> {
-  const watched = new WatchedPromise<Value>((resolve, reject) => source.then(resolve, reject));
-  watched.catch(() => {});
-  watched.onAwait = onAwait;
-  return watched;
 }

@@ -1,0 +1,102 @@
+// Keeps the handler's unfinished calls, and finds the step and the turn to which a new call belongs.
+
+import { currentCall } from "../call-context.js";
+import { BIND_ADVICE, type Turn } from "./names.js";
+import { currentPlace, isWithin, type Operation, type Place } from "./place.js";
+import type { StepRun } from "./run.js";
+
+/** These methods do the same inside and outside of a turn. */
+const TURNLESS_METHODS = ["save", "saved", "now", "closeSeries"];
+
+export class Calls {
+  /** The calls that have not settled, in the order of their start. */
+  readonly pending = new Set<Operation>();
+  /** Those whose function or request is running. A suspension and the end of the run wait for them. */
+  readonly running = new Set<Operation>();
+  readonly unawaited = new Set<Operation>();
+  readonly loops = new Set<Operation>();
+  /** The turns whose functions are running, in the order of their start. */
+  readonly turns = new Set<Turn>();
+  readonly #run: StepRun;
+  readonly #owner = Symbol();
+
+  constructor(run: StepRun) {
+    this.#run = run;
+  }
+
+  /** Calls a function of the handler. The methods that it calls have the place of `operation`, with these changes. */
+  within<Value>({ inside, turn, isCompensation }: Operation, changes: Partial<Place>, run: () => Value): Value {
+    return currentPlace.run({ owner: this.#owner, inside, turn, isCompensation, ...changes }, run);
+  }
+
+  /**
+   * Returns the place of the caller. `isLost` means that the async context cannot be the caller's: a limiter such as
+   * p-queue runs a callback in the context of an earlier one, which may be that of another job, or of a turn or step
+   * that has ended.
+   */
+  place(): Place & { isLost: boolean } {
+    const place = currentPlace.getStore();
+    if (place?.owner !== this.#owner) {
+      const isLost = currentCall.getStore() !== this.#run.job.context;
+      return { isCompensation: isLost && this.#run.onCancelState === "compensating", isLost };
+    }
+    let { turn } = place;
+    while (turn?.hasEnded) turn = turn.outer;
+    const inside = place.inside && this.running.has(place.inside) ? place.inside : undefined;
+    return {
+      inside,
+      turn,
+      isCompensation: place.isCompensation,
+      isLost: turn !== place.turn || inside !== place.inside,
+    };
+  }
+
+  get currentTurn(): Turn | undefined {
+    const { turn, isLost } = this.place();
+    return isLost ? [...this.turns].at(-1) : turn;
+  }
+
+  /** Records a call. If its context is lost, it joins the running turn, unless another branch may have made it. */
+  add(operation: Operation, isLost: boolean): void {
+    this.pending.add(operation);
+    this.unawaited.add(operation);
+    if (TURNLESS_METHODS.includes(operation.method)) return;
+    const outside = [...this.turns].filter(({ loop }) => !isWithin(operation, loop));
+    const turn = outside.at(-1);
+    const hasBranches = outside.some(({ loop }) => loop.hasNeighbour);
+    if (turn && isLost) {
+      if (hasBranches)
+        this.#run.refuse(
+          `${operation.label} has lost its async context, and may or may not belong to ${turn.loop.label}; ${BIND_ADVICE}`,
+        );
+      operation.turn = turn;
+    } else if (turn && !hasBranches) {
+      // The first call of another branch looks the same as a callback that a limiter runs in the handler's context.
+      this.#run.warnOnce(
+        "outside of a turn",
+        `${operation.label} is not part of the running turn of ${turn.loop.label}, so it runs only once; ${BIND_ADVICE}`,
+      );
+    }
+    for (const loop of this.loops) loop.hasNeighbour ||= !isWithin(operation, loop);
+    if (operation.method !== "loop") return;
+    this.loops.add(operation);
+    operation.hasNeighbour = [...this.pending].some(
+      (other) =>
+        other !== operation && !["onCancel", ...TURNLESS_METHODS].includes(other.method) && !isWithin(operation, other),
+    );
+  }
+
+  /** Returns the error if a function has returned before one of its calls. The loser of a race does not count. */
+  forgottenBy(subject: string, isOwn: (operation: Operation) => boolean): string | undefined {
+    const unfinished = [...this.pending].filter((call) => !call.hasFailed && !isLoser(call) && call.method !== "saved");
+    const call = [...this.unawaited, ...unfinished].find(isOwn);
+    return (
+      call &&
+      `${subject} returned without waiting for ${call.label}; await it, and race only waits; to catch the errors of concurrent steps, use Promise.allSettled`
+    );
+  }
+}
+
+/** Returns whether this is a wait that the handler may no longer be awaiting. */
+export const isLoser = ({ isWait, mayHaveLost, promise }: Operation): boolean =>
+  !!(isWait && (mayHaveLost || promise?.hasLost));

@@ -1,0 +1,44 @@
+// The records that loops and failed steps save in place of a value. All Windlass libraries use these formats.
+
+import { isPosition, type SeriesPosition } from "./names.js";
+
+/** The record of a loop, without its member `state`. */
+export interface LoopPosition {
+  /** The number of finished turns. */
+  turn: number;
+  done: boolean;
+  series: Record<string, SeriesPosition>;
+}
+
+export function loopIn(json: string | undefined): LoopPosition | undefined {
+  // Other steps may be large, and need not be parsed.
+  if (!json?.includes('"series":{')) return undefined;
+  const { turn, done, series, ...others } = JSON.parse(json);
+  const isRecord = Number.isInteger(turn) && typeof done === "boolean" && Object.keys(others).join() === "state";
+  return isRecord && series && Object.values(series).every(isPosition) ? { turn, done, series } : undefined;
+}
+
+export interface Failure {
+  failures: number;
+  error: string;
+  /** The name of the wait before the next attempt, or null after the last one. */
+  wait: string | null;
+  /** When the next attempt is due, in milliseconds since 1970 by the worker's clock. */
+  due?: number | undefined;
+  /** Whether the function has returned, and only its value was refused. */
+  unsaved?: boolean;
+}
+
+export const encodeFailure = (failure: Failure): string => JSON.stringify({ windlass_failed: failure });
+
+/** Returns the failure that the JSON of a step records, or undefined for an ordinary value. */
+export function failureIn(json: string | undefined): Failure | undefined {
+  if (!json?.startsWith('{"windlass_failed":')) return undefined;
+  const { windlass_failed: record, ...others } = JSON.parse(json);
+  const { failures, error, wait, due, unsaved } = Object(record);
+  const isRecord =
+    Number.isInteger(failures) && typeof error === "string" && (wait === null || typeof wait === "string");
+  return isRecord && Object.keys(others).length === 0
+    ? { failures, error, wait, unsaved, due: Number.isInteger(due) ? due : undefined }
+    : undefined;
+}

@@ -1,0 +1,127 @@
+// Waits in the combinators of JavaScript, and the calls that the shared scenarios cannot express.
+
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Windlass } from "windlass-queue";
+import { HELPERS, quiet, WAIT } from "./support/rules.js";
+import { problem, proxy, range, server, startWorker } from "./support/server.js";
+
+const main = new Windlass({ logger: quiet, strictJson: true }).define("main", { maxAttempts: 1 });
+const FORMS = {
+  direct: (wait) => wait,
+  "with then": (wait) => wait.then((value) => value),
+  wrapped: async (wait) => await wait,
+};
+const signal = (name) => (handle) => handle.signal(name, name);
+const send = (value) => (handle) => handle.send("m", value);
+
+for (const unwind of [false, true]) {
+  /** Runs the job before and after each event, and returns its result. */
+  async function play(t, run, ...events) {
+    const { runAll } = await HELPERS.fake(t);
+    const handle = await main.enqueue();
+    for (const event of [[], ...events]) {
+      for (const part of [event].flat()) await part(handle);
+      await runAll([main.handle((_, job) => run(job), { unwind })]);
+    }
+    return handle.result(WAIT);
+  }
+
+  for (const [name, form] of Object.entries(FORMS)) {
+    describe(`waits (${name}, unwind: ${unwind})`, () => {
+      const both = (job) => ["a", "b"].map((name) => form(job.waitFor(name)));
+      const message = (job, other) => Promise.race([job.waitFor(other), job.receive("m")].map(form));
+
+      for (const method of ["all", "allSettled"]) {
+        it(`all return in Promise.${method}`, async (t) => {
+          assert.deepEqual(
+            await play(t, (job) => Promise[method](both(job)), signal("b"), signal("a")),
+            await Promise[method](["a", "b"]),
+          );
+        });
+      }
+      for (const method of ["race", "any"]) {
+        it(`let the handler work after Promise.${method}`, async (t) => {
+          const run = async (job) => sleep(20, await Promise[method](both(job)));
+          assert.equal(await play(t, run, signal("b")), "b");
+        });
+      }
+      it("let the handler work after a failure", async (t) => {
+        const run = (job) => Promise.all([...both(job), job.step("x", assert.fail)]).catch(() => sleep(20, "undone"));
+        assert.equal(await play(t, run), "undone");
+      });
+      it("can be awaited after they have lost", async (t) => {
+        const run = async (job, waits = both(job)) => [await Promise.race(waits), await waits[0]];
+        assert.deepEqual(await play(t, run, signal("b"), signal("a")), ["b", "a"]);
+      });
+      it("leave the loser's message for the next turn", async (t) => {
+        const turn = (job) => async (all) => {
+          if (all.length === 3) return null;
+          const value = await message(job, "a");
+          return [...all, await job.step("work", () => sleep(10, value))];
+        };
+        assert.deepEqual(await play(t, (job) => job.loop("l", turn(job), []), [signal("a"), send(1)], send(2)), [
+          "a",
+          1,
+          2,
+        ]);
+      });
+      it("leave the loser's message for the next receive", async (t) => {
+        const run = async (job) => [await message(job, "a"), await message(job, "b"), await job.receive("m")];
+        assert.deepEqual(await play(t, run, signal("a"), send(1), send(2)), ["a", 1, 2]);
+      });
+      it("get one message each", async (t) => {
+        const run = (job) => Promise.all(range(3).map(() => form(job.receive("m"))));
+        assert.deepEqual(await play(t, run, send(1), [send(2), send(3)]), [1, 2, 3]);
+      });
+    });
+  }
+
+  it(`a loser takes no message during a later wait (unwind: ${unwind})`, async (t) => {
+    const run = async (job) => [
+      await Promise.race([job.waitFor("a"), job.receive("m").then(String)]),
+      await job.waitFor("b"),
+      await job.receive("m"),
+    ];
+    assert.deepEqual(await play(t, run, signal("a"), send(1), signal("b")), ["a", "b", 1]);
+  });
+
+  it(`300 waits can be awaited one after the other (unwind: ${unwind})`, async (t) => {
+    const names = range(300).map(String);
+    const run = async (job, values = []) => {
+      for (const wait of names.map((name) => job.waitFor(name))) values.push(await wait);
+      return values;
+    };
+    assert.deepEqual(await play(t, run, signal("0"), names.map(signal)), names);
+  });
+}
+
+it("a step converts its value despite strictJson, and aborts its signal at its timeout", async (t) => {
+  const { runAll } = await HELPERS.fake(t);
+  const handle = await main.enqueue();
+  let given;
+  const handler = main.handle(async (_, job) => {
+    await job.step("cut", () => ["\\ud83d 😀".slice(0, -1), new Date(0)]);
+    await job.step("slow", (signal) => new Promise(() => (given = signal)), { timeout: 1 });
+  });
+  await assert.rejects(runAll([handler]), (error) => error === given.reason);
+  assert.deepEqual(await handle.steps(), [
+    { name: "cut", state: "saved", value: ["\\ud83d \ufffd", new Date(0).toJSON()] },
+  ]);
+});
+
+it("an older server gets the earliest wait, and no signal for a turn", async (t) => {
+  const site = await server(t);
+  const front = await proxy(t, site, ({ path }, forward) =>
+    /\/(waits|time)$/.test(path) ? problem(405, "method_not_allowed") : forward(),
+  );
+  const jobs = site.client({ url: front.url });
+  const type = jobs.define("main");
+  const handle = await type.enqueue();
+  await assert.rejects(handle.signal("a", 1, { turn: "l:0" }), { code: "unsupported" });
+  const run = async (job, now) =>
+    Promise.race([job.waitFor("a"), job.sleepUntil("b", new Date(+now + 50)).then(() => "b")]);
+  startWorker(t, jobs, [type.handle(async (_, job) => run(job, await job.now()))]);
+  assert.equal(await handle.result(WAIT), "b");
+});
