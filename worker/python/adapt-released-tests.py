@@ -44,9 +44,11 @@ NAMES = {
     r'Job, "_can_notice_stop"': '"windlass_queue._core.RunningJob.can_notice_stop"',
     r'worker, "DECLARE_PAUSE"': '"windlass_queue._worker.declarer.DECLARE_PAUSE"',
     r"\.encode\((.*), refuses_used=True\)": r".encode_payload(\1, None)[0]",
+    # The imitation of an older server must also lack the routes that were added after the release.
+    r"/wake-on-cancel\$\|": "/wake-on-cancel$|/waits$|",
     r"_warned_kinds": "_warned",
     r"job\._flows\.steps\(job\)": "job._run.flows.steps(job._run)",
-    r"job\._steps\.": "job._durable().",
+    r"job\._steps\.": "job._durable().run.",
     r"current_job\(\)\._(stop|is_worker_stopping)": r"current_job()._run.\1",
     r'SOURCE.glob\("_\[a-z\]\*.py"\)': '[*SOURCE.glob("_[a-z]*.py"), *SOURCE.glob("_*/*.py")]',
 }

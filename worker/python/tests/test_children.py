@@ -239,7 +239,7 @@ def refuse_as_version_0_1_1(path, body):
     keys = {*body, *body.get("parent", ())} if isinstance(body, dict) else set()
     for key in keys & {"digest", "forget", "signals", "deadline_ms", "on_failure"}:
         return 422, {"code": "invalid", "detail": f'there is no key "{key}" (line 1 column 9); the keys are lease'}
-    if re.search(r"/nodes/\w+/(jobs/\d+|signals/\w+)$|/wake-on-cancel$|/terminate\b|/series/", path):
+    if re.search(r"/nodes/\w+/(jobs/\d+|signals/\w+)$|/wake-on-cancel$|/waits$|/terminate\b|/series/", path):
         return 404, {"code": "not_found", "detail": f"there is nothing at /api/v1{path}; /docs/api lists the routes"}
     return None
 

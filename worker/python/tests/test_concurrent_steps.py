@@ -209,3 +209,29 @@ def test_cancellation_frees_a_lock_that_a_running_step_needs(runner, app, monkey
     handle = order.enqueue()
     runner.run_all(app)
     assert (handle.status().state, effects) == ("cancelled", [True])
+
+
+def test_thread_of_a_cancelled_step_ends_within_its_turn(windlass_fake, app):
+    effects = []
+
+    @app.job
+    async def pages():
+        async def turn(number):
+            has_begun = threading.Event()
+
+            def copy():
+                has_begun.set()
+                time.sleep(0.1)
+                effects.append("copied")
+
+            effects.append(number)
+            task = asyncio.create_task(current_job().astep("copy", copy))
+            await asyncio.to_thread(has_begun.wait, DEADLINE)
+            task.cancel()
+            return None if number else 1
+
+        await current_job().aloop("pages", turn, 0)
+
+    pages.enqueue()
+    windlass_fake.run_all(app)
+    assert effects == [0, "copied", 1, "copied"]

@@ -7,13 +7,11 @@ import uuid
 
 import pytest
 from conformance.handler import Program
-from conformance.scenarios import parse, read_scenarios
+from conformance.scenarios import milliseconds, parse, read_scenarios
 from proxy import Proxy
 from support import DEADLINE, ServerProcess, running_worker, until
 
 from windlass_queue import Windlass, WindlassError
-
-UNIT_MS = {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 class Mismatch(AssertionError):
@@ -60,6 +58,7 @@ class Script:
                 getattr(self, operation)(*arguments)
             case _:
                 key = {"idempotency_key": options["key"]} if "key" in options else {}
+                key |= {"turn": options["turn"]} if "turn" in options else {}
                 try:
                     is_new = asyncio.run(self.program.call(handle, operation, *arguments, **key))
                     answer = "duplicate" if is_new is False else "accepted"
@@ -117,7 +116,7 @@ class ServerScript(Script):
             self.proxy.close()
 
     def advance(self, duration):
-        self.server.request("POST", "/test/advance", {"ms": int(duration[:-1]) * UNIT_MS[duration[-1]]})
+        self.server.request("POST", "/test/advance", {"ms": milliseconds(duration)})
 
     def run(self):
         self.app.resume(self.queue)

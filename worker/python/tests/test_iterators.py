@@ -175,7 +175,7 @@ def test_error_of_a_generator_is_an_error_of_the_step(windlass_fake, is_async):
 
     handle = bill.enqueue()
     windlass_fake.run_all(jobs, raise_errors=False)
-    assert "'invalid' has run, but its result cannot be saved" in handle.status().reason
+    assert "'invalid' has run, but its value was not saved" in handle.status().reason
 
 
 def test_payload_whose_items_are_gone_is_refused(windlass_fake):

@@ -15,7 +15,7 @@ from support import DEADLINE, running_worker, until
 import windlass_queue._core.logs as _step_warnings
 import windlass_queue._steps.engine as _steps
 import windlass_queue._steps.scopes as _step_scopes
-from windlass_queue import TIMED_OUT, Dead, Windlass, current_job
+from windlass_queue import TIMED_OUT, Dead, Windlass, current_job, with_timeout
 
 
 @dataclasses.dataclass
@@ -185,7 +185,7 @@ def test_cancellation_lets_a_concurrent_step_finish(jobs, effects, caplog):
         job = current_job()
 
         async def slow():
-            while job._durable().ending is None:
+            while job._durable().run.ending is None:
                 await asyncio.sleep(0.01)
             await asyncio.sleep(0.1)
             effects.append("slow")
@@ -402,3 +402,67 @@ def test_step_that_still_runs_ends_before_the_success(windlass_fake, app, effect
     handle = app.job(kind="trip")(in_task if is_async else in_thread).enqueue()
     windlass_fake.run_all(app)
     assert (handle.status().state, effects) == ("succeeded", ["booked", "ended"])
+
+
+@pytest.mark.parametrize(
+    ("value", "saved"), [(Receipt(date(2030, 1, 2)), {"day": "2030-01-02"}), (["ok \ud83d"], ["ok \ufffd"])]
+)
+def test_value_of_a_step_is_converted_despite_strict_values(windlass_fake, caplog, monkeypatch, value, saved):
+    monkeypatch.setattr(_step_warnings, "_warned", set())
+    app = Windlass(strict_values=True)
+    handle = app.job(kind="tool")(lambda: current_job().try_step("call", lambda: value)).enqueue()
+    windlass_fake.run_all(app)
+    assert (handle.result(), "'call' was converted" in caplog.text) == (saved, True)
+
+
+def test_older_code_keeps_the_newer_fields_of_a_state(windlass_fake):
+    app, day = Windlass(strict_values=True), {"day": "2030-01-01"}
+
+    def newer(state):
+        current_job().sleep("period", "1d")
+
+    def older(state) -> dict[str, Receipt | list[Receipt]] | None:
+        last, earlier = state["last"], state["earlier"]
+        return (
+            {"last": Receipt(date(2030, 1, last.day.day + 1)), "earlier": [last, *earlier]}
+            if last.day.day < 4
+            else None
+        )
+
+    versions = [(older, {}), (newer, {"last": {"day": "2030-01-02", "credit": 5}, "earlier": [day | {"tax": 1}]})]
+    handle = app.job(kind="bill")(
+        lambda: current_job().loop("months", *versions.pop()) and current_job().saved("months")
+    ).enqueue()
+    run_for(windlass_fake, app, 1, "1d")
+    last, earlier = handle.result().values()
+    assert (last, earlier[-1]) == ({"day": "2030-01-04", "credit": 5}, day | {"tax": 1})
+
+
+def test_new_wait_before_a_finished_step_is_reported(runner, app, caplog, monkeypatch, effects):
+    monkeypatch.setattr(_step_warnings, "_warned", set())
+
+    @app.job
+    def bill():
+        if effects:
+            current_job().wait_for("confirmed")
+        current_job().step("charge", effects.append, "charge")
+        current_job().sleep("period", "1d")
+
+    bill.enqueue()
+    run_for(runner, app, 1, "1d")
+    assert "'confirmed' comes before the finished step 'charge'" in caplog.text
+
+
+def test_timeout_of_a_step_keeps_its_arguments_and_type(windlass_fake, app, declare):
+    def charge(timeout: int) -> Receipt:
+        return Receipt(date(2030, 1, timeout))
+
+    @declare
+    async def order(job):
+        with pytest.raises(TimeoutError, match="timeout of 0.01 s"):
+            await job.astep("slow", with_timeout(threading.Event().wait, 0.01), DEADLINE)
+        return (await job.astep("charge", with_timeout(charge, DEADLINE), timeout=3)).day.day
+
+    handle = order.enqueue()
+    windlass_fake.run_all(app)
+    assert handle.result() == 3

@@ -60,15 +60,3 @@ def test_cancelled_step_is_reported_at_the_suspension(windlass_fake, app, caplog
     impatient.enqueue()
     windlass_fake.run_all(app)
     assert "has cancelled the step 'pay'" in caplog.text
-
-
-@pytest.mark.parametrize("timeout", [None, "1d"])
-def test_wait_that_delays_a_timeout_is_reported(windlass_fake, app, caplog, timeout):
-    @app.job
-    async def two_approvals():
-        job = current_job()
-        await asyncio.gather(job.await_for("ada", timeout="3d"), job.await_for("grace", timeout=timeout))
-
-    two_approvals.enqueue()
-    windlass_fake.run_all(app)
-    assert ("'grace' begins only after 'ada'" in caplog.text) == (timeout is not None)

@@ -14,61 +14,6 @@ def app(monkeypatch):
     return Windlass()
 
 
-def decline():
-    raise OSError("declined")
-
-
-@pytest.mark.parametrize("method", ["step", "try_step"])
-def test_undo_after_an_error_that_is_not_saved(windlass_fake, app, caplog, method):
-    @app.job
-    def claim():
-        try:
-            getattr(current_job(), method)("pay", decline)
-        except Exception:
-            current_job().step("release", int)
-            raise
-
-    claim.enqueue()
-    windlass_fake.run_all(app, raise_errors=False)
-    assert ("runs the step 'release' after an error of the step 'pay'" in caplog.text) == (method == "step")
-
-
-@pytest.mark.parametrize("reads_steps", [False, True])
-def test_compensation_that_depends_on_later_variables(runner, app, caplog, reads_steps):
-    @app.job
-    def claim():
-        job, receipts = current_job(), []
-        job.on_cancel(lambda: job.saved("pay") if reads_steps else receipts)
-        receipts.append(job.step("pay", int))
-        job.wait_for("closed")
-
-    handle = claim.enqueue()
-    runner.run_all(app)
-    handle.cancel()
-    runner.run_all(app)
-    assert (handle.status().state, "has used no step" in caplog.text) == ("cancelled", not reads_steps)
-
-
-@pytest.mark.parametrize("first", ["wait_for", "wait_for_first", "loop"])
-def test_one_signal_that_ends_two_waits(windlass_fake, app, caplog, first):
-    @app.job
-    def claim():
-        job = current_job()
-        if first == "wait_for":
-            job.wait_for("approved")
-        elif first == "wait_for_first":
-            job.wait_for_first("adjuster", ["approved"])
-        else:
-            job.loop("rounds", lambda _: job.wait_for_first("adjuster", ["approved"]) and None, 0)
-            handle.signal("approved")
-        job.wait_for_first("manager", ["approved"])
-
-    handle = claim.enqueue()
-    handle.signal("approved")
-    windlass_fake.run_all(app)
-    assert (handle.status().state, "now also ends 'manager'" in caplog.text) == ("succeeded", first != "loop")
-
-
 def test_step_of_a_task_that_outlives_the_handler(windlass_fake, app, caplog):
     tasks = []
 

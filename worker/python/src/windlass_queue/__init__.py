@@ -42,7 +42,7 @@ from typing import Final
 from . import _quantities
 from ._app import Windlass
 from ._client import stream as _stream
-from ._client.handle import Handle, Published, PublishedMany, Status
+from ._client.handle import Handle, Published, PublishedMany, Status, Step
 from ._client.job_type import Enqueueable, JobType, ManyJobType
 from ._client.search import ListedJob
 from ._client.stream import Stream, StreamConsumer, StreamStatus
@@ -60,11 +60,13 @@ from ._errors import (
     Suspended,
     Throttle,
     Unreachable,
+    ValueNotSaved,
     WindlassError,
     WorkflowFailed,
 )
 from ._execution.job import Job, current_job, current_jobs
 from ._execution.log_handler import AttemptLogHandler
+from ._steps import with_timeout
 from ._steps.signals import Signal
 from ._transactions.outbox import Row
 from ._transport.connection import VERSION
@@ -111,6 +113,9 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "Snooze",
     "Throttle",
     "StepFailed",
+    "Step",
+    "ValueNotSaved",
+    "with_timeout",
     "Suspended",
     "AttemptLogHandler",
     "Worker",

@@ -1,10 +1,8 @@
 """The exceptions that the package raises, and those that a handler raises to choose its job's outcome."""
 
 import calendar
-import contextlib
 import copy
 import time
-from collections.abc import Iterator
 from email.utils import parsedate_tz
 from typing import Any
 
@@ -144,6 +142,17 @@ class StepFailed(Dead):
         self.name, self.error = name, error
 
 
+class ValueNotSaved(Dead):
+    """The step `name` has run, but its value could not be saved, for example because it is over 4 MiB.
+
+    Every later run raises this too, and does not repeat the step. Unless the handler catches it, the job is dead.
+    """
+
+    def __init__(self, detail: str, name: str = "") -> None:
+        super().__init__(detail)
+        self.name = name
+
+
 class Retry(Exception):
     """Raised by a handler to fail the attempt, as in `raise Retry(after=30)`. This uses an attempt."""
 
@@ -211,11 +220,14 @@ def malformed(problem: str, status: int = 200) -> WindlassError:
     return WindlassError(f"{problem}; check the URL of the server", "malformed_response", status)
 
 
-@contextlib.contextmanager
-def ignoring(code: str) -> Iterator[None]:
-    """Suppresses a `WindlassError` with this code."""
-    try:
-        yield
-    except WindlassError as error:
-        if error.code != code:
-            raise
+class ignoring:
+    """Suppresses a `WindlassError` with this code or reason."""
+
+    def __init__(self, code: str) -> None:
+        self._code = code
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _type: object, error: object, _traceback: object) -> bool:
+        return isinstance(error, WindlassError) and self._code in (error.code, error.reason)

@@ -4,10 +4,23 @@ import asyncio
 import collections
 import dataclasses
 import json
+import threading
+from datetime import timedelta
 
-from windlass_queue import TIMED_OUT, Dead, Retry, Signal, Snooze, StepFailed, Throttle, current_job
+from windlass_queue import (
+    TIMED_OUT,
+    Dead,
+    Retry,
+    Signal,
+    Snooze,
+    StepFailed,
+    Throttle,
+    ValueNotSaved,
+    current_job,
+    with_timeout,
+)
 
-from .scenarios import parse
+from .scenarios import milliseconds, parse
 
 POLL = 0.005
 
@@ -109,6 +122,7 @@ class Scope:
                     return await self.evaluate(body[0])
                 except Exception as error:  # noqa: BLE001  A suspension must pass through such a handler.
                     caught = f"{error.name}: {error.error}" if isinstance(error, StepFailed) else None
+                    caught = f"{error.name}: unsaved" if isinstance(error, ValueNotSaved) else caught
                     return await Scope(self.program, self.turns, caught).sequence(body[1:])
             case "error":
                 return self.error
@@ -116,8 +130,14 @@ class Scope:
                 raise {"throw": Error, "dead": Dead, "snooze": Snooze, "throttle": Throttle}[operation](*arguments)
             case "retry_after":
                 raise Retry(after=arguments[0])
-            case "attempt" | "throttles":
+            case "attempt" | "throttles" | "turn":
                 return getattr(current_job(), operation)
+            case "step_key":
+                return current_job().step_key.replace(current_job().id, "ID")
+            case "too_large":
+                return "x" * (4 << 20)
+            case "hang":
+                await asyncio.Event().wait() if self.program.is_async else threading.Event().wait()
             case "is_last_attempt":
                 return current_job().is_last_attempt()
             case "cancel":
@@ -155,16 +175,23 @@ class Scope:
             return None if is_last else number + 1
 
         match operation:
+            case "step" if "timeout" in options:
+                limited = with_timeout(work if self.program.is_async else blocking(work), options["timeout"])
+                job = current_job()
+                return await job.astep(name, limited) if self.program.is_async else job.step(name, limited)
             case "step" | "try_step":
-                retries = {key: options[key] for key in options.keys() & {"attempts", "backoff"}}
+                retries = {key: options[key] for key in options.keys() & {"attempts", "backoff", "timeout"}}
                 return await self.call(operation, name, work, **retries)
             case "on_cancel":
-                return await self.call(operation, work)
+                return await self.call(operation, work, own_names=options.get("own_names", False))
             case "loop":
                 return await self.call(operation, name, turn, options.get("start", 0))
             case "save" | "sleep":
                 return await self.call(operation, name, argument)
-            case "saved":
+            case "sleep_until":
+                time = await self.call("now") + timedelta(milliseconds=milliseconds(argument))
+                return await self.call(operation, name, time)
+            case "saved" | "patched" | "close_series":
                 return await self.call(operation, name)
             case "wait_for" | "receive":
                 value = await self.call(operation, name, timeout=argument)

@@ -7,6 +7,10 @@ FOLDER = Path(__file__).parents[3] / "conformance"
 DIFFERENCES = json.loads((FOLDER / "differences.json").read_bytes())
 
 
+def milliseconds(duration):
+    return int(duration[:-1]) * {"s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}[duration[-1]]
+
+
 def parse(instruction):
     """Returns the operation, the arguments, the options and the body of an instruction or incident."""
     operation, *rest = instruction

@@ -11,7 +11,17 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 
-from .._core import Flows, OutgoingJob, encode_json, in_thread, is_plain_queue, log, undeclared_queue, unsent_jobs
+from .._core import (
+    Flows,
+    OutgoingJob,
+    OutgoingSignal,
+    encode_json,
+    in_thread,
+    is_plain_queue,
+    log,
+    undeclared_queue,
+    unsent_jobs,
+)
 from .._errors import WindlassError, ignoring, is_transient
 from .._transactions import CustomTransaction, Destination, ainsert, insert, inserting, warn_about
 from .._transport import Connection, Repeatable, Settings, aoutlast, needs_0_1_2, outlast, query, segment
@@ -104,11 +114,13 @@ class Backend(Protocol):
 
     def set_paused(self, queue: str, is_paused: bool) -> None: ...
 
-    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
-        """Sends an encoded JSON value to a job. Returns `False` if the job already had this signal."""
+    def signal(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
+        """Returns `False` if the job already had this signal."""
 
-    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+    def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         """Like `signal`, for the next signal of a series. Returns `False` if the idempotency key was used."""
+
+    def steps(self, id: str, queue: str) -> list[dict[str, Any]]: ...
 
     def terminate(self, id: str, queue: str) -> None: ...
 
@@ -295,16 +307,16 @@ class Server(Connection):
     def set_paused(self, queue: str, is_paused: bool) -> None:
         self.request("POST", f"/queues/{segment(queue)}/{'pause' if is_paused else 'resume'}")
 
-    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
-        path = f"/jobs/{segment(id)}/signals/{segment(name)}{query(queue=queue)}"
-        return not outlast(self, lambda: self.request("POST", path, value))["duplicate"]
+    def signal(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
+        return ServerFlows(self).signal(f"/jobs/{segment(id)}", signal, queue)
 
-    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
-        path, headers = f"/jobs/{segment(id)}/series/{segment(series)}{query(queue=queue)}", {"Idempotency-Key": key}
+    def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
+        path = f"/jobs/{segment(id)}/series/{segment(signal.name)}{query(queue=queue)}"
         with needs_0_1_2("a series of signals"):
-            return not outlast(self, lambda: self.request("POST", path, Repeatable(value), headers=headers))[
-                "duplicate"
-            ]
+            return not ServerFlows(self).repeat("POST", path, Repeatable(signal.data), signal.key)["duplicate"]
+
+    def steps(self, id: str, queue: str) -> list[dict[str, Any]]:
+        return ServerFlows(self).pages(f"/jobs/{segment(id)}/steps", "steps", queue=queue)
 
     def terminate(self, id: str, queue: str) -> None:
         with needs_0_1_2("terminate"):

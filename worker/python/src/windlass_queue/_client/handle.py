@@ -1,9 +1,7 @@
 """Defines the values that `enqueue` and `publish` return."""
 
 import dataclasses
-import hashlib
 import time
-import uuid
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
@@ -35,8 +33,6 @@ R_co = TypeVar("R_co", covariant=True)
 _ARRIVAL_WAIT = 1.0
 #: The start of the note that is stored in place of a result.
 RESULT_NOT_KEPT = "the result was not kept"
-#: The longest idempotency key of a signal that is sent as it is.
-_KEY_BYTES_MAX = 128
 
 
 @dataclasses.dataclass(frozen=True)
@@ -73,6 +69,18 @@ class Status:
     """The percentage and message that the running attempt last reported."""
     reason: str
     """Why the job is in this state, for example its last error."""
+
+
+@dataclasses.dataclass(frozen=True)
+class Step:
+    """A step, wait or signal, as `Handle.steps` returns it."""
+
+    name: str
+    """The name under which it is stored."""
+    state: str
+    """`saved` for a step, and otherwise `suspended`, `signalled` or `timed_out`."""
+    value: Any
+    """The stored value as plain JSON."""
 
 
 @dataclasses.dataclass(slots=True, eq=False)
@@ -200,14 +208,18 @@ class Handle(CeleryHints, Generic[R_co]):
 
     aretry = async_form(retry)
 
-    def signal(self, name: str, value: object = None) -> bool:
+    def signal(
+        self, name: str, value: object = None, *, idempotency_key: str | None = None, turn: str | None = None
+    ) -> bool:
         """Sends a value to the job's `wait_for(name)`. It is kept if the job does not wait yet.
 
         Returns `False` if the job already had this signal, whose first value stays. After the timeout of `wait_for` or
         the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
+
+        A repeated request, or another call with the same `idempotency_key`, never reaches a later turn of a loop. With
+        `turn`, a value of `Job.turn`, the error is `conflict` unless the job is in that turn. Both need server 0.1.3.
         """
-        check_name(name)
-        return self._change(self._backend.signal, name, encode_signal(value, self._strict))
+        return self._change(self._backend.signal, encode_signal(name, value, self._strict, idempotency_key, turn))
 
     asignal = async_form(signal)
 
@@ -218,14 +230,18 @@ class Handle(CeleryHints, Generic[R_co]):
         has the code `conflict`.
         """
         check_series_name(name)
-        if idempotency_key is not None and not (isinstance(idempotency_key, str) and idempotency_key):
-            raise ValueError(f"idempotency_key must be a string that is not empty, not {idempotency_key!r}")
-        key = uuid.uuid4().hex if idempotency_key is None else _header_value(idempotency_key)
-        is_new = self._change(self._backend.append, name, encode_signal(value, self._strict), key)
+        is_new = self._change(self._backend.append, encode_signal(name, value, self._strict, idempotency_key))
         # The server can know a random key only from an earlier try of this same request.
         return is_new or idempotency_key is None
 
     asend = async_form(send)
+
+    def steps(self) -> list[Step]:
+        """Returns the stored steps, waits and signals, oldest first. Finished turns of a loop leave none."""
+        entries = sorted(self._request(self._backend.steps), key=lambda it: it["at"])
+        return [Step(it["name"], it["state"], it["value"]) for it in entries]
+
+    asteps = async_form(steps)
 
     def reset_step(self, name: str) -> None:
         """Deletes a step of a dead or waiting job, so that the step runs again.
@@ -318,9 +334,3 @@ class Handle(CeleryHints, Generic[R_co]):
                 f"job {self.id} succeeded, but its result cannot be read: {cause}", "malformed_response"
             )
         return self._decode(job["result"])
-
-
-def _header_value(key: str) -> str:
-    """Replaces an idempotency key with its hash if a header cannot carry it unchanged."""
-    fits = key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX
-    return key if fits else hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()

@@ -107,6 +107,7 @@ class Spread:
     signal = _in_any_namespace(Server.signal)
     append = _in_any_namespace(Server.append)
     terminate = _in_any_namespace(Server.terminate)
+    steps = _in_any_namespace(Server.steps)
     reset = _in_any_namespace(Server.reset)
 
     async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:

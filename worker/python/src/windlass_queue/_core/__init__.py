@@ -5,8 +5,8 @@
 # mypy: implicit-reexport
 
 from .attempt_log import MARK, class_path, log_entry, safe_text
-from .blocking import has_event_loop, offload, pause, run_blocking
-from .flows import Flows, Leased, Member
+from .blocking import has_event_loop, offload, pause, run_blocking, wait_for_future
+from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
 from .headers import drop_forwarded_unique, with_namespace
@@ -17,8 +17,11 @@ from .logs import log, warn_once
 from .options import (
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
+    KEEP_EXPIRY_HEADER,
+    ON_CANCEL_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
+    WOKEN_BY_HEADER,
     Changes,
     JobOptions,
     MessageOptions,

@@ -4,8 +4,10 @@ Without an event loop, `pause` and `offload` block instead of yielding, so `run_
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Coroutine
+from concurrent import futures
 from typing import Any, TypeVar, cast
 
 from .threads import in_thread
@@ -48,3 +50,12 @@ async def offload(function: Callable[..., T], *args: Any, shielded: bool = False
         return function(*args)
     call = in_thread(function, *args)
     return await (asyncio.shield(call) if shielded else call)
+
+
+async def wait_for_future(future: futures.Future[Any], timeout: float = math.inf) -> None:
+    """Returns when the future is done, or after `timeout` seconds. It never cancels the future."""
+    limit = None if timeout == math.inf else timeout
+    if has_event_loop():
+        await asyncio.wait([asyncio.wrap_future(future)], timeout=limit)
+    else:
+        futures.wait([future], limit)

@@ -23,6 +23,15 @@ class Member(NamedTuple):
     data: bytes
 
 
+class OutgoingSignal(NamedTuple):
+    name: str
+    #: The encoded JSON value.
+    data: bytes
+    #: The idempotency key.
+    key: str
+    turn: str | None
+
+
 class Flows(Protocol):
     """Stores workflows and steps. Bodies and return values have the form of the HTTP API."""
 
@@ -41,8 +50,8 @@ class Flows(Protocol):
 
     def delete(self, name: str) -> None: ...
 
-    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
-        """Sends an encoded JSON value. Returns `False` if the node already had this signal."""
+    def signal_node(self, name: str, node: str, signal: OutgoingSignal) -> bool:
+        """Returns `False` if the node already had this signal."""
 
     def retry(self, name: str) -> int: ...
 
@@ -55,12 +64,13 @@ class Flows(Protocol):
 
     def steps(self, job: Leased) -> list[dict[str, Any]]: ...
 
-    def save(self, job: Leased, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
-        """Saves an encoded JSON value, and deletes the `steps` and `waits` in `forget`.
+    def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
+        """Saves an encoded JSON value. `members` may have `forget`, `abandon` and `close`."""
 
-        Returns whether the job was cancelled, and should be released for its compensation.
-        """
+    def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Returns the waits that have ended. If there is none, the job is suspended."""
 
-    def wait(self, job: Leased, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]: ...
+    def now_ms(self) -> int | None:
+        """Returns the server's time, or `None` if the server is older than 0.1.3."""
 
     def wake_on_cancel(self, job: Leased) -> None: ...

@@ -20,6 +20,9 @@ R_co = TypeVar("R_co", covariant=True)
 DEFAULT_QUEUE = "default"
 DEFAULT_EXCHANGE = "amq.topic"
 REDELIVER_HEADER, THROTTLES_HEADER = "windlass-redeliver", "windlass-throttles"
+KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by"
+#: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
+ON_CANCEL_HEADER = "windlass-on-cancel"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
 
@@ -96,6 +99,7 @@ class CommonOptions(TypedDict, total=False):
     timeout: Duration | None
     max_attempts: int | None
     redeliver: bool | None
+    keep_expiry: bool | None
     backoff: str | None
     retention: Duration | None
     group: str | None
@@ -141,6 +145,7 @@ class Options(JobOptions, MessageOptions, total=False):
     | `backoff` | `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"` | 2 s, doubling up to 2 days |
     | `delay` | a `Duration` until the job is due | none |
     | `expires_in` | a `Duration` after which the job does not start | never |
+    | `keep_expiry` | whether `expires_in` still applies after a step or wait | off |
     | `timeout` | a `Duration` for each attempt | no limit |
     | `retention` | a `Duration` for which the finished job is kept | that of the queue |
     | `tags` | a list of strings for searching | none |
@@ -239,6 +244,7 @@ class OutgoingJob(Generic[R_co]):
     timeout: Duration | None = None
     max_attempts: int | None = None
     redeliver: bool | None = None
+    keep_expiry: bool | None = None
     backoff: str | None = None
     retention: Duration | None = None
     group: str | None = None
@@ -307,9 +313,11 @@ class OutgoingJob(Generic[R_co]):
             raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
         if self.delay is not None and self.run_at is not None:
             raise ValueError("give delay or run_at, not both")
-        if self.redeliver not in (None, True, False):
-            raise TypeError(f"redeliver must be True or False, not {self.redeliver!r}")
+        for name in "redeliver", "keep_expiry":
+            if (flag := getattr(self, name)) not in (None, True, False):
+                raise TypeError(f"{name} must be True or False, not {flag!r}")
         redeliver = self._defaults and self.max_attempts != 1 if self.redeliver is None else self.redeliver
+        headers = {**(self.headers or {}), REDELIVER_HEADER: "1"} if redeliver else self.headers or {}
         options = {
             "queue": queue_name(self.queue) if self.topic is None else None,
             "priority": self.priority,
@@ -319,7 +327,7 @@ class OutgoingJob(Generic[R_co]):
             "group": self.group,
             "needs": names(self.needs) or None,
             "tags": names(self.tags) or None,
-            "headers": {**(self.headers or {}), REDELIVER_HEADER: "1"} if redeliver else self.headers or None,
+            "headers": {**headers, KEEP_EXPIRY_HEADER: "1"} if self.keep_expiry else headers or None,
             "unique": self.unique and self.unique.body(),
         }
         for name in ("delay", "expires_in", "timeout", "retention"):

@@ -13,7 +13,7 @@ from typing import Any
 from .attempt_log import AttemptLog
 from .flows import Flows
 from .logs import log
-from .options import REDELIVER_HEADER
+from .options import ON_CANCEL_HEADER, REDELIVER_HEADER
 from .outage_clock import OutageClock
 
 
@@ -35,19 +35,21 @@ class RunningJob:
         self.is_repeatable = self.max_attempts > 1 or REDELIVER_HEADER in self.headers
         #: Set once the handler knows that this is its last attempt. Steps then no longer restore the attempts.
         self.keeps_attempts = False
+        #: Whether the job runs for its compensation.
+        self.is_cancelled = self.headers.get(ON_CANCEL_HEADER) == "woken"
 
         self.stop = threading.Event()
+        #: Called after the worker has set `stop` or `has_returned`.
+        self.on_stop: Callable[[], object] = bool
         #: Whether the handler has read `stop`, so that it may return with its work undone.
         self.watches_stop = False
         self.uses_steps = self.has_returned = False
         self.expects_lost_lease: Callable[[], bool] = bool
-        #: Once it is set, the job returns to its queue instead of beginning another step.
-        self.is_worker_stopping = False
+        #: Once either is set, the job returns to its queue instead of beginning another step.
+        self.is_worker_stopping = self.has_expired = False
         #: Set before the worker kills the handler's subprocesses. A later result may be incomplete.
         self.has_lost_subprocesses = False
         self.first_deadline, self.outages = math.inf, OutageClock()
-        #: The task of an async handler while it runs.
-        self.task: asyncio.Task[Any] | None = None
 
         #: Whether this run has enqueued or published something since its last new step.
         self.has_enqueued = False

@@ -73,6 +73,11 @@ class UnreadSignals:
                     taken.add((series, received))
         self._unread = sorted(stored - taken)
 
+    def restore(self, value: Any) -> None:
+        """Makes the signal unread that the loser of a race has taken, given the value of that wait."""
+        if isinstance(value, dict) and (place := place_in_series(str(value.get("signal")))):
+            bisect.insort(self._unread, place)
+
     def next_after(self, series: str, received: int) -> int:
         """Returns the number of the oldest unread signal after `received`, or else that of the next one to be sent."""
         index = bisect.bisect_right(self._unread, (series, received))

@@ -22,7 +22,6 @@ from .._core import (
     RunningJob,
     ending_forks,
     log,
-    pause,
     run_blocking,
     running,
     unsent_error,
@@ -31,7 +30,7 @@ from .._core import (
 )
 from .._errors import Suspended
 from .._patches.started_work import track_unsent_jobs
-from .._steps import TURN_POLL, Checks, Ending, Steps, describe_unfinished
+from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished
 from .._values import Arguments
 from . import sentry
 from .application import Application
@@ -101,6 +100,7 @@ class _Call:
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         self._app, self.checks = app, checks(jobs[0].kind if jobs else "")
+        self._branch = current_branch()
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         if "windlass_queue.django.apps" in sys.modules:  # Only Django's application sends jobs after a commit.
@@ -123,12 +123,11 @@ class _Call:
                 await self._enter_hooks(stack)
                 with self.until_suspended(), self.checks.around_handler():
                     try:
-                        self.jobs[0].task = None if run_coroutine else asyncio.current_task()
                         with ending_forks():
                             self.result = self.invoke() if run_coroutine else await self.invoke()
                         if run_coroutine and inspect.iscoroutine(self.result):
                             self.result = run_coroutine(self.result)
-                        if self._steps is not None and self._steps.ending is None:
+                        if self._steps and self._steps.run.ending is None:
                             self._steps.check_awaited()
                     except (Exception, Suspended):
                         await self.finish_steps()
@@ -150,7 +149,7 @@ class _Call:
         if self._handler.many:
             raise TypeError("steps, waits and batches need a handler for one job; use @jobs.job instead of @jobs.many")
         with _creating_steps:
-            self._steps = self._steps or Steps(self.jobs[0], self._app, self.checks)
+            self._steps = self._steps or Steps(self.jobs[0], self._app, self.checks, self._branch)
             return self._steps
 
     def invoke(self) -> Any:
@@ -160,10 +159,8 @@ class _Call:
         return self._handler.function(*args, **kwargs)
 
     async def finish_steps(self) -> None:
-        """A step that outlives its handler would be repeated by the next attempt, or act after the job's success."""
-        self.jobs[0].task = None
-        while self._steps is not None and self._steps.is_finishing():
-            await pause(TURN_POLL)
+        if self._steps:
+            await self._steps.finish()
 
     @contextlib.contextmanager
     def until_suspended(self) -> Iterator[None]:
@@ -171,14 +168,14 @@ class _Call:
         try:
             yield
         except BaseException as error:
-            if self._steps is not None and isinstance(error, Exception):
-                self._steps.check_not_snoozed()
-            if self._steps is None or self._steps.ending is None or not _is_suspension(error):
+            if self._steps and isinstance(error, Exception):
+                self._steps.run.check_not_failed()
+            if self._steps is None or self._steps.run.ending is None or not _is_suspension(error):
                 raise
-            self._has_unwound = True
+            self._has_unwound, self.result = True, None
         else:
-            if self._steps is not None:
-                self._steps.check_not_snoozed()
+            if self._steps:
+                self._steps.run.check_not_failed()
             self.checks.check_awaited()
 
     def _record_suspension(self, job: RunningJob, ending: Ending) -> None:
@@ -216,8 +213,9 @@ class _Call:
                 running.set(())
                 job = self.jobs[0]
                 job.has_returned = True
-                if self._steps is not None and self._steps.ending is not None:
-                    self._record_suspension(job, self._steps.ending)
+                job.on_stop()
+                if self._steps and self._steps.run.ending is not None:
+                    self._record_suspension(job, self._steps.run.ending)
                 if job.unsent and self._outcomes[job].action != "suspended":
                     self._record_unsent(job)
 

@@ -9,20 +9,35 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from .._core import (
+    KEEP_EXPIRY_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
     UNSET_HEADER,
+    WOKEN_BY_HEADER,
     OutgoingJob,
     RunningJob,
+    async_form,
     has_event_loop,
-    in_thread,
     log_entry,
     run_blocking,
     safe_text,
 )
 from .._quantities import Duration, milliseconds
-from .._steps import Children, Loop, Receive, Signal, Sleep, Steps, TriedStep, Wait, WaitForFirst, compensate, run_step
-from .._values import TimedOut
+from .._steps import (
+    Signal,
+    Steps,
+    loop,
+    on_cancel,
+    receive,
+    run_all,
+    sleep,
+    sleep_until,
+    step,
+    try_step,
+    wait_for,
+    wait_for_first,
+)
+from .._values import Codec, TimedOut, codec_of
 from .._workflows import AnyJobs, Jobs
 
 P = ParamSpec("P")
@@ -35,7 +50,14 @@ _PROGRESS_BYTES_MAX = 512
 
 
 #: These headers describe only their own job, and a handler may pass its headers on to other jobs.
-_HIDDEN_HEADERS = (REDELIVER_HEADER, THROTTLES_HEADER, UNSET_HEADER)
+_HIDDEN_HEADERS = (
+    REDELIVER_HEADER,
+    THROTTLES_HEADER,
+    UNSET_HEADER,
+    KEEP_EXPIRY_HEADER,
+    WOKEN_BY_HEADER,
+    "windlass-waits",
+)
 
 #: The jobs of the running handler, and whether it is a handler for many jobs.
 visible_jobs: ContextVar[tuple[Sequence[Job], bool]] = ContextVar("windlass_jobs")
@@ -69,8 +91,9 @@ class Job:
     - Once `stop` is set, the next step raises `asyncio.CancelledError`, also in a `def` handler.
     - Steps may run concurrently, for example with `asyncio.gather`. A wait, an error or the return of the handler
       lets running steps finish first.
-    - A wait cannot be inside a step. Concurrent waits are served one after the other, so use `wait_for_first` and not
-      `asyncio.wait`.
+    - Tasks and threads may wait concurrently, as with `asyncio.gather`, `asyncio.wait` or a task group. The job is
+      suspended once every branch waits, and any of the waits wakes it. Cancel the losers of a race.
+    - A wait inside a step makes the job dead.
 
     **Open and commit a transaction inside a step's function**, because a rollback does not undo the record of a step.
 
@@ -176,10 +199,9 @@ class Job:
         `lambda` or `datetime.now`, it is plain JSON, whatever mypy infers. If the annotation cannot be evaluated, the
         value must already be plain JSON.
 
-        The job is dead at once if the value cannot be saved, or if a proxy refuses it as too large for a minute,
-        because each attempt would repeat the effect.
+        A value that cannot be saved raises `ValueNotSaved`. To limit the function's time, use `with_timeout`.
         """
-        return cast("T", run_blocking(run_step(self._blocking("step"), name, function, args, kwargs)))
+        return cast("T", self._block(step, name, function, args, kwargs))
 
     @overload
     def astep(
@@ -192,54 +214,79 @@ class Job:
 
         mypy infers `Any` for an async function that has a parameter of the type `Any` or is a job type.
         """
-        steps = self._durable()
-        return steps.tracked(f"astep({name!r})", lambda: run_step(steps, name, function, args, kwargs))
+        return self._await(step, name, function, args, kwargs)
 
-    def try_step(self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1) -> T:
+    def try_step(
+        self,
+        name: str,
+        function: Callable[[], T],
+        *,
+        attempts: int = 1,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
+    ) -> T:
         """Like `step`, but saves an error too, and raises `StepFailed` for it in this run and all later ones.
 
         It calls the function up to `attempts` times. In between it suspends the job, first for `backoff` (1 s by
         default) and then twice as long each time, up to an hour; a longer `backoff` stays the same. This uses none of
         the job's attempts. `Dead` from the function ends the tries, and `Retry(after=...)` replaces the backoff.
 
+        `timeout` limits each try, as `with_timeout` does. By default there is no limit.
+
         An error that snoozes the job, such as `Snooze` or `StoreFull`, is not saved. The job snoozes even if the
         handler catches it, and later steps and waits raise it again.
 
         To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
         """
-        return cast("T", run_blocking(TriedStep(self._blocking("try_step"), name, function, attempts, backoff).run()))
+        return cast("T", self._block(try_step, name, function, attempts, backoff, timeout))
 
     @overload
     def atry_step(
-        self, name: str, function: Callable[[], Awaitable[T]], *, attempts: int = 1, backoff: Duration = 1
+        self,
+        name: str,
+        function: Callable[[], Awaitable[T]],
+        *,
+        attempts: int = 1,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
     ) -> Async[T]: ...
     @overload
     def atry_step(
-        self, name: str, function: Callable[[], T], *, attempts: int = 1, backoff: Duration = 1
+        self,
+        name: str,
+        function: Callable[[], T],
+        *,
+        attempts: int = 1,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
     ) -> Async[T]: ...
     def atry_step(
-        self, name: str, function: Callable[[], Any], *, attempts: int = 1, backoff: Duration = 1
+        self,
+        name: str,
+        function: Callable[[], Any],
+        *,
+        attempts: int = 1,
+        backoff: Duration = 1,
+        timeout: Duration | None = None,
     ) -> Async[Any]:
         """Like `try_step`. A function that is not `async def` runs in a thread."""
-        steps = self._durable()
-        return steps.tracked(f"atry_step({name!r})", TriedStep(steps, name, function, attempts, backoff).run)
+        return self._await(try_step, name, function, attempts, backoff, timeout)
 
-    def on_cancel(self, function: Callable[[], object]) -> None:
+    def on_cancel(self, function: Callable[[], object], *, own_names: bool = False) -> None:
         """Asks for another run if the job is cancelled. In that run it calls the function, and then ends the job.
 
         The function may use steps and waits. Call this once, before the first step that may have to be undone.
 
         That run is a new one. It calls the function at the place of this call, once the job's earlier children have
         ended, and then ends with `Suspended`. A list of compensations that the handler fills later is therefore empty;
-        read the steps with `saved` instead. A step whose name the handler has already saved does not run again, so give
-        the function's steps names of their own.
+        read the steps with `saved` instead. A step whose name the handler has already saved does not run again. With
+        `own_names`, the names of the function's steps, loops, sleeps and `run_all` get the prefix `undo:`.
         """
-        return run_blocking(compensate(self._blocking("on_cancel"), function))
+        return self._block(on_cancel, function, own_names)
 
-    def aon_cancel(self, function: Callable[[], object]) -> Async[None]:
+    def aon_cancel(self, function: Callable[[], object], *, own_names: bool = False) -> Async[None]:
         """Like `on_cancel`. A function that is not `async def` runs in a thread."""
-        steps = self._durable()
-        return steps.tracked("aon_cancel(...)", lambda: compensate(steps, function))
+        return self._await(on_cancel, function, own_names)
 
     def loop(self, name: str, function: Callable[[T], T | None], start: T) -> T:
         """Calls the function with `start` and then with each result, until that is `None`. Returns the last state.
@@ -252,7 +299,7 @@ class Job:
         dead if that wait is a `wait_for` that is still open, or if the loop goes on after taking a signal that a wait
         outside it also uses.
         """
-        return cast("T", run_blocking(Loop(self._blocking("loop"), name, function, start).run()))
+        return cast("T", self._block(loop, name, function, start))
 
     @overload
     def aloop(self, name: str, function: Callable[[T], Awaitable[T | None]], start: T) -> Async[T]: ...
@@ -260,17 +307,15 @@ class Job:
     def aloop(self, name: str, function: Callable[[T], T | None], start: T) -> Async[T]: ...
     def aloop(self, name: str, function: Callable[[Any], Any], start: Any) -> Async[Any]:
         """Like `loop`. A function that is not `async def` runs in a thread."""
-        steps = self._durable()
-        return steps.tracked(f"aloop({name!r})", Loop(steps, name, function, start).run)
+        return self._await(loop, name, function, start)
 
     def save(self, name: str, value: object) -> None:
         """Saves or replaces a value durably, for example the cursor of a long loop."""
-        self._blocking("save").save(name, value)
+        return self._block(Steps.save, name, value)
 
     def asave(self, name: str, value: object) -> Async[None]:
         """Like `save`."""
-        steps = self._durable()
-        return steps.tracked(f"asave({name!r})", lambda: in_thread(steps.save, name, value))
+        return self._await(Steps.save, name, value)
 
     @overload
     def saved(self, name: str) -> Any: ...
@@ -279,9 +324,9 @@ class Job:
     def saved(self, name: str, of: Any = Any) -> Any:
         """Returns the value saved under `name` as the type `of`, or `None` if there is none.
 
-        Without `of`, the value is plain JSON.
+        Without `of`, the value is plain JSON. For a loop, it is the current state.
         """
-        return self._blocking("saved").saved(name, of)
+        return self._block(Steps.saved, name, of)
 
     @overload
     def asaved(self, name: str) -> Async[Any]: ...
@@ -289,18 +334,70 @@ class Job:
     def asaved(self, name: str, of: type[T]) -> Async[T | None]: ...
     def asaved(self, name: str, of: Any = Any) -> Async[Any]:
         """Like `saved`."""
-        steps = self._durable()
-        return steps.tracked(f"asaved({name!r})", lambda: in_thread(steps.saved, name, of))
+        return self._await(Steps.saved, name, of)
 
     def sleep(self, name: str, duration: Duration) -> None:
         """Suspends the job until `duration` after the first call. The handler then runs again from its start."""
-        run_blocking(Sleep(self._blocking("sleep"), name, Any, milliseconds(duration, "duration", clamp=True)).run())
+        return self._block(sleep, name, duration)
 
     def asleep(self, name: str, duration: Duration) -> Async[None]:
         """Like `sleep`."""
-        steps, duration_ms = self._durable(), milliseconds(duration, "duration", clamp=True)
+        return self._await(sleep, name, duration)
 
-        return steps.tracked(f"asleep({name!r})", Sleep(steps, name, Any, duration_ms).run)
+    def sleep_until(self, name: str, time: datetime) -> None:
+        """Like `sleep`, until a time on the server's clock. Raises `ValueError` unless it has a time zone."""
+        self._block(sleep_until, name, time)
+
+    def asleep_until(self, name: str, time: datetime) -> Async[None]:
+        """Like `sleep_until`."""
+        return self._await(sleep_until, name, time)
+
+    def now(self) -> datetime:
+        """Returns the server's time in UTC, which follows the test clock. It is not saved, so each run gets another.
+
+        With a server before 0.1.3, it is the worker's time.
+        """
+        ms = self._run.flows.now_ms()
+        return datetime.now(timezone.utc) if ms is None else datetime.fromtimestamp(ms / 1000, timezone.utc)
+
+    anow = async_form(now)
+
+    def patched(self, name: str) -> bool:
+        """Returns `False` if the job had passed this point before the call was deployed, and otherwise `True`.
+
+        Use it to add a step or wait that jobs in progress must skip, and call it outside concurrent branches. The
+        answer is saved like a step, so each turn of a loop gets its own.
+        """
+        return self._block(Steps.patched, name)
+
+    def apatched(self, name: str) -> Async[bool]:
+        """Like `patched`."""
+        return self._await(Steps.patched, name)
+
+    def close_series(self, name: str) -> None:
+        """Makes the server refuse further values for a series. It needs a server of version 0.1.3 or later.
+
+        `receive` then returns the unread values, and after them `TIMED_OUT` at once.
+        """
+        self._block(Steps.close_series, name)
+
+    def aclose_series(self, name: str) -> Async[None]:
+        """Like `close_series`."""
+        return self._await(Steps.close_series, name)
+
+    @property
+    def turn(self) -> str | None:
+        """The current turn for `Handle.signal`, such as `chat:3` or `chat:3@tools:0`, or `None` outside a loop."""
+        return (self._run.uses_steps and self._durable().scope().turns[1:]) or None
+
+    @property
+    def step_key(self) -> str | None:
+        """The idempotency key of the running step, such as `ID:charge@months:3`, or `None` outside a step.
+
+        It is the same in every try and run, and differs between the turns of a loop.
+        """
+        scope = self._durable().scope() if self._run.uses_steps else None
+        return f"{self.id}:{scope.step}{scope.turns}" if scope and scope.step else None
 
     @overload
     def wait_for(self, name: str, *, timeout: Duration | None = None) -> Any: ...
@@ -316,7 +413,7 @@ class Job:
         Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
         plain JSON. The first call fixes the deadline, and without `timeout` there is none.
         """
-        return run_blocking(Wait(self._blocking("wait_for"), name, *_type_and_timeout(of, timeout)).run())
+        return self._block(wait_for, name, *_type_and_timeout(of, timeout))
 
     @overload
     def await_for(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
@@ -328,8 +425,7 @@ class Job:
     def await_for(self, name: str, timeout: Duration, /) -> Async[Any]: ...
     def await_for(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
         """Like `wait_for`."""
-        steps = self._durable()
-        return steps.tracked(f"await_for({name!r})", Wait(steps, name, *_type_and_timeout(of, timeout)).run)
+        return self._await(wait_for, name, *_type_and_timeout(of, timeout))
 
     @overload
     def wait_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Signal[Any]: ...
@@ -349,9 +445,7 @@ class Job:
         The outcome is stored under `name`, which must differ from the names of the signals. A signal that arrives after
         the timeout is kept for a later wait.
         """
-        return run_blocking(
-            WaitForFirst(self._blocking("wait_for_first"), name, signals, *_type_and_timeout(of, timeout)).run()
-        )
+        return self._block(wait_for_first, name, signals, *_type_and_timeout(of, timeout))
 
     @overload
     def receive(self, name: str, *, timeout: Duration | None = None) -> Any: ...
@@ -365,7 +459,7 @@ class Job:
         Calls for one series must not overlap. After a deployment or a reset, a call that has no saved outcome continues
         at the oldest unread value.
         """
-        return run_blocking(Receive(self._blocking("receive"), name, *_type_and_timeout(of, timeout)).run())
+        return self._block(receive, name, *_type_and_timeout(of, timeout))
 
     @overload
     def await_for_first(self, name: str, signals: Iterable[str], *, timeout: None = None) -> Async[Signal[Any]]: ...
@@ -385,9 +479,7 @@ class Job:
         self, name: str, signals: Iterable[str], of: Any = Any, *, timeout: Duration | None = None
     ) -> Async[Any]:
         """Like `wait_for_first`."""
-        steps = self._durable()
-        wait = WaitForFirst(steps, name, signals, *_type_and_timeout(of, timeout))
-        return steps.tracked(f"await_for_first({name!r})", wait.run)
+        return self._await(wait_for_first, name, signals, *_type_and_timeout(of, timeout))
 
     @overload
     def areceive(self, name: str, *, timeout: Duration | None = None) -> Async[Any]: ...
@@ -397,8 +489,7 @@ class Job:
     def areceive(self, name: str, of: type[T], *, timeout: Duration) -> Async[T | TimedOut]: ...
     def areceive(self, name: str, of: Any = Any, *, timeout: Duration | None = None) -> Async[Any]:
         """Like `receive`."""
-        steps = self._durable()
-        return steps.tracked(f"areceive({name!r})", Receive(steps, name, *_type_and_timeout(of, timeout)).run)
+        return self._await(receive, name, *_type_and_timeout(of, timeout))
 
     @overload
     def run_all(
@@ -430,7 +521,7 @@ class Job:
         kinds, and the values of up to 62 fields of their payloads are compared. A deployment may add or remove a field,
         rename a kind or change a queue, but must not change a value. The order within a list or dict does not count.
         """
-        return run_blocking(Children(self._blocking("run_all"), name, jobs, on, results).run())
+        return self._block(run_all, name, jobs, on, results)
 
     @overload
     def arun_all(
@@ -451,8 +542,7 @@ class Job:
     ) -> Async[None]: ...
     def arun_all(self, name: str, jobs: Jobs, *, on: str = "success", results: bool = True) -> Async[list[Any] | None]:
         """Like `run_all`."""
-        steps = self._durable()
-        return steps.tracked(f"arun_all({name!r})", lambda: Children(steps, name, jobs, on, results).run())
+        return self._await(run_all, name, jobs, on, results)
 
     def add_to_batch(self, jobs: Jobs) -> None:
         """Adds jobs to the batch that this job is part of. A later attempt that adds the same jobs adds nothing."""
@@ -463,19 +553,26 @@ class Job:
         steps = self._durable()
         return steps.tracked("aadd_to_batch(...)", lambda: steps.own_batch().asend(jobs))
 
+    def _block(self, call: Callable[..., Async[T]], *args: Any) -> T:
+        return run_blocking(call(self._blocking(call.__name__), *args))
+
+    def _await(self, call: Callable[..., Async[T]], *args: Any) -> Async[T]:
+        steps, name = self._durable(), repr(args[0]) if isinstance(args[0], str) else "..."
+        return steps.tracked(f"a{call.__name__}({name})", lambda: call(steps, *args))
+
     def _blocking(self, method: str) -> Steps:
         if has_event_loop():
             raise TypeError(f"{method} would block the event loop; in an async def, write `await job.a{method}(...)`")
         return self._durable()
 
 
-def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Any, int | None]:
+def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Codec, int | None]:
     """Accepts a timeout in the place of the type. A string is a type only if it begins as a name does."""
     if isinstance(of, (int, float, timedelta)) or (isinstance(of, str) and not of[:1].isidentifier()):
         if timeout is not None:
             raise TypeError(f"expected the type of the signal's value, not {of!r}; the timeout is {timeout!r}")
         of, timeout = Any, of
-    return of, None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
+    return codec_of(of), None if timeout is None else milliseconds(timeout, "timeout", clamp=True)
 
 
 def current_jobs() -> Sequence[Job]:

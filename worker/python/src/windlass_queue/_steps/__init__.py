@@ -4,14 +4,16 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .calls import run_step
+from .branches import current_branch
+from .calls import step, with_timeout
 from .checks import ROLLBACK_RISK, Checks, is_autocommit, uses_django
-from .children import Children
+from .children import run_all
 from .children_digest import digests_agree
-from .compensation import compensate
-from .engine import ON_CANCEL_HEADER, TURN_POLL, Ending, Steps
-from .loops import Loop
-from .retries import TriedStep
-from .signals import Receive, Signal, Sleep, Wait, WaitForFirst
+from .compensation import on_cancel
+from .engine import Steps
+from .loops import loop
+from .retries import try_step
+from .run import Ending
+from .signals import Signal, receive, sleep, sleep_until, wait_for, wait_for_first
 from .table import Key
 from .unfinished import describe_unfinished, find_unfinished, refuse_unfinished

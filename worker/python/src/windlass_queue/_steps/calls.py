@@ -3,145 +3,187 @@
 import asyncio
 import contextlib
 import inspect
-import sys
+import json
+import re
 from collections.abc import Callable, Iterator
-from functools import partial
-from typing import Any
+from concurrent import futures
+from functools import partial, wraps
+from typing import Any, TypeVar, cast
 
-from .._core import ending_forks, has_event_loop, is_snooze, offload, warn_once
-from .._errors import Dead, WindlassError
-from .._values import check_function, encode, is_built_in, refuse_async, result_codec, try_read_iterators, unwrap
-from .engine import Steps
+from .._core import (
+    ending_forks,
+    has_event_loop,
+    in_daemon_thread,
+    offload,
+    run_blocking,
+    safe_text,
+    warn_once,
+)
+from .._errors import ignoring
+from .._quantities import Duration, milliseconds
+from .._values import Codec, check_function, encode, is_built_in, refuse_async, result_codec, try_read_iterators, unwrap
+from .branches import current_branch
+from .engine import Steps, TooLarge
+from .scopes import Scope
 from .table import FAILED, Key
 from .unfinished import find_unfinished
 
-#: Returns the value to save for an error of a step's function.
-OnError = Callable[[Exception], Any]
+F = TypeVar("F", bound=Callable[..., Any])
+
+ERROR_CHARACTERS_MAX = 2_000
+#: Returns the record to save for an error of a step's function.
+OnError = Callable[[Exception], dict[str, Any]]
 
 
-async def run_step(steps: Steps, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+async def step(steps: Steps, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     check_function(function, f"step({name!r}, charge, order)")
-    with steps.claim(Key("steps", name)), steps.undecided.one(), await steps.aturn(name):
-        await steps.aload()
-        if not steps.has_result(name):
-            await StepCall(steps, name, function).run(partial(function, *args, **kwargs))
-        return steps.result(name, function)
+    key, codec = Key("steps", steps.own_name(name)), result_codec(function, steps.app.strict_values)
+    with steps.claim(key), steps.run.counting(steps.undecided), await steps.run.working(name):
+        await steps.reach(key)
+        if not steps.has(key) or ((failure := steps.failure(key)) and not failure.unsaved):
+            await StepCall(steps, key, codec, partial(function, *args, **kwargs)).run()
+        return steps.result(key, codec)
 
 
 class StepCall:
-    """One call of a step's function. The caller must be inside `Steps.claim` and `Steps.turn`."""
+    """One call of a step's function. The caller must be inside `Steps.claim` and `Run.working`."""
 
-    def __init__(self, steps: Steps, name: str, function: Callable[..., Any], on_error: OnError | None = None) -> None:
-        steps.check_count(Key("steps", name))
-        steps.check_not_cancelled(name)
-        self._steps, self._name, self._function, self._on_error = steps, name, function, on_error
-        self._codec = result_codec(function, steps.app.strict_values)
-        self._is_outermost = steps.scope().step is None
-        self._scope = steps.scope().for_step(name)
+    def __init__(
+        self, steps: Steps, key: Key, codec: Codec, function: Callable[[], Any], on_error: OnError | None = None
+    ) -> None:
+        steps.check_not_cancelled(key.name)
+        self._steps, self._key, self._function, self._on_error = steps, key, function, on_error
+        self._codec, self._scope = codec, steps.scope().for_step(key.name)
         self._value: Any = None
-        self._failure: Any = None
-        if self._is_outermost and (failed := steps.raised - {name}) and isinstance(sys.exc_info()[1], Exception):
-            advice = "a retry would run the failed step again after this one; to save the error instead, use try_step"
-            warn_once(
-                steps.job.kind, "%s runs the step %r after an error of the step %r; %s", name, min(failed), advice
-            )
+        self._failure: dict[str, Any] = {}
 
-    async def run(self, call: Callable[[], Any]) -> None:
-        is_async = inspect.iscoroutinefunction(unwrap(self._function))
+    async def run(self) -> None:
+        steps, is_async = self._steps, has_event_loop() and inspect.iscoroutinefunction(unwrap(self._function))
+        if not steps.run.is_in_step():
+            steps.unsaved.add(self._key.name)
         if not has_event_loop():
             with self._calling():
-                self._value = call()
+                self._value = self._function()
             refuse_async(self._value, "atry_step" if self._on_error else "astep")
             self._save()
-        elif is_async or not await asyncio.to_thread(self._run_plain, call):
-            try:
-                with self._calling():
-                    self._value = await (call() if is_async else self._value)
-            except asyncio.CancelledError:
-                if self._is_outermost:
-                    self._steps.cancelled.add(self._name)
-                raise
+        elif is_async or not await asyncio.to_thread(self._run_plain):
+            with self._calling():
+                self._value = await (self._function() if is_async else self._value)
             await offload(self._save)
 
-    def _run_plain(self, call: Callable[[], Any]) -> bool:
+    def _run_plain(self) -> bool:
         """Runs and saves the step in a thread, which goes on if its task is cancelled.
 
         Returns `False` if the function has returned an awaitable.
         """
-        with self._scope.entered(), self._steps.turn():
+        with self._scope.entered(), run_blocking(self._steps.run.working()):
             with self._calling():
-                self._value = call()
-            if inspect.isawaitable(self._value):
-                return False
-            self._save()
-            return True
+                self._value = self._function()
+            if is_done := not inspect.isawaitable(self._value):
+                self._save()
+        return is_done
 
     @contextlib.contextmanager
     def _calling(self) -> Iterator[None]:
-        self._steps.raised.discard(self._name)
-        self._steps.cancelled.discard(self._name)
         try:
             with (
                 self._scope.entered(),
                 ending_forks(),
-                self._steps.checks.around_work(f"the step {self._name!r}") as check,
+                self._steps.checks.around_work(f"the step {self._key.name!r}") as check,
             ):
                 yield
         except Exception as error:
             # The next call of the function passes its inner steps again.
-            self._steps.free(self._scope)
+            self._steps.free(self._scope.used)
             if self._on_error is None:
-                if self._is_outermost and not is_snooze(self._steps.job, error):
-                    self._steps.raised.add(self._name)
-                    self._steps.waits.set_aside()
                 raise
             self._value, self._failure = None, self._on_error(error)
         else:
             # Later runs skip the function, so a step must not be saved while a part of its work is undone.
             check()
 
-    def _run_generators(self) -> None:
-        """The errors and writes of a generator in the value count as those of the function."""
-        with self._calling():
-            self._value, failure = try_read_iterators(self._value)
-            # An invalid item or a closed cursor would fail every attempt, so `_encode` reports it.
-            if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
-                raise failure.error
-
     def _save(self) -> None:
+        self._steps.unsaved.discard(self._key.name)
         if not self._steps.app.strict_values and not is_built_in(self._value):
-            self._run_generators()
-        plain = self._failure or self._encode()
-        earlier = self._steps.table.failure(self._name)
-        forget = {Key("waits", earlier.wait)} if earlier is not None and earlier.wait is not None else set()
-        # A later run skips the function, so the end of the turn would miss the inner steps.
-        if self._scope.turns and (self._failure is None or plain[FAILED]["wait"] is None):
-            forget |= self._scope.used
+            # The errors and writes of a generator in the value count as those of the function.
+            with self._calling():
+                self._value, failure = try_read_iterators(self._value)
+                # An invalid item or a closed cursor would fail every attempt, so `_encode` reports it.
+                if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
+                    raise failure.error
         try:
-            self._steps.store(self._name, plain, forget or None)
-        except WindlassError as error:
-            if error.code != "unsupported" or not forget:
-                raise
-            # The function has had its effect, so its result must be saved on an older server too.
-            self._steps.store(self._name, plain)
+            self._store({FAILED: self._failure} if self._failure else self._encode())
+        except (TypeError, ValueError, RecursionError, TooLarge) as error:
+            # Without a record, each attempt would repeat the step's effect and then fail in the same way.
+            text = f"it is or contains {work}" if (work := find_unfinished(self._value)) else safe_text(error)
+            record = {"failures": 1, "error": text[:ERROR_CHARACTERS_MAX], "wait": None, "unsaved": True}
+            with contextlib.suppress(TooLarge):
+                return self._store({FAILED: record})
+            raise
 
     def _encode(self) -> Any:
+        value = self._value
         try:
-            return encode(self._codec, self._value)
-        except (TypeError, ValueError) as error:
-            # Every further attempt would repeat the step's effect and then fail in the same way.
-            problem = f"it is or contains {work}" if (work := find_unfinished(self._value)) else error
-            raise Dead(f"the step {self._name!r} has run, but its result cannot be saved: {problem}") from error
+            return encode(self._codec, value)
+        except TypeError as error:
+            if find_unfinished(value):
+                raise
+            with contextlib.suppress(TypeError, ValueError):
+                text, surrogates = re.subn(r"[\ud800-\udfff]", "\ufffd", json.dumps(value, ensure_ascii=False))
+                value = json.loads(text) if surrogates else value
+            plain = encode(result_codec(self._function), value)
+            warn_once(self._steps.job.kind, "%s: the value of the step %r was converted: %s", self._key.name, error)
+            return plain
+
+    def _store(self, plain: Any) -> None:
+        forget = self._steps.table.backoffs([self._key])
+        # A later run skips the function, so the end of the turn would miss the inner steps.
+        if self._scope.turns and not self._failure.get("wait"):
+            forget |= self._scope.used
+        with ignoring("unsupported"):
+            return self._steps.store(self._key, plain, forget or None)
+        # The function has had its effect, so its result must be saved on an older server too.
+        self._steps.store(self._key, plain)
 
 
-async def call_anywhere(async_method: str, function: Callable[..., Any], *args: Any) -> Any:
+def with_timeout(function: F, timeout: Duration) -> F:
+    """Limits the time of a step's function, as in `job.step("charge", with_timeout(charge, "30s"), order)`.
+
+    The step raises `TimeoutError` after `timeout`; a number is in seconds. An async function is then cancelled. Any
+    other runs in a thread of its own and cannot be interrupted, so give its effect the idempotency key `Job.step_key`.
+    """
+    seconds = milliseconds(timeout, "timeout") / 1000
+    message = f"the step ran longer than its timeout of {seconds:g} s"
+
+    async def await_limited(awaitable: Any) -> Any:
+        task = asyncio.ensure_future(awaitable)
+        with contextlib.suppress(asyncio.TimeoutError):
+            await asyncio.wait_for(task, seconds)
+        if task.cancelled():
+            raise TimeoutError(message)
+        return task.result()
+
+    @wraps(function, updated=())
+    def limited(*args: Any, **kwargs: Any) -> Any:
+        if inspect.iscoroutinefunction(unwrap(function)):
+            return await_limited(function(*args, **kwargs))
+        if not futures.wait([call := in_daemon_thread(partial(function, *args, **kwargs))], seconds).done:
+            raise TimeoutError(message)
+        return await_limited(value) if inspect.isawaitable(value := call.result()) else value
+
+    return cast("F", limited)
+
+
+async def call_in(scope: Scope, async_method: str, function: Callable[..., Any], *args: Any) -> Any:
     """Awaits the call of an async function. Any other runs in a thread, where it may use the blocking methods."""
 
-    def run_plain() -> Any:
+    def call() -> Any:
+        scope.owner = current_branch()
         with ending_forks():
             return function(*args)
 
     if not has_event_loop():
-        return refuse_async(function(*args), async_method)
-    value = function(*args) if inspect.iscoroutinefunction(unwrap(function)) else await asyncio.to_thread(run_plain)
+        return refuse_async(call(), async_method)
+    value = call() if inspect.iscoroutinefunction(unwrap(function)) else await asyncio.to_thread(call)
+    scope.owner = current_branch()
     return await value if inspect.isawaitable(value) else value

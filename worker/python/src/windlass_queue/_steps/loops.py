@@ -1,105 +1,103 @@
 """Runs `loop`, which replaces the steps, waits and signals of each turn with one saved state."""
 
+import collections
 import contextlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
-from .._core import offload, pause, running
+from .._core import running
 from .._errors import Dead
 from .._values import check_function, decode, encode, result_codec
-from .calls import call_anywhere
-from .engine import TURN_POLL, Steps
+from .calls import call_in
+from .engine import Steps
 from .scopes import Scope
 from .table import Key
 from .unfinished import refuse_unfinished
 
 
-class Loop:
-    """One call of `loop`."""
+async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> Any:
+    check_function(function, f"loop({name!r}, turn, 0)")
+    key, codec = Key("steps", name := steps.own_name(name)), result_codec(function, steps.app.strict_values)
+    # `series` has the positions of the series that the finished turns have read.
+    record: Any = {"turn": 0, "state": encode(codec, start), "done": False, "series": {}}
+    with steps.claim(key):
+        await steps.reach(key)
+        if not steps.has(key):
+            # This marks the start of the first turn, so that it inherits no earlier step.
+            steps.check_not_cancelled(name)
+            await steps.commit(key, record)
+        if not isinstance(stored := steps.table.get(key)["value"], dict) or not stored.keys() >= record.keys():
+            raise TypeError(f"the job has saved {name!r} as a step and not as a loop; give the loop another name")
+        record, known = stored, stored["state"]
+        with contextlib.suppress(TypeError):
+            known = codec.encode(codec.decode(known))
+        for series, position in record["series"].items():
+            steps.advance_series(series, *position)
+        while not record["done"]:
+            scope = steps.scope().for_turn(name, record["turn"], steps.table.get(key).get("at", math.inf))
+            following = await _run_turn(steps, name, scope, function, state := decode(name, codec, record["state"]))
+            try:
+                plain = encode(codec, state if following is None else following)
+            except TypeError:
+                refuse_unfinished(following, f"the result of a turn of {name!r}")
+                raise
+            record = {
+                "turn": record["turn"] + 1,
+                "state": _with_unknown_fields(plain, record["state"], known),
+                "done": following is None,
+                "series": record["series"] | {it: list(steps.series[it]) for it in scope.series},
+            }
+            known = plain
+            await _save_turn(steps, key, scope, record)
+    return decode(name, codec, record["state"])
 
-    def __init__(self, steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> None:
-        check_function(function, f"loop({name!r}, turn, 0)")
-        self._steps, self._name, self._function = steps, name, function
-        self._codec = result_codec(function, steps.app.strict_values)
-        #: The value of the loop's step. `series` has the positions of the series that the finished turns have read.
-        self._record: dict[str, Any] = {"turn": 0, "state": encode(self._codec, start), "done": False, "series": {}}
-        #: The server's time at which the current turn began. It is infinite if that was during this run.
-        self._began_at = math.inf
 
-    async def run(self) -> Any:
-        steps = self._steps
-        with steps.claim(Key("steps", self._name)):
-            await steps.aload()
-            if self._resume():
-                await offload(self._save_start)
-            while not self._record["done"]:
-                with await steps.aturn(self._name):
-                    scope, state = self._next_turn()
-                with self._calling(scope):
-                    following = await call_anywhere("aloop", self._function, state)
-                while self._is_active(scope):
-                    await pause(TURN_POLL)
-                await offload(self._save, scope, state, following)
-        return self._state()
+async def _run_turn(steps: Steps, name: str, scope: Scope, function: Callable[[Any], Any], state: Any) -> Any:
+    with await steps.run.working(name):
+        steps.check_not_cancelled(name)
+    # Loops may run side by side in plain threads, which have no context to pass on.
+    counted = steps.run.counting(steps.turns if running.get() else {})
+    with counted, scope.entered(), steps.checks.around_work(f"a turn of {name!r}") as check:
+        following = await call_in(scope, "aloop", function, state)
+    steps.waits.end_turn(scope)
+    check()
+    # A step that is saved after the end of its turn would be mistaken for a step of the next turn.
+    await steps.run.until(lambda: steps.run.is_active() and not scope.active)
+    if following is not None and scope.kept_signal is not None:
+        problem = f"every turn of {name!r} would get the signal {scope.kept_signal!r} again"
+        advice = "use a series with send and receive, or give the signal another name"
+        raise Dead(f"{problem}, because a wait outside the loop has that name; {advice}")
+    return following
 
-    def _resume(self) -> bool:
-        """Reads the loop's record. Returns whether one must be saved before the first turn."""
-        steps = self._steps
-        steps.check_count(key := Key("steps", self._name))
-        if (step := steps.table.get(key)) is None or steps.is_stale(key):
-            return True
-        if not isinstance(record := step["value"], dict) or not record.keys() >= self._record.keys():
-            raise TypeError(f"the job has saved {self._name!r} as a step and not as a loop; give the loop another name")
-        self._record, self._began_at = record, step.get("at", math.inf)
-        for series, (calls, received) in record["series"].items():
-            steps.advance_series(series, calls, received)
-        return False
 
-    def _save_start(self) -> None:
-        """Keeps the first state, and marks the start of the first turn, so that it inherits no earlier step."""
-        self._steps.check_not_cancelled(self._name)
-        with self._steps.turn():
-            self._steps.store(self._name, self._record)
+async def _save_turn(steps: Steps, key: Key, scope: Scope, record: Any) -> None:
+    """Deletes the records of the turn. The signals of the waits that have lost a race stay for the next one."""
+    table, abandoned = steps.table, {it for it, is_signal in scope.losers.items() if is_signal}
+    for loser in scope.losers.keys() - abandoned:
+        table.unread.restore(table.get(loser).get("value"))
+    forget = (scope.used - abandoned) | table.backoffs(scope.used)
+    await steps.commit(key, record, forget, abandon=[it.name for it in abandoned])
+    table.remove(abandoned)
+    steps.free(scope.used)
+    for outer in steps.scope().chain():
+        outer.used -= scope.used
 
-    def _state(self) -> Any:
-        return decode(self._name, self._codec, self._record["state"])
 
-    def _next_turn(self) -> tuple[Scope, Any]:
-        self._steps.check_not_cancelled(self._name)
-        return self._steps.scope().for_turn(self._name, self._record["turn"], self._began_at), self._state()
-
-    @contextlib.contextmanager
-    def _calling(self, scope: Scope) -> Iterator[None]:
-        # Loops may run side by side in plain threads, which have no context to pass on.
-        counted = contextlib.nullcontext() if not running.get() else self._steps.loop_turns.one()
-        with counted, scope.entered(), self._steps.checks.around_work(f"a turn of {self._name!r}") as check:
-            yield
-        scope.has_returned = True
-        check()
-
-    def _is_active(self, scope: Scope) -> bool:
-        """A step that is saved after the end of its turn would be mistaken for a step of the next turn."""
-        self._steps.check_alive()
-        return scope.active > 0
-
-    def _save(self, scope: Scope, state: Any, following: Any) -> None:
-        if following is not None and scope.kept_signal is not None:
-            problem = f"every turn of {self._name!r} would get the signal {scope.kept_signal!r} again"
-            advice = "use a series with send and receive, or give the signal another name"
-            raise Dead(f"{problem}, because a wait outside the loop has that name; {advice}")
-        try:
-            plain = encode(self._codec, state if following is None else following)
-        except TypeError:
-            refuse_unfinished(following, f"the result of a turn of {self._name!r}")
-            raise
-        record = {
-            "turn": self._record["turn"] + 1,
-            "state": plain,
-            "done": following is None,
-            "series": self._record["series"] | {name: list(self._steps.series[name]) for name in scope.series},
-        }
-        with self._steps.turn():
-            self._steps.store(self._name, record, scope.used)
-        self._steps.free(scope, are_deleted=True)
-        self._record, self._began_at = record, math.inf
+def _with_unknown_fields(new: Any, stored: Any, known: Any) -> Any:
+    """Adds the fields of the `stored` state that its type lacks. `known` is that state as the type has read it."""
+    match new, stored, known:
+        case _ if stored == known:
+            pass
+        case dict(), dict(), dict():
+            kept = {name: it for name, it in stored.items() if name not in known}
+            return kept | {
+                name: _with_unknown_fields(it, stored.get(name), known.get(name)) for name, it in new.items()
+            }
+        case list(), list(), list() if len(stored) == len(known):
+            # Items may have moved, so only an unchanged one can be recognised.
+            originals = collections.defaultdict(list)
+            for item, original in zip(known, stored, strict=True):
+                originals[repr(item)].append(_with_unknown_fields(item, original, item))
+            return [(originals[repr(item)] or [item]).pop(0) for item in new]
+    return new

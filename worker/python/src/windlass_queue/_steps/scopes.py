@@ -10,6 +10,7 @@ from contextvars import ContextVar
 
 from .._errors import Dead
 from .._workflows import ContentKeys
+from .branches import Branch
 from .table import Key
 
 #: The server's limit for the names that one save deletes.
@@ -22,6 +23,8 @@ _current: ContextVar[Scope | None] = ContextVar("windlass_scope", default=None)
 class Scope:
     """The handler itself, one call of a step's function, or one turn of a loop."""
 
+    #: The branch that runs the handler or the function of the innermost turn.
+    owner: Branch
     parent: Scope | None = None
     #: The name of the innermost step.
     step: str | None = None
@@ -31,14 +34,18 @@ class Scope:
     began_at: float = -math.inf
     #: The names that were used here and in inner scopes. The handler's own scope keeps none.
     used: set[Key] = dataclasses.field(default_factory=set)
+    #: The waits of a turn that have not returned, and whether applications send signals to their names.
+    losers: dict[Key, bool] = dataclasses.field(default_factory=dict)
     #: The series that were read here and in inner scopes.
     series: set[str] = dataclasses.field(default_factory=set)
     #: A signal that was taken here or in an inner scope, and that a wait outside this scope keeps from being deleted.
     kept_signal: str | None = None
     #: The number of steps and waits in progress, here and in inner scopes.
     active: int = 0
-    #: Whether the function of a turn has returned.
+    #: Whether the handler or the function of a turn has returned.
     has_returned: bool = False
+    #: Whether one of its tasks has got `Suspended`.
+    is_unwinding: bool = False
     #: The idempotency keys of `add_to_batch`.
     additions: ContentKeys | None = None
 
@@ -50,10 +57,10 @@ class Scope:
         return inner if inner is not None and root is self else self
 
     def for_step(self, name: str) -> Scope:
-        return Scope(self, name, self.turns, self.began_at)
+        return Scope(self.owner, self, name, self.turns, self.began_at)
 
     def for_turn(self, loop: str, turn: int, began_at: float) -> Scope:
-        return Scope(self, self.step, f"{self.turns}@{loop}:{turn}", began_at)
+        return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at)
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
@@ -69,6 +76,10 @@ class Scope:
         while scope.parent is not None:
             yield scope
             scope = scope.parent
+
+    def add_active(self, count: int) -> None:
+        for scope in self.chain():
+            scope.active += count
 
     def use(self, key: Key) -> None:
         for scope in self.chain():

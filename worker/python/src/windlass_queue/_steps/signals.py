@@ -1,14 +1,15 @@
 """Runs the waits for one signal, for the first of several, and for the next one of a series."""
 
-import contextlib
 import dataclasses
 import secrets
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
+from datetime import datetime
 from typing import Any, Generic, TypeVar
 
-from .._core import number_in, offload, warn_once
-from .._values import TIMED_OUT, check_name, check_series_name, codec_of, decode
+from .._core import number_in, pause
+from .._quantities import Duration, milliseconds
+from .._values import TIMED_OUT, Codec, check_name, check_series_name, decode
 from .engine import Steps
 from .table import Key
 
@@ -32,145 +33,98 @@ class Signal(Generic[T_co]):
     """The value that was sent with it."""
 
 
-class Wait:
-    """One call of `wait_for`."""
-
-    #: Whether applications send signals to the wait's own name.
-    _is_signal = True
-
-    def __init__(self, steps: Steps, name: str, of: Any, timeout_ms: int | None) -> None:
-        self._steps, self._name, self._codec, self._timeout_ms = steps, name, codec_of(of), timeout_ms
-
-        self._signals: list[str] = []
-
-    async def run(self) -> Any:
-        with self._claim() as (name, signals):
-            await self._steps.aload()
-            if self._is_left_over(name):
-                await offload(self._delete, name)
-            answer = await self._steps.wait(name, self._timeout_ms, signals)
-        return self._outcome(answer)
-
-    @contextlib.contextmanager
-    def _claim(self) -> Iterator[tuple[str, list[str]]]:
-        """Yields the name of the wait, and the signals that it waits for in place of that name."""
-        with self._steps.claim(Key("waits", self._name)):
-            yield self._name, self._signals
-
-    def _is_left_over(self, name: str) -> bool:
-        """Whether an earlier turn has left the wait, and deleting it cannot lose a signal that is just arriving."""
-        if not self._steps.is_stale(key := Key("waits", name)):
-            return False
-        state = (self._steps.table.get(key) or {}).get("state")
-        return state == "timed_out" or (state == "suspended" and not self._is_signal)
-
-    def _delete(self, name: str) -> None:
-        """The server deletes only together with the save of a new value."""
-        steps, value = self._steps, secrets.token_hex(8)
-        with steps.turn():
-            steps.scope().use(_CLEANUP_STEP)
-            steps.store(_CLEANUP_STEP.name, value, {Key("waits", name)})
-
-    def _outcome(self, answer: dict[str, Any]) -> Any:
-        return TIMED_OUT if answer["state"] == "timed_out" else self._signalled(answer["value"])
-
-    def _signalled(self, value: Any) -> Any:
-        return self._decode(self._name, value)
-
-    def _decode(self, signal: str, value: Any) -> Any:
-        try:
-            return decode(signal, self._codec, value)
-        except TypeError as error:
-            replace = f"windlass job signal {self._steps.job.id} {shlex.quote(signal)} --replace --payload JSON"
-            raise TypeError(f"{error}; to correct the signal, run `{replace}`") from None
-
-    def _winner(self, value: Any) -> Signal[Any]:
-        """Reads the outcome of a wait for other signals."""
-        if not isinstance(value, dict) or value.keys() != {"signal", "value"} or not isinstance(value["signal"], str):
-            reset = f"windlass job reset {self._steps.job.id} --wait NAME"
-            problem = f"a signal was sent to the wait {self._name!r} itself, and not to a name that it waits for"
-            raise ValueError(f"{problem}; delete it with `{reset}`")
-        self._steps.consume(Key("waits", value["signal"]))
-        return Signal(value["signal"], value["value"])
+async def sleep(steps: Steps, name: str, duration: Duration) -> None:
+    await _wait(steps, steps.own_name(name), False, timeout_ms=milliseconds(duration, "duration", clamp=True))
 
 
-class Sleep(Wait):
-    """One call of `sleep`."""
-
-    _is_signal = False
-
-    def _outcome(self, answer: dict[str, Any]) -> None:
-        pass
+async def sleep_until(steps: Steps, name: str, time: datetime) -> None:
+    if not isinstance(time, datetime) or time.utcoffset() is None:
+        raise ValueError(f"expected a datetime with a time zone, not {time!r}")
+    await _wait(steps, steps.own_name(name), False, until_ms=max(round(time.timestamp() * 1000), 1))
 
 
-class WaitForFirst(Wait):
-    """One call of `wait_for_first`."""
-
-    _is_signal = False
-
-    def __init__(self, steps: Steps, name: str, signals: Iterable[str], of: Any, timeout_ms: int | None) -> None:
-        super().__init__(steps, name, of, timeout_ms)
-        if isinstance(signals, str) or not isinstance(signals, Iterable):
-            example = 'wait_for_first("decision", ["approved", "rejected"])'
-            raise TypeError(f"expected the name of the wait and a list of signals, as in {example}, not {signals!r}")
-        self._signals = list(dict.fromkeys(signals))
-        for signal in self._signals:
-            check_name(signal)
-        if not 1 <= len(self._signals) <= _SIGNALS_MAX:
-            raise ValueError(f"wait_for_first takes 1 to {_SIGNALS_MAX} signals, not {len(self._signals)}")
-        if name in self._signals:
-            raise ValueError(f"the wait {name!r} has the name of one of its signals; give the wait another name")
-
-    def _signalled(self, value: Any) -> Any:
-        signal = self._winner(value)
-        steps, key = self._steps, Key("waits", signal.name)
-        steps.note_if_kept(key)
-        earlier = steps.taken_by.setdefault(key, signal.name if steps.is_claimed(key) else self._name)
-        if earlier != self._name:
-            message = "%s: the signal %r has ended the wait %r and now also ends %r; give each wait signals of its own"
-            warn_once(steps.job.kind, message, signal.name, earlier, self._name)
-        return Signal(signal.name, self._decode(signal.name, signal.value))
+async def wait_for(steps: Steps, name: str, codec: Codec, timeout_ms: int | None) -> Any:
+    value = await _wait(steps, name, True, timeout_ms=timeout_ms)
+    return value if value is TIMED_OUT else _decode(steps, name, codec, value)
 
 
-class Receive(Wait):
-    """One call of `receive`. Call number k is the wait `NAME@k` for the oldest signal `NAME#m` that is unread."""
+async def wait_for_first(steps: Steps, name: str, signals: Iterable[str], codec: Codec, timeout_ms: int | None) -> Any:
+    if isinstance(signals, str) or not isinstance(signals, Iterable):
+        example = 'wait_for_first("decision", ["approved", "rejected"])'
+        raise TypeError(f"expected the name of the wait and a list of signals, as in {example}, not {signals!r}")
+    for signal in (signals := list(dict.fromkeys(signals))):
+        check_name(signal)
+    if not 1 <= len(signals) <= _SIGNALS_MAX:
+        raise ValueError(f"wait_for_first takes 1 to {_SIGNALS_MAX} signals, not {len(signals)}")
+    if name in signals:
+        raise ValueError(f"the wait {name!r} has the name of one of its signals; give the wait another name")
+    if (first := await _wait(steps, name, False, timeout_ms=timeout_ms, signals=signals)) is TIMED_OUT:
+        return first
+    signal = _take(steps, name, first)
+    for scope in steps.scope().chain():
+        if Key("waits", signal) not in scope.used:
+            scope.kept_signal = signal
+    return Signal(signal, _decode(steps, signal, codec, first["value"]))
 
-    #: The position that the job had reached when it was cancelled.
-    _skipped = (0, 0)
 
-    async def run(self) -> Any:
-        check_series_name(self._name)
-        self._steps.check_alive()
-        if self._steps.is_compensating():
-            await offload(self._skip_received)
-        await self._steps.aload()
-        return await super().run()
+async def receive(steps: Steps, name: str, codec: Codec, timeout_ms: int | None) -> Any:
+    """Call number k is the wait `NAME@k` for the oldest signal `NAME#m` that is unread."""
+    check_series_name(name)
+    await pause(0)  # A call that the handler has just cancelled frees its name first.
+    await steps.load()
+    calls, received = steps.series.get(name, (0, 0))
+    if steps.is_compensating():
+        # A compensation does not replay the earlier calls. It saves their end, because its own calls move that.
+        if not steps.table.get(_SERIES_STEP):
+            await steps.commit(_SERIES_STEP, steps.table.series_positions())
+        calls, received = map(max, (calls, received), steps.table.get(_SERIES_STEP)["value"].get(name, (0, 0)))
+    # Another loop has left these waits behind, with its own signals and deadlines.
+    while steps.is_stale(key := Key("waits", f"{name}@{calls + 1}")):
+        calls += 1
+    if key in steps.claimed:
+        raise RuntimeError(f"another call is receiving from {name!r}; read a series in one place at a time")
+    signal = f"{name}#{steps.table.unread.next_after(name, received)}"
+    first = await _wait(steps, key.name, False, timeout_ms=timeout_ms, signals=[signal])
+    steps.advance_series(name, calls + 1, received)
+    if first is TIMED_OUT:
+        return first
+    # The position moves before the value is checked, so that a handler can skip a value of the wrong type.
+    steps.advance_series(name, 0, number_in(name, signal := _take(steps, key.name, first)))
+    return _decode(steps, signal, codec, first["value"])
 
-    def _skip_received(self) -> None:
-        """A compensation does not replay the earlier calls. It saves their end, because its own calls move that."""
-        steps = self._steps
-        with steps.turn():
-            steps.load()
-            if (saved := steps.table.get(_SERIES_STEP)) is None:
-                saved = {"value": steps.table.series_positions()}
-                steps.store(_SERIES_STEP.name, saved["value"])
-        calls, received = saved["value"].get(self._name, (0, 0))
-        self._skipped = calls, received
 
-    @contextlib.contextmanager
-    def _claim(self) -> Iterator[tuple[str, list[str]]]:
-        calls, received = map(max, self._steps.series.get(self._name, (0, 0)), self._skipped)
-        # Another loop has left these waits behind, with its own signals and deadlines.
-        while self._steps.is_stale(key := Key("waits", f"{self._name}@{calls + 1}")):
-            calls += 1
-        if self._steps.is_claimed(key):
-            raise RuntimeError(f"another call is receiving from {self._name!r}; read a series in one place at a time")
-        with self._steps.claim(key):
-            yield key.name, [f"{self._name}#{self._steps.table.unread.next_after(self._name, received)}"]
-        self._steps.advance_series(self._name, calls + 1, received)
+async def _wait(steps: Steps, name: str, is_signal: bool, **members: Any) -> Any:
+    """Returns a plain value or `TIMED_OUT`. `is_signal` says whether applications send signals to `name` itself."""
+    key, scope = Key("waits", name), steps.scope()
+    with steps.claim(key):
+        scope.losers[key] = is_signal
+        await steps.load()
+        state = steps.is_stale(key) and steps.table.get(key)["state"]
+        # An earlier turn has left the wait, and deleting it cannot lose a signal that is just arriving.
+        if state == "timed_out" or (state == "suspended" and not is_signal):
+            scope.use(_CLEANUP_STEP)
+            # The server deletes only together with the save of a new value.
+            await steps.commit(_CLEANUP_STEP, secrets.token_hex(8), {key})
+        answer = await steps.wait(key, **members)
+        del scope.losers[key]
+    return TIMED_OUT if answer["state"] == "timed_out" else answer["value"]
 
-    def _signalled(self, value: Any) -> Any:
-        signal = self._winner(value)
-        # The position moves before the value is checked, so that a handler can skip a value of the wrong type.
-        self._steps.advance_series(self._name, 0, number_in(self._name, signal.name))
-        return self._decode(signal.name, signal.value)
+
+def _take(steps: Steps, wait: str, first: Any) -> str:
+    """Returns the name of the signal that has ended a wait for other names."""
+    if not isinstance(first, dict) or first.keys() != {"signal", "value"} or not isinstance(first["signal"], str):
+        problem = f"a signal was sent to the wait {wait!r} itself, and not to a name that it waits for"
+        raise ValueError(f"{problem}; delete it with {steps.reset_command(Key('waits', wait))}")
+    # The end of the turn deletes the signal, unless a wait outside the turn needs it in later runs.
+    if (key := Key("waits", first["signal"])) not in steps.claimed:
+        steps.scope().use(key)
+        steps.scope().losers.pop(key, None)
+    return key.name
+
+
+def _decode(steps: Steps, signal: str, codec: Codec, value: Any) -> Any:
+    try:
+        return decode(signal, codec, value)
+    except TypeError as error:
+        replace = f"windlass job signal {steps.job.id} {shlex.quote(signal)} --replace --payload JSON"
+        raise TypeError(f"{error}; to correct the signal, run `{replace}`") from None

@@ -5,10 +5,13 @@ import threading
 from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 
-from .._core import UnreadSignals, encode_json, positions_in
+from .._core import WOKEN_BY_HEADER, RunningJob, UnreadSignals, encode_json, positions_in, warn_once
+from .._transport import persist
 
 #: The member of the value that `try_step` saves in place of a result.
 FAILED = "windlass_failed"
+#: The prefix of the steps that hold the answers of `patched`.
+PATCH = "windlass:patch:"
 _LOOP_MEMBERS = {"turn", "state", "done", "series"}
 
 
@@ -28,45 +31,87 @@ class Failure(NamedTuple):
     wait: str | None
     #: When the next try is due, in milliseconds since 1970 by the worker's clock.
     due: int | None = None
+    #: Whether the function has returned a value that could not be saved.
+    unsaved: bool = False
 
 
 class StepTable:
     """The entries have the form of the HTTP API, but only the loaded ones have `at`. It is safe across threads."""
 
-    def __init__(self, entries: Iterable[dict[str, Any]] = ()) -> None:
-        self._lock = threading.Lock()
+    def __init__(self, job: RunningJob) -> None:
+        self._job, self._lock = job, threading.RLock()
+        self.is_loaded = "windlass-steps" not in job.headers
         #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
         #: Like `_bytes`, it omits the signals of series, whose backlog must not stop the job that reads them.
         self.count = 0
-        for entry in entries:
-            self.put(Key("steps" if entry["state"] == "saved" else "waits", entry["name"]), entry)
-        self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
+        self.unread = UnreadSignals(())
+        #: The entries of earlier runs that this run has not reached, with their time and whether they are open waits.
+        #: A run that ends at a wait has saved its steps first.
+        self._unvisited: dict[Key, tuple[float, bool]] = {}
+        #: The newest entry that it has reached. An older one has been skipped, as a step inside a finished one is.
+        self._reached = 0.0, False
 
-    def get(self, key: Key) -> dict[str, Any] | None:
-        found = self._entries.get(key)
-        return None if found is None else found[0]
+    def load(self) -> None:
+        job = self._job
+        with self._lock:
+            if self.is_loaded:
+                return
+            for entry in persist(job, lambda: job.flows.steps(job)):
+                self.put(key := Key("steps" if entry["state"] == "saved" else "waits", entry["name"]), entry)
+                # Any other signal may have arrived before the job has reached its wait.
+                if entry["state"] != "signalled" or key.name == job.headers.get(WOKEN_BY_HEADER):
+                    self._unvisited[key] = entry["at"], entry["state"] == "suspended"
+            self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
+            self.is_loaded = True
+
+    def visit(self, key: Key) -> None:
+        place = self._unvisited.pop(key, None)
+        # The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+        if place and (place[1] or (key.space == "steps" and not key.name.startswith(PATCH))):
+            self._reached = max(self._reached, place)
+
+    def ahead(self) -> list[Key]:
+        """Returns the entries which show that an earlier run has come further than this one."""
+        return [key for key, place in self._unvisited.copy().items() if place >= self._reached]
+
+    def warn_if_new(self, waits: list[Key]) -> None:
+        steps = [key.name for key in self.ahead() if key.space == "steps"]
+        if steps and not self._job.is_cancelled and not any(map(self.get, waits)):
+            message = "%s: the new wait %r comes before the finished step %r; guard it with patched"
+            warn_once(self._job.kind, message, waits[0].name, steps[0])
+
+    def get(self, key: Key) -> dict[str, Any]:
+        """Returns an empty entry for an unknown name."""
+        return self._entries.get(key, ({}, 0))[0]
+
+    def end_of(self, key: Key) -> tuple[float, bool, str] | None:
+        """Returns the place of an ended wait in the server's order."""
+        if (wait := self.get(key)).get("state") in ("signalled", "timed_out"):
+            return wait.get("at", 0) or wait["ended_at"], wait["state"] == "signalled", key.name
+        return None
+
+    def put_end(self, wait: dict[str, Any]) -> None:
+        self.put(Key("waits", wait["name"]), wait | {"at": None, "ended_at": wait["at"]})
 
     def is_older(self, key: Key, time: float) -> bool:
         """Whether an earlier run has stored the entry before this time of the server."""
-        at = (self.get(key) or {}).get("at")
+        at = self.get(key).get("at")
         return at is not None and at < time
 
-    def failure(self, name: str) -> Failure | None:
-        step = self.get(Key("steps", name))
-        if step is None or not isinstance(value := step["value"], dict) or value.keys() != {FAILED}:
-            return None
-        failure = value[FAILED]
-        is_record = isinstance(failure, dict) and failure.keys() | {"due"} == set(Failure._fields)
-        return Failure(**failure) if is_record else None
+    def failure(self, key: Key) -> Failure | None:
+        value = self.get(key).get("value")
+        failure = isinstance(value, dict) and len(value) == 1 and value.get(FAILED)
+        if isinstance(failure, dict) and failure.keys() | {"due", "unsaved"} == set(Failure._fields):
+            return Failure(**failure)
+        return None
 
-    def has_steps(self) -> bool:
-        with self._lock:
-            return any(key.space == "steps" for key in self._entries)
+    def backoffs(self, steps: Iterable[Key]) -> set[Key]:
+        return {Key("waits", it.wait) for it in map(self.failure, steps) if it and it.wait}
 
-    def is_loop(self, name: str) -> bool:
-        value = (self.get(Key("steps", name)) or {}).get("value")
+    def is_loop(self, key: Key) -> bool:
+        value = self.get(key).get("value")
         return isinstance(value, dict) and value.keys() == _LOOP_MEMBERS and isinstance(value["series"], dict)
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
@@ -80,9 +125,6 @@ class StepTable:
                 positions[series] = max(known[0], calls), max(known[1], received)
         return positions
 
-    def has_result(self, name: str) -> bool:
-        return Key("steps", name) in self._entries and self.failure(name) is None
-
     def bytes_after(self, key: Key, size: int, removed: Iterable[Key]) -> int:
         """Returns the size of all values after one has been put and others removed."""
         with self._lock:
@@ -94,17 +136,17 @@ class StepTable:
         elif size is None:
             size = len(encode_json(entry["value"]))
         with self._lock:
-            self._remove(removed)
+            self.remove(removed)
             # Another thread may be reading the entry, so it is replaced and never absent.
             old = self._entries.get(key)
             self._entries[key] = entry, size
             self._bytes += size - (0 if old is None else old[1])
             self.count += old is None and _is_counted(key)
 
-    def _remove(self, keys: Iterable[Key]) -> None:
-        for key in keys:
-            if (old := self._entries.pop(key, None)) is not None:
-                self._bytes -= old[1]
+    def remove(self, keys: Iterable[Key]) -> None:
+        with self._lock:
+            for key in self._entries.keys() & keys:
+                self._bytes -= self._entries.pop(key)[1]
                 self.count -= _is_counted(key)
 
 

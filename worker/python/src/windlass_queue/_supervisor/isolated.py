@@ -250,6 +250,7 @@ class _Process:
                 if not job.stop.is_set():
                     log_stack(job, call.task, threading.main_thread().native_id)
                 job.stop.set()
+                job.on_stop()
         if all(job.stop.is_set() for job in call.jobs) and not call.is_stopped:
             call.is_stopped = True
             self._loop.call_soon_threadsafe(_cancel, call)

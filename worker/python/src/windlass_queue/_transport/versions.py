@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 @contextlib.contextmanager
-def needs_0_1_2(feature: str, *keys: str) -> Iterator[None]:
+def needs_0_1_2(feature: str, *keys: str, version: str = "0.1.2") -> Iterator[None]:
     """Raises the code `unsupported` if the server lacks the route, or with `keys` one of these keys of the body."""
     try:
         yield
@@ -19,7 +19,7 @@ def needs_0_1_2(feature: str, *keys: str) -> Iterator[None]:
         if not (unknown_member(str(error)) in keys if keys else error.reason == "unknown_route"):
             raise
         raise WindlassError(
-            f"{feature} needs a server of version 0.1.2 or later", "unsupported", error.status
+            f"{feature} needs a server of version {version} or later", "unsupported", error.status
         ) from error
 
 

@@ -5,16 +5,18 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import hashlib
 import inspect
 import re
 import typing
+import uuid
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Literal
 
 import pydantic
 
-from .._core import PAYLOAD_BYTES_MAX, encode_json, has_event_loop
+from .._core import PAYLOAD_BYTES_MAX, OutgoingSignal, encode_json, has_event_loop
 from .codec import Codec
 from .signatures import signature_of
 
@@ -22,6 +24,8 @@ from .signatures import signature_of
 NAME_BYTES_MAX = 128
 #: The server's limit for the name of a series.
 _SERIES_BYTES_MAX = 100
+#: The longest idempotency key of a signal that is sent as it is.
+_KEY_BYTES_MAX = 128
 #: The number of types whose codecs are kept. Building one takes about as long as saving a step.
 _CODECS_MAX = 512
 
@@ -94,8 +98,14 @@ def encode(codec: Codec, value: object) -> Any:
     return plain
 
 
-def encode_signal(value: object, strict: bool) -> bytes:
-    return encode_json(encode(codec_for(value, strict), value))
+def encode_signal(name: str, value: object, strict: bool, key: str | None, turn: str | None = None) -> OutgoingSignal:
+    check_name(name)
+    key = uuid.uuid4().hex if key is None else key
+    if not (isinstance(key, str) and key):
+        raise ValueError(f"idempotency_key must be a string that is not empty, not {key!r}")
+    if not (key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX):
+        key = hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()  # A header cannot carry it unchanged.
+    return OutgoingSignal(name, encode_json(encode(codec_for(value, strict), value)), key, turn)
 
 
 @functools.lru_cache(_CODECS_MAX)

@@ -339,6 +339,7 @@ class Calls:
             if call.has_started and not call.is_isolated and not job.stop.is_set():
                 log_stack(job, call.task, job.thread)
             job.stop.set()
+            job.on_stop()
             if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
                 return
             call.stopped_at = time.monotonic()

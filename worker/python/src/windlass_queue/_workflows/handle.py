@@ -14,7 +14,7 @@ from .._core import Flows, async_form, in_thread, must_be_awaited, unchanged
 from .._errors import WindlassError, WorkflowFailed, ignoring
 from .._quantities import Duration
 from .._transactions import note_change
-from .._values import check_name, encode_signal
+from .._values import encode_signal
 from .members import Addition, AnyJobs, ContentKeys, Contents, Jobs, Keys, NextKey
 from .nodes import Batch, BatchCounts, Graph, Node
 
@@ -148,11 +148,18 @@ class WorkflowHandle(Generic[R]):
 
     adelete = async_form(delete)
 
-    def signal(self, node: Node[Any] | str, name: str, value: object = None) -> bool:
+    def signal(
+        self,
+        node: Node[Any] | str,
+        name: str,
+        value: object = None,
+        *,
+        idempotency_key: str | None = None,
+        turn: str | None = None,
+    ) -> bool:
         """Like `Handle.signal`, for the job of a node. The signal is kept if the node is still held."""
-        check_name(name)
-        data = encode_signal(value, self._app.strict_values)
-        return self._change(self._flows.signal_node, self._name_of(node), name, data)
+        signal = encode_signal(name, value, self._app.strict_values, idempotency_key, turn)
+        return self._change(self._flows.signal_node, self._name_of(node), signal)
 
     asignal = async_form(signal)
 

@@ -22,6 +22,7 @@ HAS_TASKS = django.VERSION >= (6, 0)
 JOB_OPTIONS = {
     "max_attempts": 1,
     "redeliver": None,
+    "keep_expiry": None,
     "backoff": None,
     "timeout": None,
     "expires_in": None,

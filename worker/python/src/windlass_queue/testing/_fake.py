@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Literal
 
 from .._client import Enqueueable, Prepared, Receipt, Search, redirect
-from .._core import DEFAULT_EXCHANGE, OutgoingJob, RunningJob, encode_json
+from .._core import DEFAULT_EXCHANGE, KEEP_EXPIRY_HEADER, OutgoingJob, OutgoingSignal, RunningJob, encode_json
 from .._errors import WindlassError
 from .._execution import Outcome, topic_matches
 from .._quantities import Duration, milliseconds
@@ -24,7 +24,7 @@ from .._steps import Key
 from .._transactions import CustomTransaction, framework
 from ._fake_flows import FakeFlows
 from ._fake_jobs import StoredJob
-from ._fake_steps import FakeSteps
+from ._fake_steps import FakeSteps, conflict
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._unique import holds_key
 
@@ -170,7 +170,7 @@ class Store:
         for stored in [it for it in self._waiting if it.expiry_ms is not None and it.expiry_ms <= self.advanced_ms]:
             self._waiting.remove(stored)
             stored.expiry_ms = None
-            state = "dead" if "windlass-workflow" in dict(stored.view["headers"]) else "expired"
+            state = "dead" if stored.steps.entries or "windlass-workflow" in dict(stored.view["headers"]) else "expired"
             stored.view.update(state=state, reason="the job expired before it started", ended_at=_now_ms())
 
     def take(self, handlers: Handlers) -> Call | None:
@@ -189,7 +189,8 @@ class Store:
                 taken = [first, *itertools.islice(same, room)]
                 for stored in taken:
                     self._waiting.remove(stored)
-                    stored.expiry_ms = None
+                    if KEEP_EXPIRY_HEADER not in dict(stored.view["headers"]):
+                        stored.expiry_ms = None
                 return Call(app, handler, [stored.start(self._flows) for stored in taken])
             return self.take(handlers) if self._flows.settle() else None
 
@@ -203,9 +204,9 @@ class Store:
             if stored.is_cancelling and outcome.action != "ack":
                 self.end_cancelled_run(stored)
                 return
-            if outcome.action == "snooze":
+            if outcome.action in ("snooze", "release"):
                 stored.throttles += "throttle" in body
-                stored.due_ms = self.advanced_ms + body["delay_ms"]
+                stored.due_ms = self.advanced_ms + body.get("delay_ms", 0)
                 stored.view.update(state="ready", attempt=job.attempt - 1)
                 self._waiting.append(stored)
                 return
@@ -215,26 +216,33 @@ class Store:
             stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
             stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
 
-    def suspend(self, stored: StoredJob, name: str, due_ms: float) -> None:
-        stored.steps.awaited, stored.due_ms = name, due_ms
-        stored.view.update(state="ready", attempt=0, reason=f"waits for {name}")
+    def suspend(self, stored: StoredJob, names: list[str], due_ms: float) -> None:
+        stored.steps.awaited, stored.steps.woken_by, stored.due_ms = names, "", due_ms
+        stored.view.update(state="ready", attempt=0, reason=f"waits for {', '.join(names)}")
         self._waiting.append(stored)
 
-    def signal(self, id: str, queue: str, name: str, value: bytes) -> bool:
+    def signal(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         with self.lock:
-            stored = self.stored(id, queue)
-            if stored.steps.entries.get(Key("waits", name), {}).get("state") != "signalled":
+            stored, (name, data, key, turn) = self.stored(id, queue), signal
+            if (name, key) in stored.steps.receipts:
+                return False
+            if stored.steps.get(name)["state"] != "signalled":
                 self._find_in_state(id, queue, "ready", "running", "dead")
-            is_new = stored.steps.signal(name, json.loads(value), self.advanced_ms)
+            is_new = stored.steps.signal(name, json.loads(data), self.advanced_ms, turn)
+            stored.steps.receipts.add((name, key))
             self.wake_if_signalled(stored)
             return is_new
 
-    def append(self, id: str, queue: str, series: str, value: bytes, key: str) -> bool:
+    def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         with self.lock:
             stored = self._find_in_state(id, queue, "ready", "running", "dead")
-            is_new = stored.steps.append(series, json.loads(value), key, self.advanced_ms)
+            is_new = stored.steps.append(signal.name, json.loads(signal.data), signal.key, self.advanced_ms)
             self.wake_if_signalled(stored)
             return is_new
+
+    def steps(self, id: str, queue: str) -> list[dict[str, Any]]:
+        with self.lock:
+            return [entry | {"name": key.name} for key, entry in self.stored(id, queue).steps.entries.items()]
 
     def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
         with self.lock:
@@ -245,8 +253,8 @@ class Store:
             self.wake_if_signalled(stored)
 
     def wake_if_signalled(self, stored: StoredJob) -> None:
-        if stored.steps.is_woken():
-            stored.due_ms = self.advanced_ms
+        for name in filter(stored.steps.wakes, stored.steps.awaited):
+            stored.steps.woken_by, stored.due_ms = name, self.advanced_ms
 
     def flows(self, name: str = "") -> FakeFlows:
         return self._flows
@@ -274,7 +282,7 @@ class Store:
     def _find_in_state(self, id: str, queue: str, *states: str) -> StoredJob:
         stored = self.stored(id, queue)
         if stored.view["state"] not in states:
-            raise WindlassError(f"job {id} is {stored.view['state']}", "conflict", 409)
+            raise conflict(f"job {id} is {stored.view['state']}")
         return stored
 
     def find(self, body: dict[str, Any]) -> str | None:
@@ -341,7 +349,7 @@ class Store:
             stored = self._find_in_state(id, queue, "ready", "dead", "cancelled", "expired")
             is_durable = stored.steps.entries or "windlass-workflow" in json.loads(stored.data).get("headers", {})
             if is_durable and stored.view["state"] == "cancelled":
-                raise WindlassError(f"job {id} had steps or a workflow, and was cancelled", "conflict", 409)
+                raise conflict(f"job {id} had steps or a workflow, and was cancelled")
             if stored not in self._waiting:
                 self._waiting.append(stored)
             stored.due_ms = self.advanced_ms

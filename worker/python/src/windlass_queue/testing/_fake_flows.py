@@ -6,15 +6,17 @@ import dataclasses
 import graphlib
 import json
 import math
+import time
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from .._client import RESULT_NOT_KEPT
-from .._core import Leased, Member, OutgoingJob, encode_json
+from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json
 from .._errors import WindlassError
-from .._steps import Key, digests_agree
+from .._steps import digests_agree
 from ._fake_jobs import JobStore, StoredJob
+from ._fake_steps import conflict
 
 #: The effect of each kind of edge once the earlier node has ended. A missing state means waiting.
 _EDGES = {
@@ -44,7 +46,7 @@ class _Node:
     #: The number of jobs that were added with each idempotency key. It is `None` if they were added as a whole.
     keys: dict[str, int | None] = dataclasses.field(default_factory=dict)
     #: The signals that have arrived while the node is held.
-    signals: dict[str, bytes] = dataclasses.field(default_factory=dict)
+    signals: dict[str, OutgoingSignal] = dataclasses.field(default_factory=dict)
     #: Why the node is dead without a job.
     error: str = ""
 
@@ -202,7 +204,7 @@ class FakeFlows:
         if workflow.woken_parent is None or self._can_run(workflow):
             return bool(children)
         parent, workflow.woken_parent = workflow.woken_parent, None
-        if parent.steps.awaited == _end_signal(workflow):
+        if _end_signal(workflow) in parent.steps.awaited:
             self._deliver(parent, _end_signal(workflow), None)
         return True
 
@@ -259,8 +261,8 @@ class FakeFlows:
         headers = body.get("headers", {}) | {"windlass-workflow": place}
         self._store.record(dataclasses.replace(job, id=id), id, encode_json(body | {"headers": headers}))
         node.members.append(self._store.stored(id, job.queue))
-        for name, value in node.signals.items():
-            self._store.signal(id, job.queue, name, value)
+        for signal in node.signals.values():
+            self._store.signal(id, job.queue, signal)
 
     def _find(self, name: str) -> _Workflow:
         if name not in self._workflows:
@@ -271,7 +273,7 @@ class FakeFlows:
         for number, found in enumerate(self._find(name).nodes.values()):
             if node in (found.name, str(number)):
                 if must_be_batch and found.job is not None:
-                    raise _conflict(f"the node {found.name} is not a batch")
+                    raise conflict(f"the node {found.name} is not a batch")
                 return found
         raise WindlassError(f"the workflow {name} has no node {node}", "not_found", 404)
 
@@ -297,7 +299,7 @@ class FakeFlows:
                 self._advance(workflow)
             elif (known := self._workflows[name].parent) and not digests_agree(known[1]["digest"], parent["digest"]):
                 advice = "compute the list in a step, or undo a deployment that has changed the children's values"
-                raise _conflict(f"the step {parent['step']!r} was started with other children; {advice}")
+                raise conflict(f"the step {parent['step']!r} was started with other children; {advice}")
             return {"id": self._workflows[name].id, "name": name, "duplicate": duplicate}
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
@@ -325,7 +327,7 @@ class FakeFlows:
 
     def _unfinished(self, name: str) -> _Workflow:
         if (workflow := self._find(name)).state() == "succeeded":
-            raise _conflict(f"the workflow {workflow.name} has succeeded")
+            raise conflict(f"the workflow {workflow.name} has succeeded")
         return workflow
 
     def _terminate(self, workflow: _Workflow) -> None:
@@ -378,27 +380,27 @@ class FakeFlows:
     def delete(self, name: str) -> None:
         with self._settled():
             if (workflow := self._find(name)).state() == "running":
-                raise _conflict(f"the workflow {self._find(name).name} is running; cancel it first")
+                raise conflict(f"the workflow {workflow.name} is running; cancel it first")
             self._workflows = {key: it for key, it in self._workflows.items() if it is not workflow}
 
-    def signal_node(self, name: str, node: str, signal: str, value: bytes) -> bool:
+    def signal_node(self, name: str, node: str, signal: OutgoingSignal) -> bool:
         with self._settled():
             found = self._node(name, node)
             if found.job is None or found.unstarted not in (None, "held"):
-                raise _conflict(f"the node {found.name} is {'a batch' if found.job is None else found.unstarted}")
+                raise conflict(f"the node {found.name} is {'a batch' if found.job is None else found.unstarted}")
             if found.members:
-                return self._store.signal(found.members[0].view["id"], found.job.queue, signal, value)
-            is_new = signal not in found.signals
-            found.signals.setdefault(signal, value)
-            return is_new
+                return self._store.signal(found.members[0].view["id"], found.job.queue, signal)
+            if signal.turn is not None:
+                raise conflict(f"the node {found.name} is in no turn of a loop")
+            return found.signals.setdefault(signal.name, signal) is signal
 
     def retry(self, name: str) -> int:
         with self._store.lock:
             if (workflow := self._find(name)).state() == "cancelled":
-                raise _conflict(f"the workflow {self._find(name).name} was cancelled")
+                raise conflict(f"the workflow {workflow.name} was cancelled")
             dead = [it.view for node in workflow.nodes.values() for it in node.members if it.view["state"] == "dead"]
             if not dead and workflow.state() == "dead":
-                raise _conflict(f"the workflow {self._find(name).name} has no job to retry")
+                raise conflict(f"the workflow {workflow.name} has no job to retry")
             for view in dead:
                 self._store.retry(view["id"], view["queue"], True)
             return len(dead)
@@ -406,7 +408,7 @@ class FakeFlows:
     def results(self, name: str, node: str) -> list[Any]:
         with self._store.lock:
             if (found := self._node(name, node)).job is None and not found.body["batch"]["results"]:
-                raise _conflict(f"the batch {node} keeps no results")
+                raise conflict(f"the batch {node} keeps no results")
             return list(json.loads(encode_json(found.results())))
 
     def add(self, name: str, node: str, members: Sequence[Member], key: str | None, offset: int | None) -> None:
@@ -416,9 +418,9 @@ class FakeFlows:
             if count is None or start + len(members) <= count:
                 return
             if start > count:
-                raise _conflict(f"position {start} would leave a gap after {count} jobs")
+                raise conflict(f"position {start} would leave a gap after {count} jobs")
             if self._find(name).is_cancelled or batch.state() != "running":
-                raise _conflict(f"the batch {batch.name} has ended")
+                raise conflict(f"the batch {batch.name} has ended")
             if key is not None:
                 batch.keys[key] = None if offset is None else start + len(members)
             for job, data in members[count - start :]:
@@ -431,28 +433,28 @@ class FakeFlows:
             return len(batch.members)
 
     def steps(self, job: Leased) -> list[dict[str, Any]]:
-        with self._store.lock:
-            entries = self._store.stored(job.id, job.queue).steps.entries
-            return [entry | {"name": key.name} for key, entry in entries.items()]
+        return self._store.steps(job.id, job.queue)
 
-    def save(self, job: Leased, name: str, value: bytes, forget: Mapping[str, list[str]] | None) -> bool:
+    def now_ms(self) -> int:
+        return int(time.time() * 1000) + self._store.advanced_ms
+
+    def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
         with self._store.lock:
-            stored, names = self._store.stored(job.id, job.queue), forget or {"steps": [], "waits": []}
-            keys = [*(Key("steps", it) for it in names["steps"]), *(Key("waits", it) for it in names["waits"])]
-            if stored.steps.save(name, json.loads(value), None if forget is None else keys) and not job.keeps_attempts:
+            stored, now_ms = self._store.stored(job.id, job.queue), self._store.advanced_ms
+            if stored.steps.save(name, json.loads(value), members, now_ms) and not job.keeps_attempts:
                 stored.view["attempt"] = 1
             if stored.is_cancelling and stored.on_cancel == "wake":
-                return True
+                return {"cancelled": True}
             self._end_if_cancelled(stored)
-            return False
+            return {"expired": (stored.expiry_ms or math.inf) <= now_ms}
 
-    def wait(self, job: Leased, name: str, timeout_ms: int | None, signals: Sequence[str]) -> dict[str, Any]:
+    def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
         with self._store.lock:
             self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
-            wait = stored.steps.wait(name, timeout_ms, signals, self._store.advanced_ms)
-            if wait["state"] == "suspended":
-                self._store.suspend(stored, name, wait["deadline"])
-            return dict(wait)
+            waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
+            if not (ended := [it for it in waits if it["state"] != "suspended"]):
+                self._store.suspend(stored, [it["name"] for it in waits], min(it["deadline"] for it in waits))
+            return ended
 
     def wake_on_cancel(self, job: Leased) -> None:
         with self._store.lock:
@@ -463,7 +465,7 @@ class FakeFlows:
             self.settle()
             for workflow in self._children.get(stored, ()):
                 if workflow.woken_parent is not None:
-                    self.wait(job, _end_signal(workflow), None, ())
+                    self.wait(job, [{"name": _end_signal(workflow)}])
                     raise WindlassError(f"job {job.id} waits for the end of its children", "stale_lease", 409)
 
     def _end_if_cancelled(self, stored: StoredJob) -> None:
@@ -501,7 +503,3 @@ def _refuse_cycles(nodes: Mapping[str, Any]) -> None:
         graphlib.TopologicalSorter(graph).prepare()
     except graphlib.CycleError as error:
         raise WindlassError(f"the nodes form a cycle: {', '.join(error.args[1])}", "invalid", 400) from None
-
-
-def _conflict(detail: str) -> WindlassError:
-    return WindlassError(detail, "conflict", 409)

@@ -8,9 +8,8 @@ import threading
 from typing import Any, Protocol
 
 from .._client import Backend, Receipt
-from .._core import THROTTLES_HEADER, Flows, OutgoingJob, RunningJob
+from .._core import ON_CANCEL_HEADER, THROTTLES_HEADER, WOKEN_BY_HEADER, Flows, OutgoingJob, RunningJob
 from .._execution import runs_alone
-from .._steps import ON_CANCEL_HEADER
 from ._fake_steps import FakeSteps
 
 #: The server's default.
@@ -43,11 +42,11 @@ class StoredJob:
     def start(self, flows: Flows) -> RunningJob:
         body = json.loads(self.data)
         self.view.update(state="running", attempt=self.view["attempt"] + 1)
-        if self.steps.awaited is not None:
-            self.steps.awaited, self.view["reason"] = None, ""
+        if self.steps.awaited:
+            self.steps.awaited, self.view["reason"] = (), ""
         steps = {"windlass-steps": ""} if self.steps.entries else {}
         steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
-        steps |= {THROTTLES_HEADER: str(self.throttles)}
+        steps |= {THROTTLES_HEADER: str(self.throttles), WOKEN_BY_HEADER: self.steps.woken_by}
         group = {"windlass-group": body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
         return RunningJob(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)
@@ -59,7 +58,7 @@ class JobStore(Backend, Protocol):
 
     def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt: ...
     def stored(self, id: str, queue: str | None) -> StoredJob: ...
-    def suspend(self, stored: StoredJob, name: str, due_ms: float) -> None: ...
+    def suspend(self, stored: StoredJob, names: list[str], due_ms: float) -> None: ...
     def wake_if_signalled(self, stored: StoredJob) -> None: ...
     def request_cancellation(self, stored: StoredJob, *, compensates: bool = True) -> None: ...
     def end_cancelled_run(self, stored: StoredJob) -> None: ...

@@ -2,9 +2,10 @@
 
 import collections
 import dataclasses
-import itertools
 import math
-from collections.abc import Iterator, Sequence
+import re
+import time
+from collections.abc import Sequence
 from typing import Any
 
 from .._core import place_in_series
@@ -14,33 +15,48 @@ from .._steps import Key
 
 @dataclasses.dataclass(eq=False)
 class FakeSteps:
-    #: The entries have the form of the HTTP API. Signals are in the order of their arrival.
+    #: The entries have the form of the HTTP API.
     entries: dict[Key, dict[str, Any]] = dataclasses.field(default_factory=dict)
-    #: The name that the job waits for while it is suspended.
-    awaited: str | None = None
-    #: The idempotency keys of each series.
-    _series: dict[str, set[str]] = dataclasses.field(default_factory=lambda: collections.defaultdict(set))
+    #: The names of the waits at which the job is suspended.
+    awaited: Sequence[str] = ()
+    #: The wait whose signal has last woken the job.
+    woken_by: str = ""
+    #: The names and idempotency keys of the signals so far. The name of a series ends with `#`.
+    receipts: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     #: The highest number that each series has used.
     _counts: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
-    #: The times of steps and waits, but not of signals. Only their order matters, and the fake's clock stands still.
-    _times: Iterator[int] = dataclasses.field(default_factory=itertools.count)
+    _last_time: float = 0
 
-    def save(self, name: str, value: Any, forget: Sequence[Key] | None) -> bool:
+    def _time(self, now_ms: int) -> float:
+        """The fake's clock stands still, but the times of entries must show their order."""
+        self._last_time = math.nextafter(max(self._last_time, now_ms), math.inf)
+        return self._last_time
+
+    def get(self, wait: str) -> dict[str, Any]:
+        return self.entries.get(Key("waits", wait), {"state": None})
+
+    def _is_closed(self, signal: str) -> bool:
+        return Key("steps", f"windlass:close:{signal.rpartition('#')[0]}") in self.entries
+
+    def save(self, name: str, value: Any, members: dict[str, Any], now_ms: int) -> bool:
         """Returns whether the save counts as progress."""
-        is_progress = Key("steps", name) not in self.entries or forget is not None
-        for key in forget or ():
+        is_progress = Key("steps", name) not in self.entries or "forget" in members
+        for key in (Key(space, it) for space, names in members.get("forget", {}).items() for it in names):
             if key.space == "waits" and (place := place_in_series(key.name)):
                 self._counts[place[0]] = max(self._counts[place[0]], place[1])
             self.entries.pop(key, None)
-        self.entries[Key("steps", name)] = {"state": "saved", "value": value, "at": next(self._times)}
+        for wait in members.get("abandon", ()):
+            if self.get(wait)["state"] != "signalled" or self.get(wait).get("turn"):
+                self.entries.pop(Key("waits", wait), None)
+        self.entries[Key("steps", name)] = {"state": "saved", "value": value, "at": self._time(now_ms)}
         return is_progress
 
     def reset(self, key: Key) -> None:
         if key not in self.entries:
-            raise WindlassError(f"the job has no {key.space[:-1]} named {key.name!r}", "conflict", 409)
+            raise conflict(f"the job has no {key.space[:-1]} named {key.name!r}")
         if key.space == "waits":
             if (place := place_in_series(key.name)) and place[1] <= self._counts[place[0]]:
-                raise WindlassError("the job would wait for ever at a gap in a series", "conflict", 409)
+                raise conflict("the job would wait for ever at a gap in a series")
             taken = self.entries[key].get("taken", key.name)
             signal = key if place_in_series(taken) else Key("waits", taken)
             self.entries = {
@@ -48,58 +64,63 @@ class FakeSteps:
             }
         self.entries.pop(key, None)
 
-    def wait(self, name: str, timeout_ms: int | None, signals: Sequence[str], now_ms: int) -> dict[str, Any]:
-        deadline = math.inf if timeout_ms is None else now_ms + timeout_ms
-        is_new = Key("waits", name) not in self.entries
-        begun = {"state": "suspended", "value": None, "deadline": deadline, "at": next(self._times)}
-        wait = self.entries.setdefault(Key("waits", name), begun)
-        if wait["state"] != "suspended":
-            return wait
-        wait["signals"] = list(signals)
-        for key, signal in self.entries.items() if signals else ():
-            if signal["state"] == "signalled" and key.name in signals and (is_new or signal["at"] < wait["deadline"]):
-                wait.update(state="signalled", value={"signal": key.name, "value": signal["value"]})
-                wait.update(taken=key.name, at=next(self._times))
-                return wait
-        if wait["deadline"] <= now_ms:
-            wait.update(state="timed_out", at=next(self._times))
-        return wait
+    def wait(self, body: dict[str, Any], now_ms: int) -> dict[str, Any]:
+        key, signals = Key("waits", body["name"]), body.get("signals", ())
+        deadline = min(body.get("until_ms", math.inf) - time.time() * 1000, now_ms + body.get("timeout_ms", math.inf))
+        begun = {"state": "suspended", "value": None, "deadline": deadline, "at": self._time(now_ms)}
+        if (wait := self.entries.setdefault(key, begun))["state"] == "suspended":
+            wait["signals"] = signals
+            arrived = [(self.get(it)["at"], it) for it in signals if self.get(it)["state"] == "signalled"]
+            at, first = min(arrived, default=(math.inf, ""))
+            if first and (wait is begun or at < wait["deadline"]):
+                value = {"signal": first, "value": self.get(first)["value"]}
+                wait.update(state="signalled", value=value, taken=first, at=max(at, wait["at"]))
+            elif wait["deadline"] <= now_ms or (signals and all(map(self._is_closed, signals))):
+                wait.update(state="timed_out", at=max(min(wait["deadline"], now_ms), wait["at"]))
+        return wait | {"name": key.name}
 
-    def signal(self, name: str, value: Any, now_ms: int) -> bool:
+    def signal(self, name: str, value: Any, now_ms: int, turn: str | None = None) -> bool:
         """Returns whether the signal is new."""
-        key = Key("waits", name)
-        wait = self.entries.get(key, {"state": "suspended", "deadline": math.inf})
-        if wait["state"] == "signalled":
+        for place in () if turn is None else re.split(r"(?<=\d)@", turn):
+            loop, _, number = place.rpartition(":")
+            record = self.entries.get(Key("steps", loop), {}).get("value")
+            if not isinstance(record, dict) or record.get("done") or str(record.get("turn")) != number:
+                raise conflict("the signal is for another turn of its loop")
+        if (wait := self.get(name))["state"] == "signalled":
             return False
-        if wait["state"] != "suspended" or wait["deadline"] <= now_ms:
-            raise WindlassError(f"the wait {name!r} has timed out", "conflict", 409)
-        self.entries.pop(key, None)
+        if wait["state"] == "timed_out" or wait.get("deadline", math.inf) <= now_ms:
+            raise conflict(f"the wait {name!r} has timed out")
         value = {"signal": name, "value": value} if wait.get("signals") else value
-        self.entries[key] = {"state": "signalled", "value": value, "at": now_ms}
+        self.entries[Key("waits", name)] = {
+            "state": "signalled",
+            "value": value,
+            "at": self._time(now_ms),
+            "turn": turn,
+        }
         return True
 
     def append(self, series: str, value: Any, key: str, now_ms: int) -> bool:
         """Returns whether the idempotency key is new."""
-        if key in (keys := self._series[series]):
+        if (receipt := (f"{series}#", key)) in self.receipts:
             return False
-        keys.add(key)
+        if self._is_closed(receipt[0]):
+            raise conflict("the job has closed this series")
+        self.receipts.add(receipt)
         while True:
             # A single signal may already have the next name.
             self._counts[series] += 1
             if self.signal(f"{series}#{self._counts[series]}", value, now_ms):
                 return True
 
-    def is_woken(self) -> bool:
-        """Whether the job is suspended, and its wait has a signal or was reset."""
-        if self.awaited is None:
-            return False
-        wait = self.entries.get(Key("waits", self.awaited))
-        signals = (
-            self.entries.get(Key("waits", name), {}) for name in (self.awaited, *(wait or {}).get("signals", ()))
+    def wakes(self, name: str) -> bool:
+        """Whether a wait has a signal or was reset, or its series has passed it, as after the reset of a loop."""
+        signals = (wait := self.get(name)).get("signals", ())
+        return (
+            wait["state"] != "suspended"
+            or any(self.get(it)["state"] == "signalled" for it in signals)
+            or any(number < self._counts[series] for series, number in filter(None, map(place_in_series, signals)))
         )
-        return wait is None or any(signal.get("state") == "signalled" for signal in signals) or self._is_behind(wait)
 
-    def _is_behind(self, wait: dict[str, Any]) -> bool:
-        """Whether a series has passed the awaited signal, as after the reset of a loop that has deleted it."""
-        places = filter(None, map(place_in_series, wait.get("signals", ())))
-        return any(number < self._counts[series] for series, number in places)
+
+def conflict(detail: str) -> WindlassError:
+    return WindlassError(detail, "conflict", 409)

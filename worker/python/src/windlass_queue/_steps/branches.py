@@ -1,0 +1,92 @@
+"""Finds out whether a task or thread of a handler is working, or is blocked by other branches.
+
+Python has no event for this, so these functions read the branch's stack as a debugger does.
+"""
+
+import asyncio
+import gc
+import inspect
+import sys
+import threading
+from types import FrameType
+from typing import Any, TypeAlias
+
+from .._core import RunningJob, has_event_loop, log, running
+
+Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+
+#: Before Python 3.12, a task is known only once it has called a step or wait.
+CAN_LIST_TASKS = sys.version_info >= (3, 12)
+#: The modules in which one branch waits for another.
+_JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
+
+
+def current_branch() -> Branch:
+    return (has_event_loop() and asyncio.current_task()) or threading.current_thread()
+
+
+def tasks_of(job: RunningJob) -> set[Any]:
+    tasks: Any = asyncio.all_tasks() if CAN_LIST_TASKS and has_event_loop() else ()
+    return {task for task in tasks if job in task.get_context().get(running, ())}
+
+
+def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
+    """With `has_waiting_thread`, a branch that may be awaiting that thread counts as blocked."""
+    if isinstance(branch, threading.Thread):
+        frame = branch.is_alive() and sys._current_frames().get(branch.ident or 0)
+        joins = (*_JOINS, "selectors") if has_waiting_thread else _JOINS
+        return bool(frame and not frame.f_globals.get("__name__", "").startswith(joins))
+    frames, future = _awaited_by(branch)
+    if future is None or future.done():
+        return not branch.done()
+    # A task and the result of `gather` are instances of subclasses. The result of `shield` shows its callback.
+    if type(future) is not asyncio.Future or not frames or "shield." in repr(future):
+        return False
+    modules = [it.f_globals.get("__name__", "") for it in frames]
+    if not modules[-1].startswith(_JOINS):
+        return not has_waiting_thread
+    # anyio, on which httpx is built, waits for its sockets with events.
+    return frames[-1].f_code.co_name == "sleep" or any(it.startswith("anyio.") for it in modules)
+
+
+def _awaited_by(task: asyncio.Task[Any]) -> tuple[list[FrameType], asyncio.Future[Any] | None]:
+    """Returns the frames of a task, and the future that the innermost one awaits."""
+    frames = []
+    awaited: Any = task.get_coro()
+    while awaited is not None and not asyncio.isfuture(awaited):
+        kind = "ag" if inspect.isasyncgen(awaited) else "cr"
+        if frame := getattr(awaited, f"{kind}_frame", None):
+            frames.append(frame)
+            awaited = getattr(awaited, f"{kind}_await")
+        else:
+            # `await` wraps a future or an async generator in an iterator without attributes.
+            awaited = next(
+                (it for it in gc.get_referents(awaited) if asyncio.isfuture(it) or inspect.isasyncgen(it)), None
+            )
+    return frames, awaited
+
+
+def join_of(branch: Branch) -> object:
+    """Returns the future that a task awaits. It changes when the task goes on."""
+    return _awaited_by(branch)[1] if isinstance(branch, asyncio.Task) else None
+
+
+def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
+    """Cancels `parent` if it is about to go on after these tasks, as after `asyncio.wait` or `return_exceptions`.
+
+    An earlier cancellation would interrupt their clean-up.
+    """
+    if isinstance(parent, asyncio.Task) and not is_working(parent) and (join := _awaited_by(parent)[1]):
+
+        def cancel(_: object) -> None:
+            if join.done() and join_of(parent) is join and not (join.cancelled() or join.exception()):
+                parent.cancel()
+
+        for task in tasks:
+            task.add_done_callback(cancel)
+
+
+def retrieve_suspension(task: asyncio.Task[Any]) -> None:
+    """Keeps asyncio from logging `Suspended` for a task that the handler no longer awaits."""
+    if not task.cancelled() and isinstance(error := task.exception(), Exception):
+        log.error("a task of a handler failed after the end of its run", exc_info=error)
