@@ -29,7 +29,7 @@ _DROP_OR_ALTER = re.compile(rf"(?:^|;) ?(?:drop \w+|alter table) (?:if exists )?
 #: The functions of PostgreSQL whose effect a rollback undoes.
 _WRITING_FUNCTION = re.compile(r"\b(?:pg_notify|lo_(?:from_bytea|put|create?|import|unlink)) ?\(")
 _SAVEPOINT = re.compile(rf"(savepoint|release|rollback)(?: to)?(?: savepoint)? ({_NAME}) ?;?")
-_CHAIN = re.compile(r"(?:commit|end|rollback)(?: and chain| ?; ?begin) ?;?")
+_END = re.compile(r"(?:commit|end|rollback)(?: and chain| ?; ?begin)? ?;?")
 #: Stands for the target of a write that counts whatever its name is.
 _UNNAMED = "*"
 
@@ -63,8 +63,8 @@ class Statement:
         return is_one_write and ";" not in self._words[:-1] and " returning " not in self._words
 
     def ends_transaction(self) -> bool:
-        """Whether it ends a transaction and begins the next, so that the connection is never idle."""
-        return bool(_CHAIN.fullmatch(self._words))
+        """Whether it commits or rolls back, which SQLAlchemy does not notice in raw SQL."""
+        return bool(_END.fullmatch(self._words))
 
     def savepoint(self) -> tuple[str, str] | None:
         """Returns its first word and the name, if it sets, releases or returns to a savepoint."""
