@@ -123,8 +123,8 @@ pub enum StepAction {
     WakeOnCancel(Token),
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
-    /// Returns the waits that have ended, or suspends the job at all of them. The reply is `Steps`. The name is
-    /// not used.
+    /// Returns the waits that have ended, or suspends the job at all of them. The reply is `Steps`. The name
+    /// is not used.
     WaitForAny(Token, Vec<OpenWait>),
 }
 
@@ -174,7 +174,7 @@ impl StepCommand {
         match &action {
             StepAction::Wait { timeout_ms, .. } => validate_wait(&name, None, *timeout_ms)?,
             StepAction::WaitForFirst { timeout_ms, signals, .. } => {
-                validate_wait(&name, Some(signals), *timeout_ms)?
+                validate_wait(&name, Some(signals), *timeout_ms)?;
             }
             StepAction::WaitForAny(_, waits) => {
                 let (names, max) =

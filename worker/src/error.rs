@@ -202,8 +202,8 @@ pub enum Error {
     /// return.
     #[error("the job was cancelled, and its compensation has run")]
     Cancelled,
-    /// The function of a step has succeeded, but its value is lost. The step counts as run, and every later run
-    /// gets this error too. If the handler passes it on, the job is dead.
+    /// The function of a step has succeeded, but its value is lost. The step counts as run, and every later
+    /// run gets this error too. If the handler passes it on, the job is dead.
     #[error("step {name:?} has run, but its value was not saved: {error}")]
     ValueNotSaved {
         /// The name of the step.

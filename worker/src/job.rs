@@ -177,8 +177,8 @@ impl Job {
         self
     }
 
-    /// Sets whether the [expiry](Job::expires_in) is a deadline for all steps and waits. After it, the job begins
-    /// no further run and becomes dead. By default the first step or wait removes the expiry.
+    /// Sets whether the [expiry](Job::expires_in) is a deadline for all steps and waits. After it, the job
+    /// begins no further run and becomes dead. By default the first step or wait removes the expiry.
     pub fn keep_expiry(mut self, keep: bool) -> Job {
         self.spec.set_keep_expiry(keep);
         self

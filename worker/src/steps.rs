@@ -126,8 +126,9 @@ impl JobCtx {
         outcome_in(state, name, &value)
     }
 
-    /// Returns an idempotency key for the service that the current step calls, or `None` outside a step. It is
-    /// `JOB_ID:NAME`, followed by `@LOOP:TURN` for each enclosing loop, and is the same in every try and run.
+    /// Returns an idempotency key for the service that the current step calls, or `None` outside a step. It
+    /// is `JOB_ID:NAME`, followed by `@LOOP:TURN` for each enclosing loop, and is the same in every try and
+    /// run.
     #[must_use]
     pub fn step_key(&self) -> Option<String> {
         CURRENT_STEP.try_with(|step| format!("{}:{step}{}", self.id(), loops::suffix())).ok()
@@ -329,6 +330,7 @@ where
     E: Into<BoxError> + 'static,
     F: Future<Output = Result<T, E>>,
 {
+    job.running().steps.state().free_nested(name);
     // Each enclosing future would hold a copy of the function's, so nested steps would overflow the stack.
     let work = CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await });
     let source = match tokio::time::timeout(timeout, work).await {

@@ -154,7 +154,8 @@ impl SnoozeOutcome {
     /// Passes the reason to the queue, because a verdict has no field for it, and returns the verdict.
     pub(super) async fn verdict(self, dashboard: &Dashboard, held: &HeldLease) -> Verdict {
         if let Some(reason) = self.reason {
-            // The outcome must be recorded even without its reason, and the report gets any lasting error too.
+            // The outcome must be recorded even without its reason, and the report gets any lasting error
+            // too.
             let _ = dashboard.call(ExplainDelay::new(held.lease.clone(), reason).into_request()).await;
         }
         let Millis(ms) = self.delay_ms;

@@ -1,7 +1,8 @@
 //! Handles query parameters and bodies that a route of the API does not have.
 //!
 //! They may be meant to narrow the request, as `?dry_run=true` or `{"kind":"mail"}` are. A request that
-//! changes or deletes what exists is then refused. Otherwise it is executed, and the first one logs a warning.
+//! changes or deletes what exists is then refused. Otherwise it is executed, and the first one logs a
+//! warning.
 
 use std::collections::BTreeMap;
 use std::sync::Once;

@@ -15,7 +15,7 @@ const OPEN: [&str; 8] =
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
 const OMITTED: [(&str, &[&str]); 11] = [
-    ("StepSaved", &["cancelled"]),
+    ("StepSaved", &["cancelled", "expired"]),
     ("Job", &["message_headers", "payload_base64"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
     ("ReportStatus", &["detail"]),

@@ -40,7 +40,7 @@ fn body_of(operation: &str) -> Value {
         "snooze" => json!({"lease": LEASE, "delay_ms": 5, "throttle": true}),
         "progress" => json!({"lease": LEASE, "percent": 5, "message": "m"}),
         "worker_lost" => json!({"reason": "signal 11"}),
-        "release" | "heartbeat" => json!({"lease": LEASE}),
+        "release" | "heartbeat" | "wake_on_cancel" => json!({"lease": LEASE}),
         "bulk_start" => {
             json!({"act": "retry", "filter": "state:dead", "reason": "r", "pace": 5, "dry_run": true})
         }
@@ -84,7 +84,6 @@ fn body_of(operation: &str) -> Value {
         "waits" => json!({"lease": LEASE, "waits": [{"name": "w"}]}),
         "failures_reset" => json!({"filter": "kind:k"}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
-        "wake_on_cancel" => json!({"lease": LEASE}),
         "signal" | "series_append" | "node_signal" => json!({"by": "ada"}),
         "update" => json!({"priority": 7}),
         _ => Value::Null,

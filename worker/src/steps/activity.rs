@@ -114,8 +114,9 @@ impl Activity {
         self.0.send_modify(|now| change(&mut now.waits));
     }
 
-    /// Waits until an open wait must act, and the other branches of the handler have come to rest. Returns the
-    /// waits that it must send, with a guard like that of [`Activity::begin_wait`], or `None` if it may return.
+    /// Waits until an open wait must act, and the other branches of the handler have come to rest. Returns
+    /// the waits that it must send, with a guard like that of [`Activity::begin_wait`], or `None` if it may
+    /// return.
     pub(super) async fn next_request(
         &self,
         wait: &str,
@@ -180,7 +181,8 @@ impl Activity {
         self.0.borrow().steps.first().map(|step| step.name.clone())
     }
 
-    /// Returns if the wait whose turn it is does not act, for example in a stream that the handler has paused.
+    /// Returns if the wait whose turn it is does not act, for example in a stream that the handler has
+    /// paused.
     async fn skip_neglected_waits(&self) {
         // After one long interval, the cause could be a blocked thread.
         for _ in 0..2 {

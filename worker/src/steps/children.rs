@@ -77,7 +77,7 @@ impl JobCtx {
         on: EdgeKind,
         jobs: impl Iterator<Item: IntoJob> + Send,
     ) -> Result<Vec<R>, Error> {
-        check_outside_step(self, name)?;
+        check_outside_step(name)?;
         let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>()?;
         // The server names the children after the wait, and keeps them longer than the turn of a loop.
         let (name, digest) = (&name_in_turn(&self.own_name(name)), digest_of(&jobs));

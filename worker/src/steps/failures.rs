@@ -104,7 +104,7 @@ impl JobCtx {
         let retries = retries.into();
         let rank = self.running().steps.state().tried_steps.fetch_add(1, Ordering::Relaxed);
         if retries.attempts > 1 {
-            check_outside_step(self, name)?;
+            check_outside_step(name)?;
         }
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*name_of_step(&name));
@@ -212,8 +212,8 @@ impl JobCtx {
         }
     }
 
-    /// Like [`on_cancel`](JobCtx::on_cancel), but the steps, loops, sleeps and children of `undo` have names of
-    /// their own, which begin with `undo:`. They run even if the job has used the same names.
+    /// Like [`on_cancel`](JobCtx::on_cancel), but the steps, loops, sleeps and children of `undo` have names
+    /// of their own, which begin with `undo:`. They run even if the job has used the same names.
     ///
     /// # Errors
     /// See [`on_cancel`](JobCtx::on_cancel).

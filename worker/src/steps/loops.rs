@@ -19,8 +19,11 @@ use super::waits::check_outside_step;
 use super::{decode, encode, is_inside_step};
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::job::derived_id;
+use crate::job::{derived_id, random_id};
 use crate::json::unknown::UnknownFields;
+
+/// The step that a turn saves in order to delete a wait that an earlier turn has left.
+const CLEANUP_STEP: &str = "windlass:cleanup";
 
 tokio::task_local! {
     /// The turn whose function is being polled.
@@ -126,18 +129,6 @@ pub(super) fn forget_if_older_than_turn(state: &RunState, name: &str) {
     }
 }
 
-/// Refuses a wait that would get the deadline of a wait from before the current turn.
-pub(super) fn check_not_older_than_turn(state: &RunState, name: &str) -> Result<(), Error> {
-    let wait = state.get(name, StepKind::Wait).filter(|wait| wait.state != StepState::Signalled);
-    if !wait.as_ref().is_some_and(is_older_than_turn) {
-        return Ok(());
-    }
-    Err(state.misuse(format!(
-        "the wait {name:?} began before this turn of the loop; give it another name, or delete the old wait \
-         with `windlass job reset ID --wait NAME`"
-    )))
-}
-
 /// Returns a name that is different in each turn of the enclosing loops.
 pub(super) fn name_in_turn(name: &str) -> String {
     match TURN.try_with(|turn| format!("{name}{}", turn.suffix)) {
@@ -153,8 +144,36 @@ pub(super) fn name_of_step(name: &str) -> Cow<'_, str> {
 }
 
 impl JobCtx {
-    /// Returns the current turn, such as `turns:3`, or `None` outside a [loop](JobCtx::repeat). Pass it along with
-    /// a request for a signal. A signal [for that turn](crate::SignalOptions::turn) is refused in any other.
+    /// Lets a wait begin again that would otherwise have the deadline of one from before the current turn.
+    pub(super) async fn delete_left_over_wait(
+        &self,
+        state: &RunState,
+        name: &str,
+        is_signal: bool,
+    ) -> Result<(), Error> {
+        let left_over = state
+            .get(name, StepKind::Wait)
+            .filter(|wait| is_older_than_turn(wait) && !state.is_claimed(name, StepKind::Wait));
+        match left_over.map(|wait| wait.state) {
+ None | Some(StepState::Signalled) => Ok(()),
+ // The deletion could take a signal with it that is just arriving.
+ Some(StepState::Suspended) if is_signal => Err(state.misuse(format!(
+                "the wait {name:?} began before this turn of the loop; give it another name, or delete the old \
+                 wait with `windlass job reset ID --wait NAME`"
+ ))),
+ Some(_) => {
+ // The server deletes only together with the save of a new value.
+ let mut save = self.new_save(CLEANUP_STEP, Payload::json(format!("\"{}\"", random_id())));
+ save.forget = Some(Forgotten { steps: Vec::new(), waits: vec![name.to_owned()] });
+ note_used(CLEANUP_STEP, StepKind::Step);
+ Box::pin(self.store_as_step(state, save)).await
+ }
+ }
+    }
+
+    /// Returns the current turn, such as `turns:3`, or `None` outside a [loop](JobCtx::repeat). Pass it along
+    /// with a request for a signal. A signal [for that turn](crate::SignalOptions::turn) is refused in any
+    /// other.
     #[must_use]
     pub fn turn(&self) -> Option<String> {
         suffix().strip_prefix('@').map(str::to_owned)
@@ -162,8 +181,8 @@ impl JobCtx {
 
     /// Calls `turn` with a state until it returns `None`, and returns the last state. After each turn, the
     /// new state is saved, and the steps, waits and signals that the turn has used are deleted. The next turn
-    /// can use the same names, and a later run continues with the current turn. Fields of the stored state that
-    /// `S` does not have are kept, so that a rollback of the code erases nothing.
+    /// can use the same names, and a later run continues with the current turn. Fields of the stored state
+    /// that `S` does not have are kept, so that a rollback of the code erases nothing.
     ///
     /// ```
     /// use std::time::Duration;
@@ -187,7 +206,7 @@ impl JobCtx {
         S: Serialize + DeserializeOwned,
         F: Future<Output = Result<Option<S>, Error>>,
     {
-        check_outside_step(self, name)?;
+        check_outside_step(name)?;
         let (state, name) = (self.run_state().await?, &*self.own_name(name));
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
@@ -227,6 +246,8 @@ impl JobCtx {
                      loop has that name; use a series or another name"
                 )));
             }
+            // The last turn may take such a signal, unless an enclosing loop goes on.
+            scope.kept_signal.get().inspect(|signal| note_taken(state, signal));
             cursor = Cursor {
                 turn: cursor.turn + 1,
                 done: next.is_none(),

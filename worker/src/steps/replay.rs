@@ -23,12 +23,13 @@ const PATCH: &str = "windlass:patch:";
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     ahead: [HashMap<String, Place>; 2],
-    /// The place of the newest record that it has reached. An older record has been skipped, as a step inside a
-    /// finished one is.
+    /// The place of the newest record that it has reached. An older record has been skipped, as a step inside
+    /// a finished one is.
     reached: Option<Place>,
 }
 
-/// When a record was stored, and whether it is an open wait. A run that ends at a wait has saved its steps first.
+/// When a record was stored, and whether it is an open wait. A run that ends at a wait has saved its steps
+/// first.
 type Place = (Timestamp, bool);
 
 impl Replay {
@@ -38,7 +39,8 @@ impl Replay {
 
     pub(super) fn visit(&mut self, name: &str, kind: StepKind) {
         let place = self.ahead[kind as usize].remove(name);
-        // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+        // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps
+        // after them.
         let is_in_order =
             |(_, is_open): &Place| *is_open || kind == StepKind::Step && !name.starts_with(PATCH);
         self.reached = self.reached.max(place.filter(is_in_order));
@@ -54,8 +56,8 @@ impl Replay {
 
 impl JobCtx {
     /// Returns `false` if the job had passed this point before the call was deployed, and otherwise `true`.
-    /// The answer is saved like a step, so each turn of a loop gets its own. Use it to add a step or wait that
-    /// jobs in progress must skip, and call it outside concurrent branches.
+    /// The answer is saved like a step, so each turn of a loop gets its own. Use it to add a step or wait
+    /// that jobs in progress must skip, and call it outside concurrent branches.
     ///
     /// ```
     /// # async fn example(job: windlass_worker::JobCtx) -> Result<(), windlass_worker::Error> {

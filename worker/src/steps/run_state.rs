@@ -13,6 +13,7 @@ use windlass_core::requests::{Forgotten, StepKind, StepState, StepView};
 use windlass_core::step::StepFailure;
 use windlass_core::time::Timestamp;
 
+use super::CURRENT_STEP;
 use super::activity::Activity;
 use super::loops::note_used;
 use super::replay::Replay;
@@ -130,6 +131,8 @@ struct Names {
     bytes: usize,
     /// The names that this run has used or is using.
     claimed: [HashSet<String>; 2],
+    /// The steps that have finished inside each other step.
+    nested: HashMap<String, Vec<String>>,
     /// How often this run has made each addition to a batch. An entry stands for up to 1,000 jobs.
     additions: HashMap<JobId, u64>,
 }
@@ -245,6 +248,14 @@ impl RunState {
         Ok(Claim { state: self, name: Some(name), kind })
     }
 
+    /// Frees the names of the steps inside one that begins another try, which gets their values again.
+    pub(super) fn free_nested(&self, outer: &str) {
+        let mut names = self.names();
+        for name in names.nested.remove(outer).unwrap_or_default() {
+            names.claimed[StepKind::Step as usize].remove(&name);
+        }
+    }
+
     /// Counts an addition to a batch, and returns how often this run has made it.
     pub(super) fn count_addition(&self, addition: JobId) -> u64 {
         *self.names().additions.entry(addition).and_modify(|count| *count += 1).or_insert(1)
@@ -300,6 +311,7 @@ impl RunState {
 
 impl Names {
     fn remove(&mut self, name: &str, kind: StepKind) {
+        self.nested.remove(name);
         let Some(step) = self.stored[kind as usize].remove(name) else { return };
         if is_counted(name, &step) {
             self.count -= 1;
@@ -326,6 +338,9 @@ impl Claim<'_> {
     pub(super) fn keep(mut self) {
         let Some(name) = self.name.take() else { return };
         note_used(name, self.kind);
+        let _ = CURRENT_STEP.try_with(|outer| {
+            self.state.names().nested.entry(outer.clone()).or_default().push(name.to_owned())
+        });
     }
 }
 

@@ -4,7 +4,7 @@ use windlass_core::requests::calls::{AwaitAny, OpenWait};
 use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
 
 use super::DROP_WAIT;
-use super::loops::{check_not_older_than_turn, note_opened, note_used};
+use super::loops::{note_opened, note_used};
 use super::run_state::{RunState, Stored};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -24,7 +24,7 @@ impl JobCtx {
     /// Returns the signal or the timeout of a wait, or suspends the job.
     pub(super) async fn wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
         let name = &wait.name.clone();
-        check_not_older_than_turn(state, name)?;
+
         let ended = state.ended_wait(name);
         if ended.is_none() {
             self.check_not_cancelled(state, name)?;
@@ -86,7 +86,8 @@ impl JobCtx {
             Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
             answer => return Ok(answer?.ended),
         }
-        // A server before 0.1.3 takes one wait: one whose signal is there, or that with the earliest deadline.
+        // A server before 0.1.3 takes one wait: one whose signal is there, or that with the earliest
+        // deadline.
         let has_signal = |wait: &&OpenWait| {
             wait.signals.iter().chain([&wait.name]).any(|it| state.ended_wait(it).is_some())
         };

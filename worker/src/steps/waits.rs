@@ -39,12 +39,9 @@ pub(super) fn within(name: &str, timeout: Duration) -> OpenWait {
 }
 
 /// A wait lets the running steps finish first, so it would wait for its own step for ever.
-pub(super) fn check_outside_step(job: &JobCtx, name: &str) -> Result<(), Error> {
+pub(super) fn check_outside_step(name: &str) -> Result<(), Error> {
     let refusal = |step: &String| {
-        job.running()
-            .steps
-            .state()
-            .misuse(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
+        Error::Invalid(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
     };
     CURRENT_STEP.try_with(refusal).map_or(Ok(()), Err)
 }
@@ -56,7 +53,7 @@ impl JobCtx {
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn sleep(&self, name: &str, duration: Duration) -> Result<(), Error> {
-        self.value_of::<IgnoredAny>(within(&self.own_name(name), duration)).await.map(drop)
+        self.value_of::<IgnoredAny>(within(&self.own_name(name), duration), false).await.map(drop)
     }
 
     /// Like [`sleep`](JobCtx::sleep), until a time of the server's clock.
@@ -66,11 +63,11 @@ impl JobCtx {
     pub async fn sleep_until(&self, name: &str, time: SystemTime) -> Result<(), Error> {
         let mut wait = within(&self.own_name(name), Duration::MAX);
         wait.until_ms = Some(timestamp(time));
-        self.value_of::<IgnoredAny>(wait).await.map(drop)
+        self.value_of::<IgnoredAny>(wait, false).await.map(drop)
     }
 
-    /// Returns the time of the server's clock, which a test can move. To get the same time in every run, call it
-    /// in a step. With a server before 0.1.3, it is the time of this machine.
+    /// Returns the time of the server's clock, which a test can move. To get the same time in every run, call
+    /// it in a step. With a server before 0.1.3, it is the time of this machine.
     ///
     /// # Errors
     /// Returns the errors of [`Client::call`](crate::Client::call).
@@ -97,13 +94,19 @@ impl JobCtx {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Error> {
-        self.value_of(within(name, timeout)).await
+        self.value_of(within(name, timeout), true).await
     }
 
-    async fn value_of<T: DeserializeOwned>(&self, wait: OpenWait) -> Result<Option<T>, Error> {
+    /// `is_signal` says whether applications send signals to the name of the wait.
+    async fn value_of<T: DeserializeOwned>(
+        &self,
+        wait: OpenWait,
+        is_signal: bool,
+    ) -> Result<Option<T>, Error> {
         let name = &wait.name.clone();
-        check_outside_step(self, name)?;
+        check_outside_step(name)?;
         let state = self.run_state().await?;
+        self.delete_left_over_wait(state, name, is_signal).await?;
         let claim = state.claim(name, StepKind::Wait)?;
         let ended = self.wait(state, wait).await?;
         claim.keep();
@@ -123,7 +126,7 @@ impl JobCtx {
     ) -> Result<Option<FirstSignal<T>>, Error> {
         let mut wait = within(name, timeout);
         wait.signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
-        let first: Option<FirstSignal<T>> = self.value_of(wait).await?;
+        let first: Option<FirstSignal<T>> = self.value_of(wait, false).await?;
         Ok(first.inspect(|first| note_taken(self.running().steps.state(), &first.name)))
     }
 
@@ -174,8 +177,8 @@ impl JobCtx {
         Ok(series)
     }
 
-    /// Makes the server refuse further signals of a series. [`receive`](JobCtx::receive) returns those that have
-    /// arrived, and then `None` at once. Read them before the job ends, so that each is read or refused.
+    /// Makes the server refuse further signals of a series. [`receive`](JobCtx::receive) returns those that
+    /// have arrived, and then `None` at once. Read them before the job ends, so that each is read or refused.
     ///
     /// # Errors
     /// Fails like a step. A server before 0.1.3 does not support this.

@@ -100,8 +100,8 @@ impl FakeSteps {
     }
 
     /// Ends a wait, but tells the handler that its job is suspended. The handler then runs again from the
-    /// top, as it does with a server, so that a test notices effects outside of steps. The waits are sorted by
-    /// their deadlines.
+    /// top, as it does with a server, so that a test notices effects outside of steps. The waits are sorted
+    /// by their deadlines.
     fn wait(&mut self, id: JobId, waits: &[OpenWait]) -> Result<Vec<StepView>, ApiError> {
         let ended: Vec<_> = waits.iter().filter_map(|wait| self.get(id, &wait.name).cloned()).collect();
         if !ended.is_empty() {

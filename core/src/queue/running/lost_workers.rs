@@ -152,8 +152,9 @@ impl Queue {
         self.totals.failed += 1;
         let is_in_doubt = lease.suspect.take().is_some_and(|permit| permit.lost());
         let redeliver = lease.job.has_redeliver();
-        // After a server restart, the worker may be missing for reasons unrelated to the job. With `redeliver`
-        // that still counts, because nothing else would end a job that crashes the server's machine.
+        // After a server restart, the worker may be missing for reasons unrelated to the job. With
+        // `redeliver` that still counts, because nothing else would end a job that crashes the server's
+        // machine.
         let is_crash = (!lease.recovered || redeliver) && !lease.is_stopping && !is_in_doubt;
         let is_spared = is_crash && has_neighbours && may_be_spared(&lease.job);
         let is_free = redeliver || is_in_doubt || is_spared;
@@ -200,14 +201,14 @@ mod tests {
     use crate::queue::Command;
     use crate::queue::tests::rules::{ANN, Rules};
 
-    /// Runs job 1 and loses its worker. Returns the state of the job.
-    fn lose(rules: &mut Rules, is_announced: bool) -> JobState {
+    /// Runs job 1 and loses its worker. Returns whether the job is dead.
+    fn lose(rules: &mut Rules, is_announced: bool) -> bool {
         rules.fetch(ANN, 1);
         if is_announced {
             rules.apply(Command::Stopping { worker: ANN });
         }
         rules.apply(Command::Lost { worker: ANN, why: String::new() });
-        rules.state(1).unwrap()
+        rules.queue.totals().dead == 1
     }
 
     #[test]
@@ -225,7 +226,7 @@ mod tests {
                 job.options_mut().max_attempts = Some(max_attempts);
                 job.set_redeliver(redeliver);
             });
-            let found = (1..10).find(|_| lose(&mut rules, is_announced) == JobState::Dead);
+            let found = (1..10).find(|_| lose(&mut rules, is_announced));
             assert_eq!(found, fatal_loss, "{max_attempts} {redeliver} {is_announced}");
         }
     }

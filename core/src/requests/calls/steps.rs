@@ -185,7 +185,8 @@ pub struct SendSignal {
     pub value: Payload,
     /// The idempotency key. A signal with the same name and key is a duplicate, also in a later turn.
     pub key: Option<String>,
-    /// The turn that the job must be in, such as `turns:3` or `shops:1@pages:7`. By default any turn takes it.
+    /// The turn that the job must be in, such as `turns:3` or `shops:1@pages:7`. By default any turn takes
+    /// it.
     pub turn: Option<String>,
 }
 
