@@ -60,6 +60,23 @@ def test_unique_key_equals_that_of_a_payload_without_defaults(jobs, server, by):
     assert server.request("POST", "/jobs", body)["id"] == job.enqueue(event).id == job.find(event).id
 
 
+class Order(BaseModel):
+    id: int
+    region: str = "eu"
+
+
+@pytest.mark.parametrize("by", [[], ["order.id", "order.region"]])
+def test_equal_models_share_a_unique_key_with_and_without_strict_values(runner, by):
+    def ship(order: Order) -> list[str]:
+        return sorted(order.model_fields_set)
+
+    strict, lax = (Windlass(strict_values=it).job(unique=Unique(by=by))(ship) for it in (True, False))
+    first = strict.enqueue(Order(id=1))
+    assert strict.enqueue(Order(id=1, region="eu")).id == lax.enqueue(Order(id=1)).id == first.id
+    runner.run_all(strict.app)
+    assert first.result() == ["id"]
+
+
 @given(st.text(), st.recursive(st.sampled_from([0, 1, "a", None]), st.lists))
 def test_foreign_header_leaves_the_payload_unchanged(text, listing):
     for header in (text, base64.b64encode(zlib.compress(json.dumps(listing).encode())).decode()):

@@ -44,6 +44,16 @@ for (const isOlder of [false, true]) {
   });
 }
 
+it("a throttle stores only the status of a response", async (t) => {
+  const site = await server(t);
+  const jobs = site.client();
+  const main = jobs.define("main");
+  const cause = new Response("", { status: 429, headers: { "set-cookie": "session=1" } });
+  startWorker(t, jobs, [main.handle(() => new Throttle("3600", { cause }))]);
+  const job = await site.state(await main.enqueue(), "scheduled");
+  assert.equal(job.attempts[0].error, "a response with the status 429");
+});
+
 it("Throttle takes any value of Retry-After", () => {
   const texts = ["120", "2m", "1.5", null, "", "soon", "-1", new Date(0).toUTCString()];
   assert.deepEqual(

@@ -97,6 +97,18 @@ for (const unwind of [false, true]) {
   });
 }
 
+it("a loop converts its state despite strictJson, and a step saves the result of Promise.all", async (t) => {
+  const { runAll } = await HELPERS.server(t);
+  const handle = await main.enqueue();
+  await runAll([
+    main.handle(async (_, job) => [
+      await job.loop("once", (state) => (state ? undefined : new Date(0)), 0),
+      await job.step("all", () => Promise.all([Promise.resolve(), 1])),
+    ]),
+  ]);
+  assert.deepEqual(await handle.result(), ["1970-01-01T00:00:00.000Z", [null, 1]]);
+});
+
 it("a step converts its value despite strictJson, and aborts its signal at its timeout", async (t) => {
   const { runAll } = await HELPERS.fake(t);
   const handle = await main.enqueue();

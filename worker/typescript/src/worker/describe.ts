@@ -1,7 +1,7 @@
 // Converts thrown values to text.
 
 import { inspect } from "node:util";
-import { isError } from "../common.js";
+import { isError, tagOf } from "../common.js";
 import { causesOf } from "./causes.js";
 
 /** The number of characters of an error that are reported. */
@@ -11,6 +11,8 @@ export const ERROR_LENGTH_MAX = 8_000;
 export function describe(thrown: unknown): string {
   let text: string;
   try {
+    // The headers of a response can hold cookies.
+    if (tagOf(thrown) === "Response") return `a response with the status ${(thrown as Response).status}`;
     text = typeof thrown === "string" ? thrown : isError(thrown) ? describeError(thrown, 0) : inspect(thrown);
   } catch {
     text = `a thrown ${typeof thrown} that cannot be shown`;

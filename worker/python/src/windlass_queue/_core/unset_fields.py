@@ -25,13 +25,18 @@ UNSET_HEADER = "windlass-unset"
 _LISTING_BYTES_MAX = 1024 * 1024
 
 
+class KeyedDefaults(dict[str, Any]):
+    """Defaults that belong to a unique key, because they would count as set without `strict_values`."""
+
+
 def with_defaults(body: dict[str, Any], unset: Unset) -> dict[str, Any]:
     """Returns the body of `POST /jobs` with the defaults and the header."""
     payload, fields, keyed = json.loads(json.dumps(body["payload"])), [], _keyed_paths(body)
     for path, defaults in unset:
         with contextlib.suppress(LookupError, TypeError, AttributeError):  # A hook has replaced the payload.
             model = _at(payload, path)
-            if added := [it for it in defaults if it not in model and not _overlaps([*path, it], keyed)]:
+            excluded = [] if isinstance(defaults, KeyedDefaults) else keyed
+            if added := [it for it in defaults if it not in model and not _overlaps([*path, it], excluded)]:
                 model.update({name: defaults[name] for name in added})
                 fields.append([path, added])
     if not fields:

@@ -7,6 +7,7 @@ from typing import Any
 import pydantic
 from pydantic.fields import FieldInfo
 
+from .._core import KeyedDefaults
 from .normal_forms import members
 from .positions import Position
 
@@ -46,14 +47,14 @@ def _adjust_model(
 ) -> None:
     fields = type(model).model_fields
     # Other defaults stay and count as set, because existing unique keys contain them.
-    omits_defaults = strict or not any(field.is_required() for field in fields.values())
+    is_patch = not any(field.is_required() for field in fields.values())
     for name, field in fields.items():
         if (written := field.serialization_alias or name) not in plain:
             continue
         value = model.__dict__.get(name)
-        if name not in model.model_fields_set and (value is None or omits_defaults) and _is_default(value, field):
+        if name not in model.model_fields_set and (value is None or is_patch or strict) and _is_default(value, field):
             if (default := plain.pop(written)) is not None:
-                omitted.setdefault(id(plain), {})[written] = default
+                omitted.setdefault(id(plain), {} if is_patch else KeyedDefaults())[written] = default
             continue
         adjust(value, plain[written], position.child(name), strict, omitted)
         if [written] not in (paths := validation_paths(name, field)):

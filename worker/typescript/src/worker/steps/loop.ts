@@ -6,7 +6,7 @@ import { BIND_ADVICE, Turn } from "./names.js";
 import { isWithin, type Operation } from "./place.js";
 import { loopIn, type LoopPosition } from "./records.js";
 import type { StepRun } from "./run.js";
-import { encode, replayed, store } from "./saving.js";
+import { encodeState, replayed, store } from "./saving.js";
 
 /** The record of a loop. Here `state` is still JSON. */
 type Progress = LoopPosition & { state: string };
@@ -22,7 +22,7 @@ export async function loop(run: StepRun, operation: Operation, work: TurnFunctio
   let json = (await run.work(operation, () => replayed(run, operation)))?.json;
   if (!json) {
     // This keeps the first state, and marks the start of the first turn, so that it inherits no earlier step.
-    json = toJson({ turn: 0, done: false, series: {}, state: encode(run, name, start) });
+    json = toJson({ turn: 0, done: false, series: {}, state: encodeState(run, name, start) });
     run.checkMayWork(operation);
     await store(run, operation, name, json);
   }
@@ -71,7 +71,7 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
     run.refuse(`${cause}; use a series with send() and receive(), or another name for the signal`);
   }
   // The last turn may have changed its state in place.
-  const state = encode(run, name, done ? given : next);
+  const state = encodeState(run, name, done ? given : next);
   const series = Object.fromEntries(
     [...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]),
   );

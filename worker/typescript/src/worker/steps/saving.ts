@@ -180,18 +180,37 @@ function toRecord(...args: Parameters<typeof stepValue>): string {
   return json.replace(/(\\\\)|\\ud[89a-f]../g, (_, backslash) => backslash ?? "\ufffd");
 }
 
-export function encode(run: StepRun, name: string, value: unknown): string {
+function encode(run: StepRun, name: string, value: unknown): string {
   checkFinished(run, name, value);
   return run.checked(() => toRecord(name, value, run.producer.options));
 }
 
+export function encodeState(run: StepRun, name: string, state: unknown): string {
+  checkFinished(run, name, state);
+  return run.checked(() => convert(run, name, state));
+}
+
+function encodeResult(run: StepRun, name: string, value: unknown): string {
+  try {
+    // `Promise.all` gives `undefined` for each function that returns nothing.
+
+    return convert(
+      run,
+      name,
+      Array.isArray(value) && value.includes(undefined) ? value.map((item) => item ?? null) : value,
+    );
+  } catch (error) {
+    throw new Refused(messageOf(error));
+  }
+}
+
 /** The step has had its effect, so a conversion is better than the loss of its value, even with `strictJson`. */
-function encodeResult(run: StepRun, name: string, value: unknown, rules = run.producer.options): string {
+function convert(run: StepRun, name: string, value: unknown, rules = run.producer.options): string {
   try {
     return toRecord(name, value, rules);
   } catch (error) {
-    if (!rules.strictJson) throw new Refused(messageOf(error));
-    const json = encodeResult(run, name, value, { ...rules, strictJson: false });
+    if (!rules.strictJson) throw error;
+    const json = convert(run, name, value, { ...rules, strictJson: false });
     run.warnOnce("conversion", `the value of a step was converted: ${messageOf(error)}`);
     return json;
   }
