@@ -6,6 +6,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tracing::Dispatch;
+use tracing::subscriber::NoSubscriber;
+
 static HAS_WORKER: AtomicBool = AtomicBool::new(false);
 
 /// Turns the output on. A client alone does not need it, because it returns its errors to its callers.
@@ -14,7 +17,7 @@ pub(crate) fn worker_starts() {
 }
 
 pub(crate) fn print(level: tracing::Level, text: impl FnOnce() -> String) {
-    if HAS_WORKER.load(Ordering::Relaxed) && !tracing::dispatcher::has_been_set() {
+    if HAS_WORKER.load(Ordering::Relaxed) && tracing::dispatcher::get_default(Dispatch::is::<NoSubscriber>) {
         let (time, text) = (crate::job::now().to_rfc3339(), text());
         // The test harness captures only this macro, which panics if the stream is closed.
         let _ = std::panic::catch_unwind(|| eprintln!("{time} {level} windlass: {text}"));

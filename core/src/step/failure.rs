@@ -40,11 +40,15 @@ impl StepView {
     /// Returns whether the step has failed for the last time, and the error of an attempt names it.
     #[must_use]
     pub fn is_cause_of(&self, error: &str) -> bool {
-        let failure =
-            self.value.as_ref().filter(|_| self.state == StepState::Saved).and_then(StepFailure::of);
         // Each library quotes the name as its language does.
         let quoted = [format!("step {:?}", self.name), format!("step '{}'", self.name)];
-        failure.is_some_and(|failure| failure.wait.is_none() && !failure.unsaved)
-            && quoted.iter().any(|name| crate::attempt_log::without_log(error).contains(name))
+        self.has_failed() && quoted.iter().any(|name| crate::attempt_log::without_log(error).contains(name))
+    }
+
+    /// Returns whether this is a step that has failed in all of its attempts.
+    #[must_use]
+    pub fn has_failed(&self) -> bool {
+        let value = self.value.as_ref().filter(|_| self.state == StepState::Saved);
+        value.and_then(StepFailure::of).is_some_and(|failure| failure.wait.is_none() && !failure.unsaved)
     }
 }

@@ -194,6 +194,8 @@ pub(super) fn row(binding: &BindingView) -> [super::output::TableCell; 2] {
 async fn tail_messages(client: &ClientArgs, args: TailArgs, out: Output) -> Result<(), CliError> {
     // Connect first, so that a wrong address or token is reported immediately.
     Server::connect(client).await?;
+    // Without a subscriber, the library would also print the error that this command returns.
+    let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry());
     let mut tail = client
         .worker()?
         .gossip(false)

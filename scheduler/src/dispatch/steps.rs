@@ -16,6 +16,7 @@ use windlass_core::requests::{
     ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
+use windlass_core::time::Timestamp;
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{Workflow, child_name, end_signal_name, read};
 
@@ -31,6 +32,15 @@ const RESETS_AT_ONCE: usize = 16;
 
 fn invalid(error: InvalidName) -> ApiError {
     ApiError::new(ErrorCode::Invalid, error.0)
+}
+
+/// A saved step without its value.
+struct SavedStep {
+    name: String,
+    at: Timestamp,
+    has_failed: bool,
+    /// Whether the job's last error names the step's failure.
+    is_named: bool,
 }
 
 impl DispatcherParts {
@@ -222,21 +232,39 @@ impl DispatcherParts {
         Ok(FailuresReset { count, next: page.next })
     }
 
-    /// Deletes the failure that has made a job dead. Failures that its handler has caught stay.
+    /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the
+    /// handler may have acted on stays. Returns 1 if there was a failure to delete.
     async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
         let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
         let queue = self.queue(&job.queue)?;
-        // A chain of errors can also name an earlier failure, which the handler was dealing with.
-        let named = self
-            .pick_steps(&queue, job, |it| it.is_cause_of(&last.error).then_some((it.at, it.name)))
+        let saved = self
+            .pick_steps(&queue, job, |it| {
+                (it.state == StepState::Saved).then(|| SavedStep {
+                    has_failed: it.has_failed(),
+                    is_named: it.is_cause_of(&last.error),
+                    at: it.at,
+                    name: it.name,
+                })
+            })
             .await?;
-        let Some((_, name)) = named.into_iter().max() else { return Ok(0) };
-        let step = step_command(name, StepAction::Reset(StepKind::Step))?;
-        match queue.request(|reply| Command::Step { reply, id: job.id, known: None, step }).await {
-            // The job has been retried or deleted since it was listed.
-            Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => Ok(0),
-            reset => reset,
+        // A chain of errors can also name an earlier failure, which the handler was dealing with.
+        let Some(cause) = saved.iter().filter(|it| it.is_named).max_by_key(|it| it.at) else { return Ok(0) };
+        let progress = saved.iter().filter(|it| !it.has_failed).map(|it| it.at).max();
+        let parallel =
+            saved.iter().filter(|it| it.at >= cause.at && Some(it.at) > progress && it.name != cause.name);
+        // The cause is deleted last, so that a repeated request still finds the others.
+        let names: Vec<_> = parallel.chain([cause]).map(|it| it.name.clone()).collect();
+        for name in names {
+            let step = step_command(name, StepAction::Reset(StepKind::Step))?;
+            match queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await {
+                // The job has been retried or deleted since it was listed.
+                Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => {
+                    return Ok(0);
+                }
+                reset => reset?,
+            };
         }
+        Ok(1)
     }
 
     pub(super) async fn reset_step(

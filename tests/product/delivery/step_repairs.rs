@@ -21,7 +21,12 @@ async fn reset_deletes_the_saved_panic_that_made_jobs_dead_but_no_caught_failure
         let work = move || async move { anyhow::Ok(is_fixed.then_some(1).expect("a typo")) };
         async move {
             let optional = job.try_step("optional", 1, work).await.ok();
-            Ok::<_, Error>((optional, job.try_step("charge", 1, work).await?))
+            job.save("fallback", &optional).await?;
+            // The times of steps are in milliseconds.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            let (charge, receipt) =
+                (job.try_step("charge", 1, work).await, job.try_step("receipt", 1, work).await);
+            Ok::<_, Error>((optional, charge? * receipt?))
         }
     }));
     let ids = client.enqueue_many((0..20).map(|_| Job::of_kind("k"))).ids().await.unwrap();

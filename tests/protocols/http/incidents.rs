@@ -184,10 +184,10 @@ fn throttles_keep_their_reasons_and_are_counted_until_a_retry_of_the_dead_job() 
     for count in 1..=2 {
         site.report(&site.take(now()), "snooze", json!({"delay_ms": 0, "throttle": true, "reason": "429"}));
         let job = site.job(&id);
-        assert_eq!(job["headers"]["windlass-throttles"], count.to_string());
+        assert_eq!(job["headers"], json!([["windlass-throttles", count.to_string()]]));
         assert_eq!(job["attempts"][count - 1]["error"], "429");
     }
     site.report(&site.take(now()), "fail", json!({"outcome": "dead"}));
     site.post(&format!("/api/v1/jobs/{id}/retry"), json!({}));
-    assert_eq!(site.job(&id)["headers"], json!({}));
+    assert_eq!(site.job(&id)["headers"], json!([]));
 }
