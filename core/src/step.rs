@@ -123,9 +123,6 @@ pub enum StepAction {
     WakeOnCancel(Token),
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
-    /// Returns the waits that have ended, or suspends the job at all of them. The reply is `Steps`. The name
-    /// is not used.
-    WaitForAny(Token, Vec<OpenWait>),
 }
 
 /// The options of a [save](crate::requests::calls::SaveValue) or a
@@ -161,6 +158,8 @@ pub struct StepCommand {
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
     pub(crate) options: StepOptions,
+    /// The waits of [`StepCommand::wait_for_any`], which take the place of the one in `action`.
+    pub(crate) waits: Vec<OpenWait>,
 }
 
 impl StepCommand {
@@ -175,16 +174,6 @@ impl StepCommand {
             StepAction::Wait { timeout_ms, .. } => validate_wait(&name, None, *timeout_ms)?,
             StepAction::WaitForFirst { timeout_ms, signals, .. } => {
                 validate_wait(&name, Some(signals), *timeout_ms)?;
-            }
-            StepAction::WaitForAny(_, waits) => {
-                let (names, max) =
-                    (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
-                if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
-                    return refuse(format!("give 1 to {max} waits with different names"));
-                }
-                for OpenWait { name, signals, timeout_ms, .. } in waits {
-                    validate_wait(name, Some(&signals[..]).filter(|it| !it.is_empty()), *timeout_ms)?;
-                }
             }
             StepAction::SaveAndForget(.., forgotten) => {
                 let max = limits::FORGOTTEN_STEPS_MAX;
@@ -202,7 +191,30 @@ impl StepCommand {
             _ => {}
         }
         action.value().map_or(Ok(()), validate_value)?;
-        Ok(StepCommand { name, action, stored: StoredSteps::new(), options: StepOptions::default() })
+        Ok(StepCommand {
+            name,
+            action,
+            stored: StoredSteps::new(),
+            options: StepOptions::default(),
+            waits: Vec::new(),
+        })
+    }
+
+    /// Creates a command that returns the waits that have ended, or suspends the job at all of them. Its
+    /// reply converts to a `Vec<StepView>`.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if a wait is invalid, two have the same name, or there are none or too many.
+    pub fn wait_for_any(token: Token, waits: Vec<OpenWait>) -> Result<StepCommand, InvalidName> {
+        let (names, max) = (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
+        if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
+            return Err(InvalidName(format!("give 1 to {max} waits with different names")));
+        }
+        for OpenWait { name, signals, timeout_ms, .. } in &waits {
+            validate_wait(name, Some(&signals[..]).filter(|it| !it.is_empty()), *timeout_ms)?;
+        }
+        let action = StepAction::Wait { token, timeout_ms: None };
+        Ok(StepCommand { waits, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
     }
 
     /// Sets the options.
@@ -246,8 +258,9 @@ impl StepCommand {
             }
             StepAction::Reset(_) => names::place_in_series(&self.name).map(|it| it.0).into_iter().collect(),
             StepAction::WaitForFirst { signals, .. } => awaited(signals),
-            StepAction::WaitForAny(_, waits) => {
-                return waits
+            StepAction::Wait { .. } if !self.waits.is_empty() => {
+                return self
+                    .waits
                     .iter()
                     .flat_map(|wait| [awaited(&wait.signals), vec![wait.name.clone()]].concat())
                     .collect();

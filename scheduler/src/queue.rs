@@ -243,6 +243,11 @@ impl QueueHandle {
         }
     }
 
+    /// Sends a note about running jobs. It is only a hint, so it is dropped if the mailbox is full.
+    pub(crate) fn note(&self, note: windlass_core::queue::LeaseNote) {
+        let _ = self.0.addr.try_send(actor::Note(note));
+    }
+
     /// Sends an operation and waits for its reply. `op` builds the operation from the reply callback.
     ///
     /// # Errors

@@ -134,20 +134,6 @@ pub enum Command {
         /// The worker.
         worker: WorkerId,
     },
-    /// Reports that a worker is stopping. If it is lost before it resumes, its jobs have not crashed it.
-    Stopping {
-        /// The worker.
-        worker: WorkerId,
-    },
-    /// Gives the reason for the snooze or throttle that will end a run. It is ignored if the token is stale.
-    ExplainDelay {
-        /// The job.
-        id: JobId,
-        /// The token of the lease.
-        token: Token,
-        /// The text for the job's history.
-        reason: String,
-    },
     /// Reports that a worker is permanently lost. Its leases end immediately.
     Lost {
         /// The worker.
@@ -493,8 +479,6 @@ impl Command {
             | Command::ResumeRecovered { .. }
             | Command::Away { .. }
             | Command::Dismiss { .. }
-            | Command::Stopping { .. }
-            | Command::ExplainDelay { .. }
             | Command::Lost { .. }
             | Command::Unwatch { .. }
             | Command::SetLabels { .. }

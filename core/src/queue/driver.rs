@@ -487,7 +487,6 @@ impl<S: Shell> Driver<S> {
             }
             QueueOutput::Load(from) => self.outputs.push_back(Output::Load(from)),
             QueueOutput::Died(job) => self.outputs.push_back(Output::Died(job)),
-            QueueOutput::Warning(id, warning) => self.outputs.push_back(Output::Warning(id, warning)),
             QueueOutput::Announced => self.outputs.push_back(Output::Announced),
             QueueOutput::JobsEnded => self.outputs.push_back(Output::JobsEnded),
             QueueOutput::Fault(text) => self.outputs.push_back(Output::Fault(text)),

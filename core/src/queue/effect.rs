@@ -79,25 +79,12 @@ pub enum QueueOutput {
     Load(LoadFrom),
     /// A job has become dead. The host should log this for the operator.
     Died(Arc<Job>),
-    /// The host should log this about a job.
-    Warning(JobId, JobWarning),
     /// Job events were stored and are ready to be [published](crate::transfer::announced).
     Announced,
     /// The queue detected an inconsistency and continued. The host should log this for the operator.
     Fault(String),
     /// An end record for the [workflow coordinator](crate::workflow) was stored.
     JobsEnded,
-}
-
-/// Something that is probably not what the author of a job intended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum JobWarning {
-    /// A step or wait has removed the job's expiry.
-    #[error("the job no longer expires, because it has steps; set keep_expiry to limit them too")]
-    ExpiryRemoved,
-    /// The job has ended without receiving all signals of a series.
-    #[error("the job has ended with unread signals; close its series and read the rest before it returns")]
-    UnreadSignals,
 }
 
 impl QueueOutput {
@@ -116,7 +103,6 @@ impl QueueOutput {
             QueueOutput::Reply(..)
             | QueueOutput::Load(_)
             | QueueOutput::Died(_)
-            | QueueOutput::Warning(..)
             | QueueOutput::Announced
             | QueueOutput::JobsEnded
             | QueueOutput::Fault(_) => None,
@@ -219,8 +205,6 @@ pub enum Reply {
     Refused(Refusal),
     /// The state of a wait.
     Step(Box<StepView>),
-    /// The waits that have ended. If there is none, the job is suspended.
-    Steps(Vec<StepView>),
 }
 
 /// The reason why a queue refused a command. A refused command changes nothing.

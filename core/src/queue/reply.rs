@@ -1,7 +1,9 @@
 //! Converts a [`Reply`] to the type that the caller expects.
 
 use super::Reply;
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepView};
+use crate::job::Payload;
+use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepState, StepView};
+use crate::time::Timestamp;
 use crate::wire::ReportResult;
 
 /// Returns the error for a reply that does not match its command, which would be a bug in the queue.
@@ -46,11 +48,22 @@ impl TryFrom<Reply> for Box<StepView> {
     }
 }
 
+impl Reply {
+    /// Returns a step whose value lists the waits, because this released enum cannot gain a variant.
+    pub(super) fn of_ended_waits(name: String, ended: &[StepView], at: Timestamp) -> Reply {
+        let value = serde_json::to_string(ended).ok().map(Payload::json);
+        Reply::Step(Box::new(StepView { name, state: StepState::Saved, value, at, deadline: None }))
+    }
+}
+
+/// Extracts the ended waits from the reply to
+/// [`StepCommand::wait_for_any`](crate::step::StepCommand::wait_for_any).
 impl TryFrom<Reply> for Vec<StepView> {
     type Error = ApiError;
 
     fn try_from(reply: Reply) -> Result<Self, ApiError> {
-        if let Reply::Steps(steps) = reply { Ok(steps) } else { Err(unexpected()) }
+        let list = Box::<StepView>::try_from(reply)?.value.ok_or_else(unexpected)?;
+        serde_json::from_slice(&list.data).map_err(|_| unexpected())
     }
 }
 

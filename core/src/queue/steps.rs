@@ -11,9 +11,10 @@ mod waits;
 use std::sync::Arc;
 
 use self::step_records::Records;
+use super::JobWarning;
 use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
-use super::effect::{JobWarning, QueueOutput, Refusal, Reply};
+use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, Stepping};
@@ -40,7 +41,7 @@ impl Queue {
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored, options } = step;
+        let StepCommand { name, action, stored, options, waits } = step;
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step((id, token), stored, fx)?;
@@ -50,6 +51,13 @@ impl Queue {
                 let records = self.begin_step((id, token), stored, fx)?;
                 self.save(now, (&records, &name), value, Some(&forgotten), &options, fx)
             }
+            StepAction::Wait { token, .. } if !waits.is_empty() => {
+                let records = self.begin_step((id, token), stored, fx)?;
+                match self.wait_for_any(now, &records, &waits, fx) {
+                    Ok(ended) => Reply::of_ended_waits(name, &ended, now.wall),
+                    Err(stop) => stop,
+                }
+            }
             StepAction::Wait { token, timeout_ms } => {
                 let records = self.begin_step((id, token), stored, fx)?;
                 self.wait(now, &records, OpenWait::new(name, Vec::new(), timeout_ms), fx)
@@ -57,10 +65,6 @@ impl Queue {
             StepAction::WaitForFirst { token, timeout_ms, signals } => {
                 let records = self.begin_step((id, token), stored, fx)?;
                 self.wait(now, &records, OpenWait::new(name, signals, timeout_ms), fx)
-            }
-            StepAction::WaitForAny(token, waits) => {
-                let records = self.begin_step((id, token), stored, fx)?;
-                self.wait_for_any(now, &records, &waits, fx)
             }
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
             StepAction::AwaitRoom { bytes } => {
@@ -195,7 +199,7 @@ impl Queue {
         match self.lease_of(id).filter(|lease| lease.job.expires_at().is_some()) {
             Some(lease) if lease.job.keeps_expiry() => fx.writes.push(Feature::KeptExpiry.marker()),
             Some(_) => {
-                fx.now(QueueOutput::Warning(*id, JobWarning::ExpiryRemoved));
+                self.warnings.insert(JobWarning::ExpiryRemoved, *id);
                 self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
             }
             None => {}

@@ -5,7 +5,7 @@ use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
-use windlass_core::queue::{Command, Ending};
+use windlass_core::queue::{Command, Ending, LeaseNote};
 use windlass_core::requests::calls::{Accepted, Call, ExplainDelay, ServerTime};
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
@@ -21,7 +21,7 @@ use super::jobs::Wanted;
 use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
 use crate::amqp::return_dead_letters;
-use crate::queue::{Act, Op, busy, next_request};
+use crate::queue::{Act,  next_request};
 
 type Reply = Result<Response, ApiError>;
 
@@ -283,8 +283,7 @@ impl DispatcherParts {
             }
             Call::SaveValue(call) => self.save_value(call).await.map(Response::of_call),
             Call::ExplainDelay(ExplainDelay { lease, reason, .. }) => {
-                let command = Command::ExplainDelay { id: lease.id, token: lease.token, reason };
-                self.queue(&lease.queue)?.post(vec![Op::Tell(command)]).map_err(|_| busy())?;
+                self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
                 Ok(Response::of_call(Accepted::default()))
             }
             Call::AnnounceStop(call) => self

@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use windlass_core::access::Grant;
 use windlass_core::filter::Filter;
 use windlass_core::id::InvalidName;
-use windlass_core::job::{ON_CANCEL, STEPS, steps_in};
+use windlass_core::job::{ON_CANCEL, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::calls::{
@@ -15,7 +15,7 @@ use windlass_core::requests::calls::{
 use windlass_core::requests::{
     ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
-use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
+use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{Workflow, child_name, end_signal_name, read};
@@ -99,7 +99,7 @@ impl DispatcherParts {
 
     pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
         let LeaseRef { queue, id, token } = call.lease;
-        let step = step_command(STEPS.to_owned(), StepAction::WaitForAny(token, call.waits))?;
+        let step = Box::new(StepCommand::wait_for_any(token, call.waits).map_err(invalid)?);
         let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
         Ok(EndedWaits { ended: queue.request(|reply| Command::Step { reply, id, known: None, step }).await? })
     }

@@ -14,7 +14,9 @@ use tokio::sync::watch;
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
-use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Shortage, Ticket, read};
+use windlass_core::queue::{
+    Command, Deadline, Effects, LeaseNote, LoadFrom, Queue, Reply, Shortage, Ticket, read,
+};
 use windlass_core::requests::{ApiError, LengthView};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, CommitError, ReadError, Room, Space};
@@ -69,6 +71,8 @@ pub(crate) struct QueueActor {
     /// Whether a commit result arrived while the actor was waiting for a store read or a deletion, and still
     /// has to be applied.
     answered_late: bool,
+    /// The notes that wait for earlier operations. No message is handled while the driver waits.
+    notes: Vec<LeaseNote>,
     /// The results of loads that the driver has not received yet. A load can end just after the actor has
     /// started to wait for a store read. That read omits the ids that were in memory when it began, and
     /// applying the load can drop them from memory, so a repeated id would be found in neither place.
@@ -149,6 +153,22 @@ fn waits_for_report(ops: &[Op]) -> bool {
         && !ops.iter().any(|op| matches!(op, Op::Fetch { .. } | Op::BlockingFetch { .. }))
 }
 
+/// The message for a [`LeaseNote`].
+pub(super) struct Note(pub(super) LeaseNote);
+
+impl actix::Message for Note {
+    type Result = ();
+}
+
+impl Handler<Note> for QueueActor {
+    type Result = ();
+
+    fn handle(&mut self, Note(note): Note, ctx: &mut Self::Context) {
+        self.notes.push(note);
+        self.drive(ctx);
+    }
+}
+
 impl StreamHandler<WriterAnswered> for QueueActor {
     fn handle(&mut self, _: WriterAnswered, ctx: &mut Self::Context) {
         // A commit result can arrive just after the actor has started to wait for a store read or a deletion.
@@ -204,6 +224,7 @@ impl QueueActor {
             is_report_awaited: false,
             answered_late: false,
             finished_loads: Vec::new(),
+            notes: Vec::new(),
             notices,
             deaths: LogLimiter::default(),
             job_warnings: Default::default(),
@@ -248,6 +269,12 @@ impl QueueActor {
         }
         if let Some(queue) = self.driver.queue_mut() {
             self.share.balance(queue, now.mono);
+            self.notes.drain(..).for_each(|note| queue.note_leases(note));
+            while let Some((warning, id)) = queue.take_warning() {
+                if let Some(left_out) = self.job_warnings[warning as usize].pass() {
+                    tracing::warn!(queue = %queue.name(), job_id = %id, left_out, "{warning}");
+                }
+            }
         }
         // Release the load permit once the batches are submitted, and also if the disk is full. Otherwise
         // other queues could not load their jobs, so no job could finish and free disk space.
@@ -313,11 +340,6 @@ impl QueueActor {
                 tracing::error!(queue = %self.driver.queue().name(), %error, "queue stopped writing");
             }
             Output::Died(job) => self.report_dead_job(&job),
-            Output::Warning(id, warning) => {
-                if let Some(left_out) = self.job_warnings[warning as usize].pass() {
-                    tracing::warn!(queue = %self.driver.queue().name(), job_id = %id, left_out, "{warning}");
-                }
-            }
             Output::Announced => self.notices.announced.notify_one(),
             Output::JobsEnded => self.notices.workflows.notify_one(),
             Output::Fault(error) => {

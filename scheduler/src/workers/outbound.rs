@@ -279,7 +279,7 @@ impl Outbound {
     /// Notifies the queues that the worker is stopping, so that its loss does not count as a crash.
     pub(crate) fn announce_stop(&self, worker: windlass_core::id::WorkerId) {
         for handle in self.touched() {
-            handle.tell(vec![Op::Tell(windlass_core::queue::Command::Stopping { worker })]);
+            handle.note(windlass_core::queue::LeaseNote::Stopping(worker));
         }
     }
 

@@ -225,8 +225,7 @@ impl World<'_> {
             | QueueOutput::CancelRun { .. }
             | QueueOutput::Announced
             | QueueOutput::JobsEnded
-            | QueueOutput::Died(_)
-            | QueueOutput::Warning(..) => {}
+            | QueueOutput::Died(_) => {}
         }
     }
 

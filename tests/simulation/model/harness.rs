@@ -417,10 +417,7 @@ impl Harness {
                 self.answers.push(Answer::LeaseEnded(worker.0[0], number(&id), token));
             }
             QueueOutput::Load(from) => self.loads.push_back(from),
-            QueueOutput::Died(_)
-            | QueueOutput::Warning(..)
-            | QueueOutput::Announced
-            | QueueOutput::JobsEnded => {}
+            QueueOutput::Died(_) | QueueOutput::Announced | QueueOutput::JobsEnded => {}
             QueueOutput::Fault(text) => panic!("fault: {text}"),
         }
     }
@@ -438,7 +435,7 @@ impl Harness {
             Reply::Done(count) => Answer::Done(count),
             Reply::Refused(Refusal::NoJob(id)) => Answer::Gone(request, number(&id)),
             Reply::Refused(other) => panic!("unexpected reply: {other}"),
-            step @ (Reply::Step(_) | Reply::Steps(_)) => panic!("unexpected reply: {step:?}"),
+            step @ Reply::Step(_) => panic!("unexpected reply: {step:?}"),
         });
     }
 

@@ -509,9 +509,10 @@ def test_step_that_would_change_makes_the_job_dead(windlass_fake):
     assert run_step(windlass_fake, Total()) == "Decimal('1.50')"
     assert run_step(windlass_fake, unknown_but_plain) == "{'a': 1}"
     assert run_step(windlass_fake, lambda: Decimal("1.50")) == "'1.50'"
-    for function, strict in [(price, False), (unknown, False), (lambda: Decimal("1.50"), True)]:
+    assert run_step(windlass_fake, lambda: Decimal("1.50"), strict=True) == "'1.50'"
+    for function in (price, unknown):
         with pytest.raises(JobFailed, match="is dead: the step 'step' has run.* would arrive as"):
-            run_step(windlass_fake, function, strict)
+            run_step(windlass_fake, function)
 
 
 def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):

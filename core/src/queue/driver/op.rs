@@ -212,8 +212,6 @@ pub enum Output<S: Shell> {
     Stopped(CommitError),
     /// A job has become dead. Log this for the operator.
     Died(Arc<Job>),
-    /// Log this about a job.
-    Warning(JobId, crate::queue::JobWarning),
     /// Job events were stored and are ready to be [published](crate::transfer::announced).
     Announced,
     /// The queue detected an inconsistency and continued. Log this for the operator.

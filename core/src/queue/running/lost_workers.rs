@@ -205,7 +205,7 @@ mod tests {
     fn lose(rules: &mut Rules, is_announced: bool) -> bool {
         rules.fetch(ANN, 1);
         if is_announced {
-            rules.apply(Command::Stopping { worker: ANN });
+            rules.queue.stopping(&ANN);
         }
         rules.apply(Command::Lost { worker: ANN, why: String::new() });
         rules.queue.totals().dead == 1

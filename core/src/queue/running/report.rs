@@ -10,8 +10,9 @@ use crate::failure;
 use crate::id::{JobId, RequestId};
 use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, THROTTLES, clip, encode_job};
 use crate::limits;
+use crate::queue::JobWarning;
 use crate::queue::admission::replace::replaced_reason;
-use crate::queue::effect::{JobWarning, QueueOutput, Reply};
+use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::ErrorCode;
@@ -232,7 +233,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
         if let Some(count) = self.steps.sizes.unread_of(&job) {
-            fx.now(QueueOutput::Warning(job.id, JobWarning::UnreadSignals));
+            self.warnings.insert(JobWarning::UnreadSignals, job.id);
             let separator = if reason.is_empty() { "" } else { "; " };
             reason = format!("{reason}{separator}unread signals in its series: {count}");
         }

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::OpenWait;
-use crate::requests::{StepKind, StepState};
+use crate::requests::{StepKind, StepState, StepView};
 use crate::step::{StepRecord, first_signal, names};
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
@@ -41,22 +41,24 @@ impl Queue {
             self.wait_for_any(now, records, std::slice::from_ref(&wait), fx),
             self.find_step(records, &wait.name, StepKind::Wait),
         ) {
-            (Reply::Steps(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
-            (stop, _) => stop,
+            (Ok(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
+            (Ok(_), None) => Reply::Done(0),
+            (Err(stop), _) => stop,
         }
     }
 
     /// Returns the waits that have ended, in the order of their ends. If there is none, suspends the job.
+    /// The error is the reply for a job that was cancelled.
     pub(super) fn wait_for_any(
         &mut self,
         now: Now,
         records: &Records,
         waits: &[OpenWait],
         fx: &mut EffectsBuilder,
-    ) -> Reply {
+    ) -> Result<Vec<StepView>, Reply> {
         let id = records.owner.job;
         if let Some(stop) = self.yield_to_cancellation(now, id, fx) {
-            return stop;
+            return Err(stop);
         }
         let mut ends: Vec<_> = waits.iter().filter_map(|wait| self.end_of(now.wall, records, wait)).collect();
         ends.sort_unstable();
@@ -78,7 +80,7 @@ impl Queue {
             }
             None => self.suspend(now, &id, waits, deadline, fx),
         }
-        Reply::Steps(ended)
+        Ok(ended)
     }
 
     fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {

@@ -251,7 +251,7 @@ impl World {
                 self.after_read(NodeEvent::Scan(q, from));
             }
             Output::Full(_) => self.node_event(FULL_RETRY_MS, NodeEvent::Queue(q, Input::Resend)),
-            Output::Died(_) | Output::Warning(..) | Output::Announced | Output::JobsEnded => {}
+            Output::Died(_) | Output::Announced | Output::JobsEnded => {}
             Output::Fault(text) => self.emit(Event::Fault { queue: q, text }),
             Output::Stopped(error) => self.emit(Event::Fault { queue: q, text: error.to_string() }),
             Output::Look(look, _) => match look {},
@@ -349,6 +349,6 @@ fn answer_of(answer: Result<Reply, ApiError>) -> Answer {
         Ok(Reply::Refused(_)) => Answer::Refused("by the queue"),
         Err(error) if error.code == ErrorCode::StoreFull => Answer::Refused("the disk is full"),
         Err(error) if error.code == ErrorCode::Busy => Answer::Refused("busy"),
-        Err(_) | Ok(Reply::Step(_) | Reply::Steps(_)) => Answer::Refused("by the queue"),
+        Err(_) | Ok(Reply::Step(_)) => Answer::Refused("by the queue"),
     }
 }

@@ -80,18 +80,19 @@ struct Run {
 }
 
 impl Run {
-    /// Half of the jobs have two more waits, which never end. The job must wake wherever its real wait is.
-    fn wait(&self, timeout_ms: Option<u64>) -> StepAction {
+    /// Returns the command for an action. Half of the jobs have two more waits, which never end. The job must
+    /// wake wherever its real wait is.
+    fn command(&self, action: StepAction) -> StepCommand {
         let place = usize::from(result_of(self.job.id) / 16 % 6);
-        if place > 2 {
-            return StepAction::Wait { token: self.token, timeout_ms };
-        }
+        let (&StepAction::Wait { timeout_ms, .. }, 0..=2) = (&action, place) else {
+            return StepCommand::new(self.actions[0].clone(), action).expect("the step is valid");
+        };
         let mut waits = vec![
             OpenWait::new("never".to_owned(), Vec::new(), None),
             OpenWait::new("none".to_owned(), vec!["unsent".to_owned()], None),
         ];
         waits.insert(place, OpenWait::new(self.actions[0].clone(), Vec::new(), timeout_ms));
-        StepAction::WaitForAny(self.token, waits)
+        StepCommand::wait_for_any(self.token, waits).expect("the waits are valid")
     }
 
     fn go_on(&mut self) {
@@ -234,7 +235,7 @@ impl World {
             }
             Stage::CloseChildren(id) => self.coordinator.send(WorkflowCommand::Close(id, 0), caller),
             Stage::AwaitChildren => {
-                self.ask_step(&run, then, run.wait(None));
+                self.ask_step(&run, then, StepAction::Wait { token: run.token, timeout_ms: None });
             }
         }
         self.handlers.runs.insert(number, run);
@@ -275,10 +276,10 @@ impl World {
                     self.report(run, Then::Nobody, Verdict::Released);
                 }
             }
-            Some('w') => self.ask_step(run, then, run.wait(None)),
+            Some('w') => self.ask_step(run, then, StepAction::Wait { token, timeout_ms: None }),
             Some('t') => {
                 let timeout_ms = Some(u64::from(result_of(id) % 4) * 400);
-                self.ask_step(run, then, run.wait(timeout_ms));
+                self.ask_step(run, then, StepAction::Wait { token, timeout_ms });
             }
             Some('k') => {
                 self.handlers.compensating.entry(id).or_default();
@@ -325,7 +326,7 @@ impl World {
     }
 
     fn ask_step(&mut self, run: &Run, then: Then, action: StepAction) {
-        let step = Box::new(StepCommand::new(run.actions[0].clone(), action).expect("the step is valid"));
+        let step = Box::new(run.command(action));
         self.ask(run.queue, then, |reply| Command::Step { reply, id: run.job.id, known: None, step });
     }
 
@@ -355,7 +356,8 @@ impl World {
                 self.check_deadline(id, &step)?;
                 return self.check_suspension(&run);
             }
-            (_, Ok(Reply::Steps(mut ended))) => {
+            (_, Ok(Reply::Step(list))) if list.state == StepState::Saved => {
+                let mut ended = Vec::<StepView>::try_from(Reply::Step(list)).expect("a list of waits");
                 let Some(step) = ended.pop() else { return self.check_suspension(&run) };
                 ensure(ended.is_empty() && step.name == run.actions[0], WOKEN, || {
                     format!("job {id} got {step:?}")

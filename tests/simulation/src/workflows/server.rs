@@ -282,7 +282,7 @@ impl World {
                     self.queues[q].loads.push_back((from, early.transpose().map_err(fault)?));
                 }
                 Output::JobsEnded => self.coordinator.wake(),
-                Output::Died(_) | Output::Warning(..) | Output::Announced => {}
+                Output::Died(_) | Output::Announced => {}
                 Output::Fault(text) | Output::Full(text) => return Err(fault(text)),
                 Output::Stopped(error) => return Err(fault(error)),
                 Output::Look(never, _) | Output::Turn(never, _) => match never {},
