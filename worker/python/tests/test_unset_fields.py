@@ -66,14 +66,14 @@ class Order(BaseModel):
 
 
 @pytest.mark.parametrize("by", [[], ["order.id", "order.region"]])
-def test_equal_models_share_a_unique_key_with_and_without_strict_values(runner, by):
+def test_equal_models_share_a_unique_key_with_and_without_strict_values(windlass_server, by):
     def ship(order: Order) -> list[str]:
         return sorted(order.model_fields_set)
 
     strict, lax = (Windlass(strict_values=it).job(unique=Unique(by=by))(ship) for it in (True, False))
     first = strict.enqueue(Order(id=1))
     assert strict.enqueue(Order(id=1, region="eu")).id == lax.enqueue(Order(id=1)).id == first.id
-    runner.run_all(strict.app)
+    windlass_server.run_all(strict.app)
     assert first.result() == ["id"]
 
 
