@@ -3,6 +3,7 @@
 import type { StepOptions } from "../../client/steps.js";
 import {
   boundedDuration,
+  byteLength,
   hasCode,
   messageOf,
   onAbort,
@@ -263,7 +264,9 @@ async function write(
       // Outside of loops no name is used again, so an old server may keep them all.
       if (forget) return write(run, operation, name, json, {});
     }
-    throw hasCode(error, "http", "too_large") ? new Refused(`${quote(name)} cannot be saved: ${error.message}`) : error;
+    throw hasCode(error, "http", "too_large")
+      ? new Refused(`${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}`)
+      : error;
   }
   if (isProgress) job.hasEnqueued = false;
   if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
