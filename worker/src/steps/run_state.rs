@@ -1,6 +1,6 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -20,6 +20,9 @@ use super::replay::Replay;
 use super::series::{Backlog, Series, numbered, positions};
 use crate::error::Error;
 use crate::verdict::Verdict;
+
+/// The number of remembered errors. A handler may return the first of many parallel failures.
+const MISUSES_MAX: usize = 1_000;
 
 /// The steps of a running job. A job that uses none allocates nothing.
 #[derive(Debug, Default)]
@@ -49,9 +52,7 @@ impl Steps {
         match (state.compensation.get(), verdict) {
             (Some(true), _) => Verdict::Done(None),
             (Some(false), Verdict::Done(_)) => Verdict::retry("the compensation has failed"),
-            (_, Verdict::Retry { error, .. })
-                if misuse.as_deref().is_some_and(|text| error.contains(text)) =>
-            {
+            (_, Verdict::Retry { error, .. }) if misuse.iter().any(|text| error.contains(text)) => {
                 Verdict::Dead { error }
             }
             (_, verdict) => verdict,
@@ -116,8 +117,8 @@ pub(super) struct RunState {
     pub(super) tried_steps: AtomicU64,
     /// Whether the compensation has succeeded, once it has returned.
     pub(super) compensation: OnceLock<bool>,
-    /// The message of the last error that another attempt would only repeat.
-    misuse: Mutex<Option<String>>,
+    /// The messages of the latest errors that another attempt would only repeat.
+    misuse: Mutex<VecDeque<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -148,7 +149,9 @@ impl RunState {
 
     /// Returns the error for a broken rule, and remembers it for [`Steps::review`].
     pub(super) fn misuse(&self, text: String) -> Error {
-        *self.misuse.lock().unwrap_or_else(PoisonError::into_inner) = Some(text.clone());
+        let mut latest = self.misuse.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.truncate(MISUSES_MAX - 1);
+        latest.push_front(text.clone());
         Error::Invalid(text)
     }
 
@@ -339,7 +342,7 @@ impl Claim<'_> {
         let Some(name) = self.name.take() else { return };
         note_used(name, self.kind);
         let _ = CURRENT_STEP.try_with(|outer| {
-            self.state.names().nested.entry(outer.clone()).or_default().push(name.to_owned())
+            self.state.names().nested.entry(outer.clone()).or_default().push(name.to_owned());
         });
     }
 }
