@@ -53,10 +53,8 @@ impl Queue {
             }
             StepAction::Wait { token, .. } if !waits.is_empty() => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                match self.wait_for_any(now, &records, &waits, fx) {
-                    Ok(ended) => Reply::of_ended_waits(name, &ended, now.wall),
-                    Err(stop) => stop,
-                }
+                self.wait_for_any(now, &records, &waits, fx)
+                    .map_or_else(|stop| stop, |ended| Reply::of_ended_waits(name, &ended, now.wall))
             }
             StepAction::Wait { token, timeout_ms } => {
                 let records = self.begin_step((id, token), stored, fx)?;

@@ -21,7 +21,7 @@ use super::jobs::Wanted;
 use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
 use crate::amqp::return_dead_letters;
-use crate::queue::{Act,  next_request};
+use crate::queue::{Act, next_request};
 
 type Reply = Result<Response, ApiError>;
 

@@ -20,7 +20,7 @@ async function setUp(t, intercept) {
 }
 
 // These tests count requests, and a neighbour that blocks the thread for a second would cause copies.
-describe("reports",  () => {
+describe("reports", () => {
   it("go together and hold no slot, but fetching pauses at 1,000 unsent ones", async (t) => {
     const allowed = gate();
     const { site, jobs, echo, count } = await setUp(t, ({ path }, forward) =>

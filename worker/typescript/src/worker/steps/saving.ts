@@ -265,7 +265,9 @@ async function write(
       if (forget) return write(run, operation, name, json, {});
     }
     throw hasCode(error, "http", "too_large")
-      ? new Refused(`${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}`)
+      ? new Refused(
+          `${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value`,
+        )
       : error;
   }
   if (isProgress) job.hasEnqueued = false;
