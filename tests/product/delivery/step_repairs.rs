@@ -14,16 +14,17 @@ use super::library::{TIMEOUT, client, start, wait_until, worker};
 
 #[tokio::test]
 async fn reset_deletes_the_saved_panic_that_made_jobs_dead_but_no_caught_failure() {
-    let (server, is_fixed) = (TestServer::start(), Arc::new(AtomicBool::new(false)));
+    let (server, is_fixed) = (Arc::new(TestServer::start()), Arc::new(AtomicBool::new(false)));
     let (client, fix) = (client(&server).await, Arc::clone(&is_fixed));
+    let shared = Arc::downgrade(&server);
     let _worker = start(worker(&server).handle("k", move |job: JobCtx| {
-        let is_fixed = is_fixed.load(Ordering::Acquire);
+        let (is_fixed, server) = (is_fixed.load(Ordering::Acquire), shared.upgrade().unwrap());
         let work = move || async move { anyhow::Ok(is_fixed.then_some(1).expect("a typo")) };
         async move {
             let optional = job.try_step("optional", 1, work).await.ok();
             job.save("fallback", &optional).await?;
-            // The times of steps are in milliseconds.
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            // Steps are ordered by their times, and this clock stands still.
+            server.advance_ms(1);
             let (charge, receipt) =
                 (job.try_step("charge", 1, work).await, job.try_step("receipt", 1, work).await);
             Ok::<_, Error>((optional, charge? * receipt?))
