@@ -4,7 +4,7 @@ use super::machine::Queue;
 use crate::id::{JobId, WorkerId};
 use crate::wire::Token;
 
-/// What a worker has said about its running jobs.
+/// A hint from a worker about its running jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseNote {

@@ -1,4 +1,4 @@
-// What a handler can learn about its attempts and throttles.
+// Tests of the attempt and throttle counts that a handler can read.
 
 import assert from "node:assert/strict";
 import { it } from "node:test";
