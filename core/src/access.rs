@@ -10,6 +10,7 @@
 //! | role | may |
 //! |---|---|
 //! | producer | enqueue jobs, look at one job, wait for it, cancel it before it starts |
+//! | [web](TokenRole::Web) | the same as producers; list, cancel and retry single jobs and workflows |
 //! | worker | the same as producers; fetch jobs and report their results |
 //! | viewer | read everything, change nothing |
 //! | operator | the same as producers and viewers; manage queues, jobs and schedules; read the audit log |
@@ -20,6 +21,7 @@ mod record;
 pub(crate) mod table;
 mod target;
 mod token_text;
+mod web;
 
 use std::fmt;
 use std::str::FromStr;
@@ -32,6 +34,8 @@ pub use record::{AccessTokenRecord, AuditRecord, decode_audit, decode_token, enc
 pub use table::Operation;
 pub use target::Target;
 pub use token_text::{AccessTokenId, AccessTokenText, without_secrets};
+
+pub use web::{TokenRole, plain_name};
 
 use crate::id::{InvalidName, QueueName};
 use crate::limits;

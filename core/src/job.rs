@@ -20,12 +20,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
-pub use flags::{KEEP_EXPIRY, REDELIVER, redeliver_in};
+pub use flags::{KEEP_EXPIRY, LIVE_LOG, REDELIVER, redeliver_in};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
 pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
 pub use membership::{
-    Membership, ON_CANCEL, OnCancel, STEPS, WOKEN_BY, WORKFLOW, signals_awaited_in, steps_in, waits_in,
+    Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEPS, WOKEN_BY, WORKFLOW, signals_awaited_in,
+    steps_in, waits_in,
 };
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
@@ -302,6 +303,9 @@ impl JobOptions {
             (DEAD_LETTER, Some(0)),
             (REDELIVER, Some(1)),
             (KEEP_EXPIRY, Some(1)),
+            (LIVE_LOG, Some(1)),
+            (OUTPUT, Some(1)),
+            (PROGRESS, Some(limits::HEADERS_BYTES_MAX)),
             (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
             (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),

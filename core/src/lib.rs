@@ -52,6 +52,7 @@ pub mod job;
 pub mod limits;
 mod names;
 pub mod namespace;
+pub mod output;
 mod payload_path;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pem;

@@ -237,6 +237,20 @@ pub const STREAM_FED_JOBS_MAX: u64 = 10_000;
 pub const STREAMS_BYTES_ADVISED: u64 = 10 << 30;
 /// The maximum length of a progress message in bytes.
 pub const PROGRESS_BYTES_MAX: usize = 512;
+/// Maximum size of the JSON value of a progress report, in bytes.
+pub const PROGRESS_DATA_BYTES_MAX: usize = 1_024;
+/// Maximum size of the values that a job emits in all of its runs, in bytes. Its log lines may take as much.
+pub const OUTPUT_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of one emitted value or log line, in bytes.
+pub const OUTPUT_VALUE_BYTES_MAX: usize = 64 * 1024;
+/// The size with which an event counts beyond its content, in bytes.
+pub const OUTPUT_EVENT_BYTES: usize = 16;
+/// Maximum number of events that a job emits in one request.
+pub const OUTPUT_EVENTS_MAX: usize = 10_000;
+/// Minimum time for which a finished job with output is kept, in milliseconds.
+pub const OUTPUT_RETENTION_MS: u64 = 60 * 60 * 1000;
+/// Maximum number of jobs that one request follows.
+pub const FOLLOWED_JOBS_MAX: usize = 256;
 
 /// The default lease time in milliseconds. A worker that sends no heartbeat for this long loses its leases.
 pub const LEASE_MS_DEFAULT: u64 = 8_000;

@@ -20,7 +20,7 @@ use crate::id::{InvalidName, JobId};
 use crate::job::{JobState, Payload, Stepping};
 use crate::limits;
 use crate::queue::read::{Reads, each_pair};
-use crate::requests::calls::OpenWait;
+use crate::requests::calls::{EmitOutput, OpenWait};
 use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
@@ -160,6 +160,10 @@ pub struct StepCommand {
     pub(crate) options: StepOptions,
     /// The waits of [`StepCommand::wait_for_any`], which take the place of the one in `action`.
     pub(crate) waits: Vec<OpenWait>,
+    /// The events of [`StepCommand::emit`], which take the place of `action`.
+    pub(crate) output: Option<EmitOutput>,
+    /// Whether the store has room for new work. The driver fills it in.
+    pub(crate) has_room: bool,
 }
 
 impl StepCommand {
@@ -197,6 +201,8 @@ impl StepCommand {
             stored: StoredSteps::new(),
             options: StepOptions::default(),
             waits: Vec::new(),
+            output: None,
+            has_room: true,
         })
     }
 
@@ -215,6 +221,19 @@ impl StepCommand {
         }
         let action = StepAction::Wait { token, timeout_ms: None };
         Ok(StepCommand { waits, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
+    }
+
+    /// Creates a command that adds to the output of a running job. The reply is `Done(1)`.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if an event is invalid, or there are too many.
+    pub fn emit(call: EmitOutput) -> Result<StepCommand, InvalidName> {
+        if call.events.len() > limits::OUTPUT_EVENTS_MAX {
+            return Err(InvalidName(format!("send at most {} events at a time", limits::OUTPUT_EVENTS_MAX)));
+        }
+        call.events.iter().try_for_each(crate::output::Emitted::validate)?;
+        let command = StepCommand::new(crate::job::OUTPUT.to_owned(), StepAction::Attach(call.lease.token))?;
+        Ok(StepCommand { output: Some(call), ..command })
     }
 
     /// Sets the options.

@@ -8,11 +8,11 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 use windlass_core::access::{Need, Operation};
 use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_core::requests::{
-    AccessTokenSpec, AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView,
-    ConnectionView, CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage,
-    JobSummary, JobView, LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview,
-    Published, QueueDefaults, QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus,
-    RetentionChange, RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
+    AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView, ConnectionView,
+    CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage, JobSummary, JobView,
+    LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueDefaults,
+    QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus, RetentionChange,
+    RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
     BatchAdded, IncarnationPage, NodeResults, PublishedMany, Request, SignalSent, StepPage, StepView,
@@ -21,7 +21,8 @@ use windlass_core::requests::{
 };
 
 use crate::api::http_workers::{self as work, Count};
-use crate::api::jobs::{Taken, TakenAll};
+use crate::api::jobs::{Taken, TakenAll, output};
+use crate::api::tokens::NewAccessToken;
 use crate::api::{
     insights, messages, queues, reports, settings, steps, streams, test_clock, wait_many, workflows,
 };
@@ -82,6 +83,8 @@ pub struct Route {
     pub path: &'static str,
     /// The route's entry in the API reference. `None` for pages, files and the routes of RabbitMQ.
     pub(crate) doc: Option<OperationDoc>,
+    /// The operation, if a caller's further grant may allow it although its role does not.
+    pub(crate) operation: Option<Operation>,
     to: fn() -> actix_web::Route,
 }
 
@@ -105,7 +108,11 @@ macro_rules! gate {
 
 impl Route {
     const fn new(verb: RouteMethod, gate: Gate, path: &'static str, to: fn() -> actix_web::Route) -> Route {
-        Route { verb, gate, path, doc: None, to }
+        Route { verb, gate, path, doc: None, operation: None, to }
+    }
+
+    const fn of(self, operation: Operation) -> Route {
+        Route { operation: Some(operation), ..self }
     }
 
     const fn doc(self, doc: OperationDoc) -> Route {
@@ -126,6 +133,7 @@ macro_rules! request {
         Route::new(RouteMethod::$verb, Gate::Needs(Operation::$name.need()), $path, || {
             api::operations::request(|_req| Ok(Request::$name $({ $($field: api::path(_req, stringify!($field))?),+ })?))
         })
+        .of(Operation::$name)
         .doc($doc)
     };
 }
@@ -203,18 +211,24 @@ pub const ROUTES: &[Route] = &[
     route!(Delete Enqueue "/api/v1/exchanges/{exchange}/bindings" => messages::unbind,
         doc("messages", "route.unbind").query(query::UNBIND).returns::<Count>().errors(&[404, 422])),
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
-        doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422])),
-    // These three routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
+        doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422]))
+    .of(Operation::ListJobs),
+    // These four routes must precede `/api/v1/jobs/{id}`, which matches the same paths.
     route!(Post Look "/api/v1/jobs/find" => api::jobs::find,
         doc("jobs", "route.find").body::<JobBody<'_>>().returns::<JobView>().errors(&[404])),
     route!(Post Look "/api/v1/jobs/wait" => wait_many::wait_for_jobs,
         doc("jobs", "route.wait_many").body::<wait_many::WaitForJobs>().returns::<wait_many::EndedJobs>()),
+    route!(Post Look "/api/v1/jobs/follow" => output::follow_many,
+        doc("jobs", "route.follow").body::<calls::FollowJobs>().returns::<calls::OutputPages>()),
     route!(Get Read "/api/v1/jobs/summary" => insights::summary,
         doc("jobs", "route.summary").query(query::SUMMARY).returns::<JobSummary>().errors(&[404, 422])),
     route!(Get Look "/api/v1/jobs/{id}" => api::jobs::get,
         doc("jobs", "route.job").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
         doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 422, 504])),
+    route!(Get Look "/api/v1/jobs/{id}/output" => output::read,
+        doc("jobs", "route.output").query(query::OUTPUT).returns::<calls::OutputPage>()
+            .errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
         doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Post Steer "/api/v1/jobs/{id}/terminate" => api::jobs::terminate,
@@ -223,7 +237,8 @@ pub const ROUTES: &[Route] = &[
         doc("jobs", "route.update").query(query::ONE_JOB).body::<UpdateBody<'_>>().returns::<JobView>()
             .errors(&[404, 409])),
     route!(Post Steer "/api/v1/jobs/{id}/retry" => api::jobs::retry,
-        doc("jobs", "route.retry").query(query::RETRY).returns::<JobView>().errors(&[404, 409, 422])),
+        doc("jobs", "route.retry").query(query::RETRY).returns::<JobView>().errors(&[404, 409, 422]))
+    .of(Operation::RetryJob),
     route!(Post Steer "/api/v1/jobs/{id}/copy" => api::job_copy::copy,
         doc("jobs", "route.copy").query(query::ONE_JOB).optional_body::<api::job_copy::JobCopy<'_>>()
             .returns::<Taken>().status(&[200, 201]).errors(&[404, 409])),
@@ -252,6 +267,10 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/progress" => work::progress,
         doc("work", "route.progress").body::<work::ProgressBody>().returns::<work::Standing>()
             .errors(&[409])),
+    route!(Post Work "/api/v1/jobs/{id}/output" => output::emit,
+        doc("work", "route.emit").body::<output::NewOutput>().returns::<calls::Accepted>().errors(&[409])),
+    route!(Post Work "/api/v1/output" => output::emit_many,
+        doc("work", "route.emit_many").body::<output::NewOutputs>().returns::<output::OutputStored>()),
     route!(Get Look "/api/v1/jobs/{id}/steps" => steps::list,
         doc("steps", "route.steps").query(query::STEPS).returns::<StepPage>().errors(&[404, 409, 422])),
     route!(Put Work "/api/v1/jobs/{id}/steps/{name}" => steps::save,
@@ -283,7 +302,8 @@ pub const ROUTES: &[Route] = &[
         doc("workflows", "route.workflow_start").body::<NewWorkflow>().returns::<WorkflowStarted>()
             .status(&[200, 201]).errors(&[404, 409])),
     route!(Get Read "/api/v1/workflows" => workflows::list,
-        doc("workflows", "route.workflows").query(query::WORKFLOWS).returns::<WorkflowPage>().errors(&[422])),
+        doc("workflows", "route.workflows").query(query::WORKFLOWS).returns::<WorkflowPage>().errors(&[422]))
+    .of(Operation::ListWorkflows),
     request!(Get "/api/v1/workflows/{workflow}" => GetWorkflow { workflow },
         doc("workflows", "route.workflow").returns::<WorkflowView>().errors(&[404, 422])),
     request!(Delete "/api/v1/workflows/{workflow}" => DeleteWorkflow { workflow },
@@ -440,14 +460,14 @@ pub const ROUTES: &[Route] = &[
     request!(Get "/api/v1/tokens" => ListTokens,
         doc("access", "route.tokens").returns_list::<AccessTokenView>()),
     route!(Post Manage "/api/v1/tokens" => api::tokens::create,
-        doc("access", "route.token_create").body::<AccessTokenSpec>().returns::<CreatedAccessToken>()
+        doc("access", "route.token_create").body::<NewAccessToken>().returns::<CreatedAccessToken>()
             .status(&[201]).errors(&[409])),
     route!(Delete Manage "/api/v1/tokens/{token}" => api::tokens::revoke,
         doc("access", "route.token_revoke").returns::<AccessTokenView>().errors(&[404, 409])),
     request!(Get "/api/v1/cluster/tokens" => ListClusterTokens,
         doc("access", "route.cluster_tokens").returns_list::<AccessTokenView>()),
     route!(Post Manage "/api/v1/cluster/tokens" => api::tokens::create_for_cluster,
-        doc("access", "route.cluster_token_create").body::<AccessTokenSpec>().returns::<CreatedAccessToken>()
+        doc("access", "route.cluster_token_create").body::<NewAccessToken>().returns::<CreatedAccessToken>()
             .status(&[201]).errors(&[409])),
     route!(Get Manage "/api/v1/backup" => api::backup::download,
         doc("overview", "route.backup").returns_archive()),

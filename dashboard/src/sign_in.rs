@@ -72,6 +72,7 @@ pub(crate) async fn authorize(
         req.extensions_mut().insert(Arc::clone(caller));
     }
     let creates_namespace = req.method() == Method::PUT && path == "/api/vhosts/{vhost}";
+    let is_granted = |caller: &Caller| route.and_then(|route| caller.granted(route.operation?)).is_some();
     let refused = match (route.map(|route| route.gate), known) {
         // Unsupported methods are refused without authentication.
         (None | Some(Gate::Open), _) => None,
@@ -91,8 +92,8 @@ pub(crate) async fn authorize(
             let problem = Problem::unknown_namespace(no_namespace(&dashboard.inner.namespace).message);
             Some(pages::failure(&caller_of(req.request()), req.request(), problem))
         }
-        (Some(Gate::Needs(need)), Ok(caller)) if !caller.grant.role.allows(need) => {
-            let text = format!("a token with the role {} does not allow this", caller.grant.role);
+        (Some(Gate::Needs(need)), Ok(caller)) if !caller.grant.role.allows(need) && !is_granted(&caller) => {
+            let text = format!("a token with the role {} does not allow this", caller.token_role());
             dashboard.on_behalf_of(caller).refused(req.request(), Denial::Right, &text);
             let problem = Problem::from(ApiError::new(ErrorCode::Denied, text));
             Some(pages::failure(&caller_of(req.request()), req.request(), problem))

@@ -20,6 +20,7 @@ mod defaults;
 mod deletion;
 #[cfg(test)]
 mod deletion_test;
+mod followed;
 #[doc(hidden)]
 pub mod fuzz;
 mod gauges;
@@ -37,6 +38,7 @@ mod tally;
 
 pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
+pub(crate) use followed::Followed;
 pub use memory_budget::MemoryBudget;
 pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
 pub(crate) use permit::Permit;

@@ -6,6 +6,7 @@ mod cli;
 mod deletions;
 mod delivery;
 mod deploy;
+mod output;
 mod proxy;
 mod schedules;
 mod streams;

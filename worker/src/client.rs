@@ -14,6 +14,7 @@ mod builder;
 pub(crate) mod calls;
 mod duplicate;
 mod enqueue_many;
+mod follower;
 mod hooks;
 mod job_handle;
 mod outbox_checks;
@@ -45,8 +46,10 @@ pub use backup::Backup;
 pub use batch_handle::BatchHandle;
 pub use builder::ClientBuilder;
 pub use enqueue_many::{EnqueueMany, EnqueueManyError, EnqueueSummary};
+pub use follower::Follower;
 pub(crate) use hooks::Hooks;
 pub use job_handle::JobHandle;
+pub(crate) use retries::PausedTimeouts;
 pub use signals::SignalOptions;
 pub use workflow_handle::WorkflowHandle;
 
@@ -213,6 +216,8 @@ struct Shared {
     is_comparing: AtomicBool,
     /// Limits the waits that read their job after a timeout, because thousands can time out together.
     lookups: Semaphore,
+    /// Lets a thread outside any runtime start a task.
+    runtime: Option<tokio::runtime::Handle>,
     outbox: outbox_checks::OutboxChecks,
 }
 
@@ -231,6 +236,7 @@ impl Client {
             is_workers,
             is_comparing: AtomicBool::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
+            runtime: tokio::runtime::Handle::try_current().ok(),
             outbox: outbox_checks::OutboxChecks::new(),
         };
         (
@@ -345,6 +351,10 @@ impl Client {
             Some(spread) => Box::pin(spread.call(body)).await,
             None => self.call_directly(body).await,
         }
+    }
+
+    pub(crate) fn runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.shared.runtime.clone()
     }
 
     /// Passes a request to the connection loop and waits for the response.

@@ -1,5 +1,7 @@
 //! The job context, through which a handler reads its job, reports progress and learns that it should stop.
 
+mod output;
+
 use std::any::{Any, TypeId, type_name};
 use std::collections::HashMap;
 use std::error::Error;
@@ -11,13 +13,14 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Payload, THROTTLES, clip};
-use windlass_core::limits;
+use windlass_core::job::{Payload, THROTTLES};
+use windlass_core::output::JobProgress;
 use windlass_core::requests::Enqueued;
 use windlass_core::requests::calls::ExplainDelay;
 use windlass_core::time::{Timestamp, millis};
-use windlass_core::wire::{Delivery, LeaseRef, Token};
+use windlass_core::wire::{ClientFrame, Delivery, LeaseRef, Token, encode_frame};
 
+pub(crate) use self::output::Output;
 use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
@@ -49,6 +52,7 @@ pub(crate) struct RunningJob {
     /// The worker's slots, if jobs may have to wait for them.
     pub(crate) slots: Option<Arc<Slots>>,
     pub(crate) steps: Steps,
+    pub(crate) output: Output,
 }
 
 impl RunningJob {
@@ -65,6 +69,13 @@ pub(crate) struct ProgressNote {
     pub(crate) lease: LeaseRef,
     pub(crate) percent: u8,
     pub(crate) message: String,
+}
+
+impl ProgressNote {
+    pub(crate) fn write(self, out: &mut bytes::BytesMut) {
+        let ProgressNote { lease, percent, message } = self;
+        encode_frame(out, &ClientFrame::Progress { lease, percent, message });
+    }
 }
 
 impl JobCtx {
@@ -263,22 +274,27 @@ impl JobCtx {
         client.of_job(&self.0)
     }
 
-    /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. Progress is
-    /// not stored durably, and is dropped while the server is unreachable.
+    /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. The last
+    /// report [lasts](crate::JobView::last_progress) across waits and retries. It may be dropped while the
+    /// server is unreachable.
     pub async fn progress(&self, percent: u8, message: impl Into<String>) {
         // Sending fails only if the connection has exited, and then the update is not needed.
-        let _ = self.0.progress.send(self.note(percent, message.into())).await;
+        if let Some(note) = self.note(percent, message.into()) {
+            let _ = self.0.progress.send(note).await;
+        }
     }
 
     /// Like [`JobCtx::progress`], but does not wait, so blocking handlers can call it. The update is dropped
     /// if too many updates are queued.
     pub fn try_progress(&self, percent: u8, message: impl Into<String>) {
-        let _ = self.0.progress.try_send(self.note(percent, message.into()));
+        if let Some(note) = self.note(percent, message.into()) {
+            let _ = self.0.progress.try_send(note);
+        }
     }
 
     /// Adds a line with the current time and the level `INFO` to the log of this attempt. If the attempt
-    /// fails, the last 4 KiB of that log are stored with its error and shown on the job's page. The line is
-    /// not written anywhere else.
+    /// fails, the last 4 KiB of that log are stored with its error and shown on the job's page. With
+    /// [`live_log`](crate::Job::live_log), the line is also added to the job's output.
     ///
     /// ```
     /// async fn charge(order: u64, job: windlass_worker::JobCtx) {
@@ -287,12 +303,28 @@ impl JobCtx {
     /// # let _ = charge;
     /// ```
     pub fn log(&self, message: impl Display) {
-        self.0.log.push(attempt_log::entry(tracing::Level::INFO, &message.to_string()));
+        self.add_log_entry(attempt_log::entry(tracing::Level::INFO, &message.to_string()));
     }
 
-    fn note(&self, percent: u8, message: String) -> ProgressNote {
-        let message = clip(message, limits::PROGRESS_BYTES_MAX);
-        ProgressNote { lease: lease_of(&self.0.delivery), percent: percent.min(100), message }
+    pub(crate) fn add_log_entry(&self, entry: String) {
+        if self.has_live_log() {
+            self.emit_log(&entry);
+        }
+        self.0.log.push(entry);
+    }
+
+    /// Returns the frame for a report, unless the report is sent with the job's output to keep their order.
+    fn note(&self, percent: u8, message: String) -> Option<ProgressNote> {
+        let progress = JobProgress::new(percent, message, None);
+        if self.has_output() {
+            self.push_progress(progress);
+            return None;
+        }
+        Some(ProgressNote {
+            lease: lease_of(&self.0.delivery),
+            percent: progress.percent,
+            message: progress.message,
+        })
     }
 
     /// Returns an error if the handler should stop. Use it with `?` in long-running handlers:

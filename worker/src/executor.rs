@@ -215,6 +215,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
         // Return the job to the queue with a delay, so that a worker that has a handler for it can get it.
         None => Ending::Returned(Verdict::Snooze(registry.without_handler(job.kind()))),
     };
+    job.flush_output().await;
     let _in_span = span.entered();
     let verdict = classify(&job, ending);
     if let Some(process) = process {

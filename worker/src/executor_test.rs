@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use super::*;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{RunningJob, StateMap, StopReason};
+use crate::context::{Output, RunningJob, StateMap, StopReason};
 use crate::error::Error;
 use crate::handler::{BoxError, State};
 use crate::job::Job;
@@ -241,6 +241,7 @@ async fn stopped(reason: StopLevel, reaction: Reaction) -> Option<wire::Verdict>
 fn running_job() -> JobCtx {
     let (progress, _notes) = mpsc::channel(1);
     JobCtx::new(Arc::new(RunningJob {
+        output: Output::default(),
         delivery: delivery(1, "k", "null"),
         stop: Stop::default(),
         log: AttemptLog::default(),

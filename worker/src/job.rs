@@ -184,6 +184,13 @@ impl Job {
         self
     }
 
+    /// Sets whether the [log lines](crate::JobCtx::log) of the handler are added to the job's output, where
+    /// they can be read while it runs and after it has succeeded. Defaults to `false`.
+    pub fn live_log(mut self, is_on: bool) -> Job {
+        self.spec.set_live_log(is_on);
+        self
+    }
+
     /// Limits the duration of each attempt. An attempt that takes longer is stopped and counts as failed. By
     /// default there is no limit.
     pub fn timeout(mut self, timeout: Duration) -> Job {

@@ -221,8 +221,8 @@ mod spread_test;
 pub use attempt_log::AttemptLogLayer;
 pub use client::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, BatchHandle, CLOSE_MAX, Client, ClientBuilder,
-    Connection, ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, GIVE_UP_AFTER_DEFAULT,
-    IntoSchedule, JobHandle, Schedule, SignalOptions, WorkflowHandle,
+    Connection, ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, Follower,
+    GIVE_UP_AFTER_DEFAULT, IntoSchedule, JobHandle, Schedule, SignalOptions, WorkflowHandle,
 };
 pub use context::{JobCtx, StopReason, Stopped};
 pub use defaults::Defaults;
@@ -264,7 +264,8 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// | `kind = "send_email"`: the job kind, which selects the handler | the name of the type in snake case |
 /// | `aliases("mail.send")`: former kinds, which `register` also handles | none |
 /// | `queue = "mail"` | `default` |
-/// | `priority = 5`, `max_attempts = 3`, `redeliver`, `keep_expiry` | as in [`Job`](struct@Job) |
+/// | `priority = 5`, `max_attempts = 3`, `redeliver` | as in [`Job`](struct@Job) |
+/// | `keep_expiry`, `live_log` | as in [`Job`](struct@Job) |
 /// | `backoff = Backoff::fixed(WAIT)`, `unique = Unique::by(["to"])` | as in [`Job`](struct@Job) |
 /// | `delay`, `expires_in`, `timeout`, `retention`: `"90s"`, `"1h 30m"` or a `Duration` | none |
 /// | `tags("a", "b")`, `needs("gpu")` | none |
@@ -303,6 +304,7 @@ pub use workflow::Workflow;
 
 pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
+pub use windlass_core::output::{JobProgress, JsonText, OutputContent, OutputEvent};
 pub use windlass_core::requests::{
     ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, FiringLine, FiringList,
     FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,

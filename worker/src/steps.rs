@@ -231,6 +231,7 @@ impl JobCtx {
     }
 
     async fn send_save(&self, save: SaveValue) -> Result<StepSaved, Error> {
+        self.flush_output().await;
         if save.has_options() {
             match self.invoke(save.clone()).await {
                 // A server before 0.1.3 has none of the options, but the step must still be saved.
@@ -242,6 +243,7 @@ impl JobCtx {
     }
 
     async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<u64, Error> {
+        self.flush_output().await;
         self.note_lost_lease(Box::pin(self.ask(request, what)).await)
     }
 
@@ -303,6 +305,11 @@ impl JobCtx {
     }
 }
 
+/// Returns the names of the current step, or else of the current loop.
+pub(crate) fn current_part() -> (Option<String>, Option<String>) {
+    CURRENT_STEP.try_with(|step| (Some(step.clone()), None)).unwrap_or_else(|_| (None, loops::current_name()))
+}
+
 fn is_inside_step() -> bool {
     CURRENT_STEP.try_with(|_| ()).is_ok()
 }
@@ -338,6 +345,7 @@ where
         Ok(Err(error)) => boxed(error),
         Err(_) => format!("the step took longer than its timeout of {timeout:?}").into(),
     };
+    job.discard_output(name);
     Err(Error::Step { name: name.to_owned(), source })
 }
 

@@ -25,6 +25,7 @@
 //! ```
 
 mod fake;
+mod fake_output;
 mod fake_steps;
 
 use std::sync::Arc;
@@ -34,14 +35,14 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, STEPS};
+use windlass_core::job::{JobSpec, JobState, STEPS};
 use windlass_core::limits;
 use windlass_core::wire::{self, Delivery, Token};
 
 pub use fake::Fake;
 
 use crate::attempt_log::AttemptLog;
-use crate::context::{JobCtx, RunningJob};
+use crate::context::{JobCtx, Output, RunningJob};
 use crate::error::Error;
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::job::{IntoJob, new_id, now};
@@ -178,7 +179,8 @@ async fn run_to_end(
             delivery.headers.push((STEPS.to_owned(), String::new()));
         }
         match run(settings, delivery.clone(), fake, slots, &mut progress).await {
-            Some(FinishedAttempt { verdict: Some(verdict), .. }) => {
+            Some(FinishedAttempt { verdict: Some(verdict), job }) => {
+                fake.with_output(job.id(), |output| output.end(state_after(&verdict, &job)));
                 return Ok(Performed { verdict: from_wire(verdict), progress });
             }
             Some(FinishedAttempt { job, .. })
@@ -200,10 +202,13 @@ async fn run(
     slots: &Arc<Slots>,
     updates: &mut Vec<(u8, String)>,
 ) -> Option<FinishedAttempt> {
+    let id = delivery.id;
+    fake.with_output(id, fake_output::FakeOutput::begin_run);
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
     let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
     let running = Arc::new(RunningJob {
+        output: Output::default(),
         delivery,
         stop: Stop::default(),
         log: AttemptLog::default(),
@@ -220,20 +225,34 @@ async fn run(
     ));
     let finished = loop {
         tokio::select! {
-            Some(note) = notes.recv() => {
-                if updates.len() < PROGRESS_KEPT {
-                    updates.push((note.percent, note.message));
+                    Some(note) = notes.recv() => {
+                        fake.with_output(id, |output| output.set_progress(note.percent, note.message.clone()));
+        if updates.len() < PROGRESS_KEPT {
+                            updates.push((note.percent, note.message));
+                        }
+                    }
+                    finished = ends.recv() => break finished,
                 }
-            }
-            finished = ends.recv() => break finished,
-        }
     };
     // The task has already sent its outcome, even if it panicked, so its result can be ignored.
     let _ = work.await;
     while let Ok(note) = notes.try_recv() {
+        fake.with_output(id, |output| output.set_progress(note.percent, note.message.clone()));
         updates.push((note.percent, note.message));
     }
+    fake.with_output(id, |output| updates.append(&mut output.progress));
     finished
+}
+
+/// Returns the final state of a job, or `None` if a server would run it again.
+fn state_after(verdict: &wire::Verdict, job: &JobCtx) -> Option<JobState> {
+    match verdict {
+        wire::Verdict::Done(_) => Some(JobState::Succeeded),
+        wire::Verdict::Cancelled { .. } => Some(JobState::Cancelled),
+        wire::Verdict::Dead { .. } => Some(JobState::Dead),
+        wire::Verdict::Retry { .. } if job.has_no_attempt_left() => Some(JobState::Dead),
+        _ => None,
+    }
 }
 
 fn from_wire(verdict: wire::Verdict) -> Verdict {

@@ -29,6 +29,8 @@ pub enum Flag {
     Broadcast,
     /// It can take several commits, and an error does not undo the earlier ones.
     Stepwise,
+    /// A [web token](super::TokenRole::Web) may use it like an operator.
+    Web,
 }
 
 /// The properties of a request.

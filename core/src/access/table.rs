@@ -140,10 +140,10 @@ operations! {
     Enqueue "job.enqueue" Enqueue Repeat 1 "Enqueue jobs.";
     GetJob "job.get" Look Repeat 1 "Get one job.";
     WaitJob "job.wait" Look Repeat 1 [Waits] "Wait until a job ends.";
-    ListJobs "job.list" Read Repeat 1 "List jobs.";
-    SearchJobs "job.search" Read Repeat 1 "List the jobs that match a filter.";
-    CancelJob "job.cancel" Steer Repeat 1 "Cancel a job.";
-    RetryJob "job.retry" Steer Once 1 "Make a job ready immediately.";
+    ListJobs "job.list" Read Repeat 1 [Web] "List jobs.";
+    SearchJobs "job.search" Read Repeat 1 [Web] "List the jobs that match a filter.";
+    CancelJob "job.cancel" Steer Repeat 1 [Web] "Cancel a job.";
+    RetryJob "job.retry" Steer Once 1 [Web] "Make a job ready immediately.";
     DeleteJob "job.delete" Steer Once 1 "Delete a job.";
     RetryDead "dead.retry" Steer Once 1 [Broadcast Stepwise] "Retry the dead jobs of a queue.";
     DeleteDead "dead.delete" Steer Once 1 [Broadcast Stepwise] "Delete the dead jobs of a queue.";
@@ -214,7 +214,7 @@ operations! {
     UpdateJob "job.update" Steer Once 4 "Change a waiting job.";
     UpdateUnstarted "job.update.unstarted" Enqueue "Change a job that has never been delivered.";
     FindJob "job.find" Look Repeat 4 "Get the job that holds a unique key.";
-    ResetAndRetryJob "job.retry.reset" Steer Once 4 "Reset the attempts of a job and make it ready.";
+    ResetAndRetryJob "job.retry.reset" Steer Once 4 [Web] "Reset the attempts of a job and make it ready.";
     ResetAndRetryDead "dead.retry.reset" Steer Once 4 [Broadcast Stepwise]
         "Reset the attempts of dead jobs and retry them.";
     StartBackup "backup.start" Manage Once 4 "Start a backup.";
@@ -234,11 +234,11 @@ operations! {
     ListAlerts "alert.list" Read Repeat 4 "List what needs attention.";
     ListConnections "connection.list" Read Repeat 4 [AllQueues] "List the open connections.";
     StartWorkflow "workflow.start" Enqueue Repeat 4 "Start a workflow.";
-    ListWorkflows "workflow.list" Read Repeat 4 "List workflows.";
+    ListWorkflows "workflow.list" Read Repeat 4 [Web] "List workflows.";
     GetWorkflow "workflow.get" Look Repeat 4 "Get one workflow.";
     WaitWorkflow "workflow.wait" Look Repeat 4 [Waits] "Wait until a workflow stops running.";
-    CancelWorkflow "workflow.cancel" Steer Repeat 4 "Cancel a workflow.";
-    RetryWorkflow "workflow.retry" Steer Once 4 [Stepwise] "Retry the dead jobs of a workflow.";
+    CancelWorkflow "workflow.cancel" Steer Repeat 4 [Web] "Cancel a workflow.";
+    RetryWorkflow "workflow.retry" Steer Once 4 [Stepwise Web] "Retry the dead jobs of a workflow.";
     ListResults "workflow.results" Look Repeat 4 "List the results of a node of a workflow.";
     AddToBatch "batch.add" Enqueue Repeat 4 "Add jobs to a batch.";
     CloseBatch "batch.close" Enqueue Repeat 4 "Close a batch.";
@@ -278,7 +278,7 @@ operations! {
     AddToBatchAt "batch.add.at" Enqueue Repeat 5 "Add jobs to a batch at a position.";
     TerminateWorkflow "workflow.terminate" Steer Repeat 5 "Cancel a workflow without compensation.";
     SignalNode "workflow.signal" Enqueue Repeat 5 [Stepwise] "Send a signal to a node of a workflow.";
-    FindWorkflows "workflow.find" Read Repeat 5 "List workflows by name.";
+    FindWorkflows "workflow.find" Read Repeat 5 [Web] "List workflows by name.";
     CountWorkflows "workflow.count" Read Repeat 5 [AllQueues] "Count the workflows.";
     ReadIncarnation "stream.read.incarnation" Replay Repeat 5 [Waits]
         "Read the messages of one incarnation of a stream.";
@@ -310,4 +310,7 @@ operations! {
     ResetFailures "step.reset.failures" Steer (ResetFailures -> FailuresReset, Repeat) [Stepwise]
         "Delete the saved failures that have made jobs dead.";
     GetTime "time.get" Known (GetTime -> ServerTime, Repeat) "Get the time of the server's clock.";
+    EmitOutput "job.output.emit" Work (EmitOutput -> Accepted, Repeat) "Add to the output of a running job.";
+    FollowJobs "job.follow" Look (FollowJobs -> OutputPages, Repeat) [Waits]
+        "Read the output and the progress of jobs.";
 }

@@ -7,6 +7,8 @@ use super::{Job, JobSpec};
 pub const REDELIVER: &str = "windlass-redeliver";
 /// The header of a job whose steps and waits do not remove its expiry.
 pub const KEEP_EXPIRY: &str = "windlass-keep-expiry";
+/// The header of a job whose worker adds the log lines of the handler to its output.
+pub const LIVE_LOG: &str = "windlass-live-log";
 
 fn is_on(headers: &[(String, String)], flag: &str) -> bool {
     headers.iter().any(|(name, value)| name == flag && value == "1")
@@ -27,6 +29,11 @@ impl JobSpec {
     /// Sets whether the expiry is a deadline for all steps and waits of the job.
     pub fn set_keep_expiry(&mut self, keep: bool) {
         self.set_flag(KEEP_EXPIRY, keep);
+    }
+
+    /// Sets whether the log lines of the handler are added to the job's output.
+    pub fn set_live_log(&mut self, is_on: bool) {
+        self.set_flag(LIVE_LOG, is_on);
     }
 
     fn set_flag(&mut self, flag: &str, is_on: bool) {

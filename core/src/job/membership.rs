@@ -25,9 +25,26 @@ pub const WOKEN_BY: &str = "windlass-woken-by";
 /// The header with the signals that a node has got while it was held, as a JSON list of pairs.
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
+/// The header of a job that has [output](crate::output).
+pub const OUTPUT: &str = "windlass-output";
+/// The header with the last progress of a job, as a JSON pair of its offset in the output and the report.
+pub const PROGRESS: &str = "windlass-progress";
+
 pub(crate) fn is_set_by_server(header: &str) -> bool {
-    [WORKFLOW, STEPS, ON_CANCEL, AWAITS, OTHER_WAITS, WOKEN_BY, EARLY_SIGNALS, EARLIER_RETURNS, THROTTLES]
-        .contains(&header)
+    [
+        WORKFLOW,
+        STEPS,
+        ON_CANCEL,
+        AWAITS,
+        OTHER_WAITS,
+        WOKEN_BY,
+        EARLY_SIGNALS,
+        EARLIER_RETURNS,
+        THROTTLES,
+        OUTPUT,
+        PROGRESS,
+    ]
+    .contains(&header)
 }
 
 /// How far the cancellation of a job with compensation has come.
@@ -141,6 +158,21 @@ impl Job {
     }
 
     #[inline]
+    pub(crate) fn has_output(&self) -> bool {
+        self.server_header(OUTPUT).is_some()
+    }
+
+    #[inline]
+    pub(crate) fn server_header(&self, wanted: &str) -> Option<&str> {
+        self.options
+            .as_ref()?
+            .headers
+            .iter()
+            .find(|(name, _)| name == wanted)
+            .map(|(_, value)| value.as_str())
+    }
+
+    #[inline]
     pub(crate) fn on_cancel(&self) -> Option<OnCancel> {
         OnCancel::of(&self.options.as_ref()?.headers)
     }
@@ -167,14 +199,17 @@ impl JobOptions {
         }
     }
 
+    pub(crate) fn set_header(&mut self, name: &str, value: impl Into<String>) {
+        self.headers.retain(|(other, _)| other != name);
+        self.headers.push((name.to_owned(), value.into()));
+    }
+
     pub(crate) fn set_woken_by(&mut self, wait: &str) {
-        self.headers.retain(|(name, _)| name != WOKEN_BY);
-        self.headers.push((WOKEN_BY.to_owned(), wait.to_owned()));
+        self.set_header(WOKEN_BY, wait);
     }
 
     pub(crate) fn set_on_cancel(&mut self, state: OnCancel) {
-        self.headers.retain(|(name, _)| name != ON_CANCEL);
-        self.headers.push((ON_CANCEL.to_owned(), state.name().to_owned()));
+        self.set_header(ON_CANCEL, state.name());
     }
 
     /// Returns the signals that the job's node has got while it was held.
@@ -195,8 +230,7 @@ impl JobOptions {
         let signals = [self.early_signals(), vec![(name.to_owned(), value)]].concat();
         let json =
             serde_json::to_string(&signals).expect("a list of texts and JSON values can be serialised");
-        self.headers.retain(|(name, _)| name != EARLY_SIGNALS);
-        self.headers.push((EARLY_SIGNALS.to_owned(), json));
+        self.set_header(EARLY_SIGNALS, json);
         true
     }
 }

@@ -99,6 +99,12 @@ impl Command {
             Command::Enqueue { .. } => Some(Origin::Request.rules().room),
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
+            // Without ample room the output is dropped, and only that fact is stored.
+            Command::Step { step, .. }
+                if step.output.as_ref().is_some_and(|call| !call.is_only_progress()) =>
+            {
+                Some(Room::Exhausted)
+            }
             Command::Step { step, .. } => {
                 step.action.value()?;
                 let is_needed = match step.action {

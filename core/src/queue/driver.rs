@@ -38,7 +38,7 @@ use crate::id::{RequestId, WorkerId};
 use crate::job::JobSpec;
 use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::QueueNo;
-use crate::store::{CommitError, ReadError};
+use crate::store::{CommitError, ReadError, Room};
 use crate::time::Now;
 
 /// An output that is held back until the batch with its ticket is durable.
@@ -320,6 +320,7 @@ impl<S: Shell> Driver<S> {
             }
             Command::Step { known, step, .. } => {
                 (*known, step.stored) = (found.job, found.steps);
+                step.has_room = self.gate.room() == Room::Ample;
             }
             Command::Purge { found: jobs, .. } => *jobs = found.purged,
             other => {

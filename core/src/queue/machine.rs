@@ -330,7 +330,7 @@ impl Queue {
             Command::Fetch { worker, slots } => self.fetch(now, worker, (slots, u64::MAX), fx),
             Command::Take { worker, max } => self.take(now, worker, max, fx),
             Command::Report { reply, outcomes } => self.report(now, reply, outcomes, fx),
-            Command::Progress { id, token, percent, message } => self.progress(&id, token, percent, message),
+            Command::Progress { id, token, percent, message } => self.progress(id, token, percent, message),
             Command::Renew { worker } => self.renew(now, &worker, fx),
             Command::ResumeRecovered { worker, leases } => self.resume_recovered(now, worker, &leases, fx),
             Command::Resume { worker, leases, reply } => self.resume(now, worker, leases, reply, fx),

@@ -170,7 +170,7 @@ impl Queue {
     pub(super) fn running_view(&self, lease: &Lease) -> JobView {
         let mut view = self.show(&lease.job, JobState::Running);
         view.attempt = lease.attempt;
-        view.progress.clone_from(&lease.progress);
+        view.progress = lease.reported.as_ref().and_then(|reported| reported.progress.clone());
         view.cancel_requested = lease.cancel;
         if lease.job.on_cancel() == Some(OnCancel::Requested) {
             "it was cancelled, and compensates after its current step".clone_into(&mut view.reason);

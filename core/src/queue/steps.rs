@@ -3,6 +3,7 @@
 //! Waits and [signals](self::signals) are commands of the same queue, so they never overlap and no wake-up
 //! is lost. A suspended job is an ordinary delayed job whose start time is the deadline.
 
+pub(super) mod output;
 pub(super) mod signals;
 pub(super) mod step_records;
 
@@ -41,7 +42,13 @@ impl Queue {
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored, options, waits } = step;
+        let StepCommand { name, action, stored, options, waits, output, has_room } = step;
+        if let Some(call) = output {
+            let records = self.records_of(self.leased(id, call.lease.token)?, stored);
+            self.emit(&records, call, has_room, fx);
+            fx.reply(reply, Reply::Done(1));
+            return Ok(());
+        }
         let answer = match action {
             StepAction::Save(token, value) => {
                 let records = self.begin_step((id, token), stored, fx)?;
@@ -75,11 +82,7 @@ impl Queue {
                 stop.or_else(|| self.delay_without_room(now, id, 0, fx)).unwrap_or(Reply::Job(Box::new(job)))
             }
             StepAction::WakeOnCancel(token) => {
-                if self.leased(id, token)?.rerun_key().is_some() {
-                    let advice = "a job with `rerun` cannot compensate, because the next job would not wait \
-                                  for that; run these jobs in an ordered group instead";
-                    return Err(Refusal::WrongState { id, state: JobState::Running, advice });
-                }
+                self.check_can_compensate(id, token)?;
                 self.wake_on_cancel(now, id, fx)
             }
             StepAction::Signal { value, .. } => {
@@ -171,6 +174,7 @@ impl Queue {
                 fx,
             );
         }
+        self.change_output(records, fx, |head, run| head.save(run, name, &value));
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), now.wall), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
         let saved = Reply::Done(match self.lease_of(&id).map(|lease| &lease.job) {
@@ -202,6 +206,13 @@ impl Queue {
             }
             None => {}
         }
+    }
+
+    fn check_can_compensate(&self, id: JobId, token: Token) -> Result<(), Refusal> {
+        let advice = "a job with `rerun` cannot compensate, because the next job would not wait for that; \
+                      run these jobs in an ordered group instead";
+        let refusal = Refusal::WrongState { id, state: JobState::Running, advice };
+        if self.leased(id, token)?.rerun_key().is_some() { Err(refusal) } else { Ok(()) }
     }
 
     fn wake_on_cancel(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Reply {

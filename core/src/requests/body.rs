@@ -22,7 +22,7 @@ use self::schedule_options::CatchUpBody;
 use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
-use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
+use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, LIVE_LOG, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
 use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
@@ -253,6 +253,8 @@ with_common_fields! {
         redeliver: Option<bool>,
         /// Whether the expiry is a deadline for all steps and waits. By default the first one removes it.
         keep_expiry: Option<bool>,
+        /// Whether the worker adds the log lines of the handler to the job's output. Defaults to `false`.
+        live_log: Option<bool>,
         /// The delay before a retry: an object, or a string such as `fixed:5s`, `exp:1s:2:1h~20` or
         /// `list:1s,5s,1m`.
         #[cfg_attr(feature = "openapi", schema(inline))]
@@ -442,13 +444,16 @@ impl JobBody<'_> {
             // Replace the job's headers, but keep those that store other options.
             let options = spec.options_mut();
             options.headers.retain(|(key, _)| {
-                [GROUP, KEEP_EXPIRY, NEEDS, REDELIVER].contains(&key.as_str())
+                [GROUP, KEEP_EXPIRY, LIVE_LOG, NEEDS, REDELIVER].contains(&key.as_str())
                     && headers.iter().all(|(new, _)| new != key)
             });
             options.headers.extend(headers);
         }
         if let Some(keep) = self.keep_expiry {
             spec.set_keep_expiry(keep);
+        }
+        if let Some(is_on) = self.live_log {
+            spec.set_live_log(is_on);
         }
         if let Some(redeliver) = self.redeliver {
             spec.set_redeliver(redeliver);

@@ -2,6 +2,7 @@
 //! port and over HTTP, so its types can gain members.
 
 mod encoding;
+mod output;
 mod runs;
 mod steps;
 
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 
 pub use super::SignalSent;
 pub use encoding::{CallOutput, UnknownCall};
+pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use runs::{AnnounceStop, ExplainDelay, GetTime, ServerTime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

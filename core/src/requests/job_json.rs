@@ -56,6 +56,10 @@ pub(super) struct JobJson<'a> {
     /// The progress of the running attempt, as a percentage and a message.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<serde_json::Value>>))]
     progress: &'a Option<(u8, String)>,
+    /// The last progress of any run. Omitted if the job has reported none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    last_progress: Option<crate::output::JobProgress>,
     /// Whether the running job has been asked to stop.
     cancel_requested: bool,
     tags: &'a [String],
@@ -111,6 +115,7 @@ impl Serialize for JobView {
             result: self.result.as_ref().filter(|result| result.as_note().is_none()).map(PayloadJson),
             reason: &self.reason,
             progress: &self.progress,
+            last_progress: self.last_progress(),
             cancel_requested: self.cancel_requested,
             tags: &self.tags,
             group: self.group(),

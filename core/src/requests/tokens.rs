@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AccessTokenId, QueuePattern, Role};
+use crate::access::{AccessTokenId, QueuePattern, Role, plain_name};
 use crate::time::Timestamp;
 
 /// An access token to create.
@@ -40,7 +40,9 @@ pub struct AccessTokenSpec {
 pub struct AccessTokenView {
     /// The token's id, which is the middle part of its text.
     pub id: AccessTokenId,
-    /// The token's name.
+    /// The token's stored name. See [`plain_name`].
+    #[serde(flatten, serialize_with = "name_and_grant")]
+    #[cfg_attr(feature = "openapi", schema(value_type = TokenName))]
     pub name: String,
     /// The token's role.
     pub role: Role,
@@ -52,6 +54,20 @@ pub struct AccessTokenView {
     pub expires_at: Option<Timestamp>,
     /// Whether the token is also valid on the Faktory port.
     pub faktory: bool,
+}
+
+/// The name of a token, and its further grant.
+#[derive(Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+struct TokenName {
+    name: String,
+    /// Present if the token was created with the role `web`. Its `role` is then `producer`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    web: bool,
+}
+
+fn name_and_grant<S: serde::Serializer>(stored: &str, out: S) -> Result<S::Ok, S::Error> {
+    TokenName { name: plain_name(stored).to_owned(), web: plain_name(stored) != stored }.serialize(out)
 }
 
 impl AccessTokenView {

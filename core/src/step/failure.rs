@@ -45,10 +45,15 @@ impl StepView {
         self.has_failed() && quoted.iter().any(|name| crate::attempt_log::without_log(error).contains(name))
     }
 
+    /// Returns the failure that is saved in place of the step's value.
+    #[must_use]
+    pub fn failure(&self) -> Option<StepFailure> {
+        self.value.as_ref().filter(|_| self.state == StepState::Saved).and_then(StepFailure::of)
+    }
+
     /// Returns whether this is a step that has failed in all of its attempts.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        let value = self.value.as_ref().filter(|_| self.state == StepState::Saved);
-        value.and_then(StepFailure::of).is_some_and(|failure| failure.wait.is_none() && !failure.unsaved)
+        self.failure().is_some_and(|failure| failure.wait.is_none() && !failure.unsaved)
     }
 }

@@ -9,8 +9,11 @@ const TWIN: char = '\0';
 const COUNTER: char = '\u{1}';
 const RECEIPT: char = '\u{2}';
 const CLOSED: char = '\u{3}';
+const OUTPUT_CHUNK: char = '\u{4}';
+/// The name of the record with the state of a job's output.
+pub(crate) const OUTPUT_HEAD: &str = "\u{5}";
 
-/// Counters and receipts sort before this name, and are not listed.
+/// Counters, receipts and output sort before this name, and are not listed.
 pub(super) const FIRST_LISTED: &str = " ";
 /// Separates the names in a query to the store.
 pub(crate) const SEPARATOR: &str = "\n";
@@ -48,6 +51,11 @@ pub(crate) fn closed(series: &str) -> String {
 /// Returns that name for the series of a signal, if the signal's name has such a form.
 pub(crate) fn closed_for(signal: &str) -> Option<String> {
     signal.rsplit_once('#').map(|(series, _)| closed(series))
+}
+
+/// Returns the name of the chunk whose last event follows this offset.
+pub(crate) fn output_chunk(offset: u64) -> String {
+    format!("{OUTPUT_CHUNK}{offset:016x}")
 }
 
 pub(crate) fn is_counter(name: &str) -> bool {

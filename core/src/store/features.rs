@@ -29,10 +29,12 @@ pub enum Feature {
     ClosedSeries,
     /// A job with steps has kept its expiry.
     KeptExpiry,
+    /// A job has emitted output.
+    Output,
 }
 
 impl Feature {
-    const ALL: [Feature; 8] = [
+    const ALL: [Feature; 9] = [
         Feature::DefaultRetention,
         Feature::Compensation,
         Feature::SignalRecords,
@@ -41,6 +43,7 @@ impl Feature {
         Feature::SeveralWaits,
         Feature::ClosedSeries,
         Feature::KeptExpiry,
+        Feature::Output,
     ];
 
     /// Returns the stored name, which must never change.
@@ -55,6 +58,7 @@ impl Feature {
             Feature::SeveralWaits => "several-waits",
             Feature::ClosedSeries => "closed-series",
             Feature::KeptExpiry => "kept-expiry",
+            Feature::Output => "output",
         }
     }
 

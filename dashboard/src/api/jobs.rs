@@ -1,5 +1,7 @@
 //! Handles `/api/v1/jobs`.
 
+pub(crate) mod output;
+
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::{Deserialize, Serialize};

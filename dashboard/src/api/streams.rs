@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use actix_web::http::header::{self, ContentEncoding};
-use actix_web::{HttpRequest, HttpResponse};
+use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder};
 use bytes::{BufMut, BytesMut};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -104,14 +104,13 @@ pub(crate) fn start_of(text: &str) -> Result<StreamStart, Problem> {
 
 pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (mut read, incarnation) = read_of(&req)?;
-    let text_of = |name: &str| req.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    if !text_of("accept").is_some_and(|accept| accept.contains(EVENT_STREAM)) {
+    if !wants_events(&req) {
         let found = page(&dashboard, (read.clone(), incarnation)).await?;
         let body = PageBody::new(&dashboard, &read, &found, as_json(&found));
         return Ok(HttpResponse::Ok().content_type("application/json").body(body.sized()));
     }
     let consumer = read.consumer.clone();
-    if let Some(id) = text_of("last-event-id").filter(|id| !id.is_empty()) {
+    if let Some(id) = last_event_id(&req) {
         let next = id
             .parse::<u64>()
             .ok()
@@ -162,13 +161,26 @@ async fn events(dashboard: Dashboard, (mut read, incarnation): Read, consumer: O
         })
     });
     let body = first.parts().chain(later.flatten());
-    Ok(HttpResponse::Ok()
-        .content_type(EVENT_STREAM)
-        .insert_header((header::CACHE_CONTROL, "no-store"))
-        // Compression and proxies would hold events back.
-        .insert_header(ContentEncoding::Identity)
-        .insert_header(("x-accel-buffering", "no"))
-        .streaming(body))
+    Ok(event_stream().streaming(body))
+}
+
+pub(super) fn wants_events(req: &HttpRequest) -> bool {
+    req.headers()
+        .get(header::ACCEPT)
+        .and_then(|it| it.to_str().ok())
+        .is_some_and(|it| it.contains(EVENT_STREAM))
+}
+
+pub(super) fn last_event_id(req: &HttpRequest) -> Option<&str> {
+    req.headers().get("last-event-id").map(|id| id.to_str().unwrap_or("?")).filter(|id| !id.is_empty())
+}
+
+pub(super) fn event_stream() -> HttpResponseBuilder {
+    let mut response = HttpResponse::Ok();
+    response.content_type(EVENT_STREAM).insert_header((header::CACHE_CONTROL, "no-store"));
+    // Compression and proxies would hold events back.
+    response.insert_header(ContentEncoding::Identity).insert_header(("x-accel-buffering", "no"));
+    response
 }
 
 fn as_json(IncarnationPage { page, incarnation }: &IncarnationPage) -> Layout {
@@ -205,6 +217,6 @@ fn as_events(page: &StreamPage) -> Layout {
     Layout { head, message, tail }
 }
 
-fn error_event(error: &ApiError) -> String {
+pub(super) fn error_event(error: &ApiError) -> String {
     format!("event: error\ndata: {}\n\n", serde_json::json!({"code": error.code, "detail": error.message}))
 }

@@ -4,24 +4,55 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
+use utoipa::ToSchema;
+use windlass_core::access::{QueuePattern, TokenRole};
 use windlass_core::requests::{AccessTokenSpec, CreatedAccessToken, Request, Response};
 
 use super::{JsonRequest, forward, json, path, query, unexpected};
 use crate::Dashboard;
-use crate::problem::HttpResult;
+use crate::problem::{HttpResult, Problem};
 
 /// The maximum size of a body. It leaves room for a name and 64 queue patterns, including escapes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-pub(crate) async fn create(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {
-    let JsonRequest { dashboard, body: spec, .. } = request;
-    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateToken(spec)).await?;
+/// An access token to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewAccessToken {
+    /// A name that no other token has.
+    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9_.@/-]+$")]
+    name: String,
+    #[schema(value_type = String, pattern = "^(producer|web|worker|viewer|operator|admin)$")]
+    role: TokenRole,
+    /// Limits the token to these queues, or to prefixes followed by `*`. Defaults to all queues.
+    #[serde(default)]
+    #[schema(max_items = 64)]
+    queues: Vec<QueuePattern>,
+    /// The lifetime in milliseconds. By default the token never expires.
+    #[schema(minimum = 1)]
+    expires_in_ms: Option<u64>,
+    /// Whether the token also gets a password for the Faktory port, which the server has to store.
+    #[serde(default)]
+    faktory: bool,
+}
+
+impl NewAccessToken {
+    fn into_spec(self) -> Result<AccessTokenSpec, Problem> {
+        let NewAccessToken { name, role, queues, expires_in_ms, faktory } = self;
+        let (name, role) = role.to_stored(name)?;
+        Ok(AccessTokenSpec { name, role, queues, expires_in_ms, faktory })
+    }
+}
+
+pub(crate) async fn create(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
+    let JsonRequest { dashboard, body, .. } = request;
+    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateToken(body.into_spec()?)).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 
-pub(crate) async fn create_for_cluster(request: JsonRequest<AccessTokenSpec, BODY_BYTES_MAX>) -> HttpResult {
-    let JsonRequest { dashboard, body: spec, .. } = request;
-    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateClusterToken(spec)).await?;
+pub(crate) async fn create_for_cluster(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
+    let JsonRequest { dashboard, body, .. } = request;
+    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateClusterToken(body.into_spec()?)).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 

@@ -30,7 +30,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) enum Wait {
     /// Jobs to run.
     Fetch,
-    /// The end of a job or workflow, the messages of a stream, or the updates of a page.
+    /// The end or output of a job, the end of a workflow, the messages of a stream, or the updates of a page.
     Other,
 }
 
@@ -45,7 +45,8 @@ impl Wait {
         };
         let is_other = match route.split_once('/') {
             Some(("jobs", rest)) => {
-                rest == "wait" || rest.split_once('/').is_some_and(|(_, act)| act == "wait")
+                let act = rest.split_once('/').map_or(rest, |(_, act)| act);
+                matches!(act, "wait" | "follow") || act == "output" && req.method().is_safe()
             }
             Some(("workflows", rest)) => rest.ends_with("/wait"),
             Some(("streams", rest)) => rest.ends_with("/messages"),

@@ -115,6 +115,11 @@ pub(crate) const WORKFLOWS: &[QueryDoc] = &[
 pub(crate) const WAIT_WORKFLOW: &[QueryDoc] = &[TIMEOUT];
 pub(crate) const RESULTS: &[QueryDoc] = &[CURSOR, VALUES_LIMIT];
 pub(crate) const STEPS: &[QueryDoc] = &[QUEUE_OF_JOB, CURSOR, VALUES_LIMIT];
+pub(crate) const OUTPUT: &[QueryDoc] = &[
+    QUEUE_OF_JOB,
+    query("offset", Number(0, i64::MAX as u64), "begin after the event with this offset; defaults to 0"),
+    query("last", Number(0, i64::MAX as u64), "skip all but this number of events"),
+];
 pub(crate) const DEAD_JOBS: &[QueryDoc] = &[KIND];
 pub(crate) const RETRY_DEAD: &[QueryDoc] = &[KIND, RESET_ATTEMPTS];
 pub(crate) const READY: &[QueryDoc] =

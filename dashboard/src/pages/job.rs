@@ -1,13 +1,15 @@
 //! Renders `/jobs/{id}`, which shows a job with its history, or lists its copies if several queues have a job
 //! with this id.
 
+mod output;
+
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, Payload, ROUTING_KEY, amqp, waits_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY, amqp, waits_in,
 };
 use windlass_core::requests::{
     AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
@@ -42,7 +44,7 @@ pub(crate) struct ShownPayload {
 }
 
 #[derive(Template)]
-#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "steps", "signal", "input", "commands"])]
+#[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "output", "steps", "signal", "input", "commands"])]
 pub(crate) struct Page {
     shell: PageLayout,
     view: Box<JobView>,
@@ -50,6 +52,7 @@ pub(crate) struct Page {
     result: Option<ShownPayload>,
     life: Vec<Phase>,
     steps: Steps,
+    output: Option<output::ShownOutput>,
     workflow: Option<Place>,
     /// The URL of the workflow that the job waits for.
     children: Option<String>,
@@ -62,7 +65,7 @@ pub(crate) struct Page {
 
 super::fragments!(Page:
     "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result,
-    "steps" as_steps, "signal" as_signal, "input" as_input, "commands" as_commands);
+    "output" as_output, "steps" as_steps, "signal" as_signal, "input" as_input, "commands" as_commands);
 
 impl Page {
     fn id(&self) -> String {
@@ -138,7 +141,12 @@ impl Page {
     /// Returns the headers to display. The raw AMQP properties are left out, because their decoded form is
     /// included.
     fn headers(&self) -> Vec<(String, String)> {
-        self.view.readable_headers().iter().filter(|(name, _)| name != amqp::PROPERTIES).cloned().collect()
+        self.view
+            .readable_headers()
+            .iter()
+            .filter(|(name, _)| ![amqp::PROPERTIES, OUTPUT, PROGRESS].contains(&name.as_str()))
+            .cloned()
+            .collect()
     }
 
     fn queue_link(&self) -> String {
@@ -300,9 +308,9 @@ impl Page {
         )
     }
 
-    fn progress(&self) -> Option<(u8, &str)> {
-        let (percent, message) = self.view.progress.as_ref()?;
-        (self.view.state == JobState::Running).then_some(((*percent).min(100), message.as_str()))
+    fn progress(&self) -> Option<(u8, String)> {
+        let last = self.view.last_progress().map(|it| (it.percent, it.message));
+        last.or(self.view.progress.clone()).filter(|_| self.view.state != JobState::Succeeded)
     }
 
     fn duration(&self, ms: &u64) -> String {
@@ -359,7 +367,8 @@ pub(crate) async fn load(
     let steps = job_steps::steps(dashboard, &view, shell.parameter("steps")).await?;
     let (life, workflow) = (job_life::phases(&shell, &view), job_steps::place(dashboard, &view).await);
     let children = job_steps::children(dashboard, &view).await;
-    Ok(Page { life, steps, workflow, children, shell, payload, result, copies, trace, cli, view })
+    let output = output::load(dashboard, &view).await?;
+    Ok(Page { life, steps, output, workflow, children, shell, payload, result, copies, trace, cli, view })
 }
 
 /// Returns the jobs with this id in all queues, or none if the user may not list jobs.

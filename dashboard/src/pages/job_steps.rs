@@ -1,8 +1,7 @@
 //! Loads what a job's page shows about the job's steps, its signals and its workflow.
 
-use windlass_core::job::{Membership, steps_in};
+use windlass_core::job::{Membership, Payload, steps_in};
 use windlass_core::requests::{ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView};
-use windlass_core::step::StepFailure;
 use windlass_core::workflow::child_name;
 
 use crate::i18n::Lang;
@@ -20,15 +19,17 @@ const LINE_CHARS_MAX: usize = 100;
 /// A step, wait or signal.
 pub(super) struct StepRow {
     pub(super) view: StepView,
+    has_job_finished: bool,
 }
 
 impl StepRow {
     /// Returns the job state whose icon and colour the step uses, and the key of its own state's name.
     fn names(&self) -> (&'static str, &'static str) {
+        if let Some(failure) = self.view.failure() {
+            return ("dead", if failure.unsaved { "steps.unsaved" } else { "steps.failed" });
+        }
         match self.view.state {
-            StepState::Saved if self.view.value.as_ref().and_then(StepFailure::of).is_some() => {
-                ("dead", "steps.failed")
-            }
+            StepState::Suspended if self.has_job_finished => ("cancelled", "steps.abandoned"),
             StepState::Saved => ("succeeded", "steps.saved"),
             StepState::Suspended => ("scheduled", "steps.suspended"),
             StepState::Signalled => ("ready", "steps.signalled"),
@@ -51,7 +52,9 @@ impl StepRow {
 
     /// Renders the value in one line. A longer value can be unfolded.
     pub(super) fn value(&self) -> Html {
-        let Some(value) = self.view.value.as_ref().filter(|value| value.data != "null") else {
+        let error = self.view.failure().map(|failure| Payload::json(failure.error));
+        let Some(value) = error.as_ref().or(self.view.value.as_ref()).filter(|value| value.data != "null")
+        else {
             return Html(String::new());
         };
         let text = String::from_utf8_lossy(&value.data[..value.data.len().min(VALUE_BYTES_MAX)]);
@@ -104,7 +107,11 @@ pub(super) async fn steps(
             page => page?,
         };
     page.steps.sort_by_key(|step| step.at);
-    Ok(Steps { rows: page.steps.into_iter().map(|view| StepRow { view }).collect(), next: page.next })
+    let has_job_finished = job.state.is_final() && !job.state.can_be_corrected();
+    Ok(Steps {
+        rows: page.steps.into_iter().map(|view| StepRow { view, has_job_finished }).collect(),
+        next: page.next,
+    })
 }
 
 /// Returns the URL of the workflow that a suspended job waits for, if it has started one.

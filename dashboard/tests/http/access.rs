@@ -150,6 +150,10 @@ DELETE /api/v1/exchanges/{exchange}/bindings pwoa
 POST   /api/v1/fetch                         wa
 POST   /api/v1/heartbeat                     wa
 POST   /api/v1/reports                       wa
+POST   /api/v1/output                        wa
+POST   /api/v1/jobs/{id}/output              wa
+GET    /api/v1/jobs/{id}/output              pwvoa
+POST   /api/v1/jobs/follow                   pwvoa
 POST   /api/v1/jobs/{id}/ack                 wa
 POST   /api/v1/jobs/{id}/fail                wa
 POST   /api/v1/jobs/{id}/snooze              wa

@@ -46,6 +46,12 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
             "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
             "step.wait.any" => serde_json::json!({"ended": []}),
+            "job.follow" => {
+                let events = serde_json::json!([{"type": "output", "offset": 1, "value": "a"}]);
+                serde_json::json!({"jobs": [
+                    {"index": 0, "queue": "default", "events": events, "offset": 1, "seen": 0, "more": false}
+                ]})
+            }
             "time.get" => serde_json::json!({"now_ms": 1}),
             _ => serde_json::json!({}),
         })),

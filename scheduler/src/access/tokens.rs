@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
-    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, check_name, encode_token,
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, check_name, encode_token, plain_name,
     without_secrets,
 };
 use windlass_core::limits;
@@ -131,7 +131,8 @@ impl Access {
 
     fn check(&self, spec: &AccessTokenSpec) -> Result<(), ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
-        check_name(&spec.name).map_err(|e| ApiError::new(ErrorCode::Invalid, e.0))?;
+        check_name(if spec.role == Role::Producer { plain_name(&spec.name) } else { &spec.name })
+            .map_err(|e| ApiError::new(ErrorCode::Invalid, e.0))?;
         if spec.queues.len() > limits::TOKEN_QUEUES_MAX {
             return invalid(format!("a token can be limited to at most {} queues", limits::TOKEN_QUEUES_MAX));
         }
@@ -162,8 +163,11 @@ impl Access {
                 "the limit of {max} tokens for the Faktory port is reached; revoke one first"
             ));
         }
-        if tokens.iter().any(|record| record.name == spec.name) {
-            let text = format!("token {:?} already exists; revoke it or choose another name", spec.name);
+        if tokens.iter().any(|record| plain_name(&record.name) == plain_name(&spec.name)) {
+            let text = format!(
+                "token {:?} already exists; revoke it or choose another name",
+                plain_name(&spec.name)
+            );
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
         Ok(())
@@ -185,10 +189,9 @@ impl Access {
         let id = AccessTokenId::parse(text).or_else(|| AccessTokenText::parse(text).map(|token| token.id));
         let tokens = self.managed();
         let is_hidden = |id| self.is_confined(caller) && self.scope().catalog.get().token(id).is_some();
-        let Some(found) = tokens
-            .iter()
-            .find(|record| (Some(record.id) == id || record.name == text) && !is_hidden(record.id))
-        else {
+        let Some(found) = tokens.iter().find(|record| {
+            (Some(record.id) == id || plain_name(&record.name) == plain_name(text)) && !is_hidden(record.id)
+        }) else {
             let text = match AccessTokenText::namespace_of(text).filter(|it| it != self.scope().name()) {
                 Some(other) => {
                     format!("this token is of namespace {other}; revoke it with --namespace {other}")

@@ -6,6 +6,7 @@ mod batch_line;
 mod by_key;
 mod copy;
 mod enqueue;
+mod follow;
 mod rows;
 mod sender;
 mod show;
@@ -47,6 +48,8 @@ pub(crate) enum Verb {
     List(ListArgs),
     /// Wait for jobs to finish and print their results; exits with 1 if a job did not succeed
     Wait(wait::WaitArgs),
+    /// Print a job's output until it ends; exits with 1 if it did not succeed
+    Follow(follow::FollowArgs),
     /// List the saved steps, waits and signals of a job
     Steps(steps::StepsArgs),
     /// Send a signal to a job that waits for it, or will do so later
@@ -153,6 +156,7 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
             Verb::Get(args) => get(&connecting.await?, args, out).await,
             Verb::List(args) => list(&connecting.await?, args, out).await,
             Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
+            Verb::Follow(args) => follow::run(&connecting.await?, args, out).await,
             Verb::Reset(args) => steps::reset(&connecting.await?, args, out).await,
             Verb::Cancel(args) => {
                 cancel(&connecting.await?, args, |id, queue| JobAct::Cancel.on(id, queue), out).await

@@ -46,6 +46,9 @@ pub(crate) struct JobFlags {
     /// Run the job again without using an attempt if its worker is lost or stopped
     #[arg(long)]
     pub(crate) redeliver: bool,
+    /// Add the handler's log lines, or the stdout and stderr of a shell job, to the job's output
+    #[arg(long)]
+    pub(crate) live_log: bool,
     /// Delay between attempts: fixed:5s, list:1s,5s,1m, or exp:1s:2:1h (first delay, factor, maximum); append
     /// ~20 for up to 20 % jitter [default: exp:2s:2:2days~20]
     #[arg(long, value_name = "POLICY", value_parser = value::backoff)]
@@ -93,6 +96,9 @@ impl JobFlags {
             headers: self.headers.clone(),
         };
         spec.options = (options != JobOptions::default()).then(|| Box::new(options));
+        if self.live_log {
+            spec.set_live_log(true);
+        }
         if self.redeliver {
             spec.set_redeliver(true);
         }

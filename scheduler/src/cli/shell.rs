@@ -5,6 +5,7 @@
 //! contains the last part of stderr and stdout. The environment contains `WINDLASS_JOB_ID`, `WINDLASS_QUEUE`,
 //! `WINDLASS_ATTEMPT`, `WINDLASS_TOKEN` and, for the job of a schedule, `WINDLASS_NOMINAL_MS`.
 
+mod lines;
 mod start_error;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use windlass_core::schedule::HEADER_NOMINAL;
 use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
+use self::lines::Lines;
 use self::start_error::not_started;
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
 use super::process_tree::{groups_below, is_running};
@@ -101,6 +103,7 @@ pub(crate) async fn handle(job: JobCtx) -> Verdict {
         attempt: job.attempt(),
         token: format!("{}-{}", job.token().epoch, job.token().delivery),
         nominal_ms: job.header(HEADER_NOMINAL).map(str::to_owned),
+        live: job.has_live_log().then(|| job.clone()),
     };
     run(job.payload(), &context, job.cancelled(), |line| job.log(line)).await
 }
@@ -119,6 +122,8 @@ struct ShellContext {
     pub(crate) token: String,
     /// The planned time, if a schedule has created the job.
     nominal_ms: Option<String>,
+    /// The job, if its output gets the lines that the command prints.
+    live: Option<JobCtx>,
 }
 
 /// Runs the command until it exits or `stop` resolves. Dropping the future kills the process group.
@@ -246,9 +251,14 @@ async fn watch(
     log: impl Fn(&str),
 ) -> Verdict {
     let stop_reading = CancellationToken::new();
-    let stdout =
-        child.stdout.take().map(|pipe| task::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone())));
-    let stderr = child.stderr.take().map(|pipe| task::spawn(read(pipe, 0, stop_reading.clone())));
+    let stdout = child
+        .stdout
+        .take()
+        .map(|pipe| task::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone(), context.live.clone())));
+    let stderr = child
+        .stderr
+        .take()
+        .map(|pipe| task::spawn(read(pipe, 0, stop_reading.clone(), context.live.clone())));
     let _readers_end = stop_reading.clone().drop_guard();
     let output = async { (join(stdout).await, join(stderr).await) }.shared();
     let leader = group.leader;
@@ -276,7 +286,7 @@ async fn watch(
             stop_reading.cancel();
             // The worker replaces the error after a timeout, but keeps the log of the attempt.
             let (stdout, stderr) = output.await;
-            for end in [stdout.end, stderr.end] {
+            for end in [stdout.end, stderr.end].into_iter().filter(|_| context.live.is_none()) {
                 String::from_utf8_lossy(&end).lines().for_each(&log);
             }
             return Verdict::retry("the command was stopped");
@@ -339,10 +349,13 @@ async fn read(
     mut pipe: impl AsyncRead + Unpin,
     head_max: usize,
     stop_reading: CancellationToken,
+    live: Option<JobCtx>,
 ) -> Captured {
     let mut captured = Captured::default();
+    let mut lines = live.map(|job| Lines::new(move |line| job.emit_log(line)));
     let mut buffer = vec![0; 16 * 1024];
     while let count @ 1.. = more(&mut pipe, &mut buffer, &stop_reading).await {
+        lines.iter_mut().for_each(|lines| lines.push(&buffer[..count]));
         let take = count.min(head_max - captured.head.len());
         captured.head.extend_from_slice(&buffer[..take]);
         captured.left_out += (count - take) as u64;
@@ -427,6 +440,7 @@ mod tests {
 
     async fn sh(payload: &str) -> Verdict {
         let context = ShellContext {
+            live: None,
             id: "id".into(),
             queue: "default".into(),
             attempt: 2,
@@ -549,6 +563,7 @@ mod tests {
         let fifo = dir.path().join("alive");
         let line = format!("mkfifo {0}; {wrapper} sh -c 'exec 3<{0}; sleep 600' & wait", fifo.display());
         let context = ShellContext {
+            live: None,
             id: "id".into(),
             queue: "q".into(),
             attempt: 1,

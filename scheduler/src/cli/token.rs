@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::access::{QueuePattern, Role};
-use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, ErrorCode, Request};
+use windlass_core::access::{QueuePattern, TokenRole, plain_name};
+use windlass_core::requests::{
+    AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, Request,
+};
 use windlass_core::time::millis;
 
 use super::connect::{ClientCommand, Server, block_on};
@@ -49,11 +51,12 @@ Examples:
   windlass token create me --role admin > token; chmod 600 token
   windlass token create shop --role producer --queue 'mail*' --queue bulk
   windlass token create sidekick --role worker --faktory
-  windlass --namespace shop token create web --role producer
+  windlass --namespace shop token create site --role web
   windlass token create ops --role admin --all-namespaces
 
 Roles:
   producer  Enqueue jobs; get or wait for one; cancel or update unstarted jobs
+  web       Also list, cancel and retry single jobs and workflows
   worker    Everything a producer can do, and run jobs
   viewer    Read jobs, lists and metrics
   operator  Enqueue, read, and manage jobs, queues and schedules
@@ -61,9 +64,9 @@ Roles:
 pub(crate) struct CreateArgs {
     /// Name of the token, shown in lists and in the audit log
     name: String,
-    /// Role of the token: producer, worker, viewer, operator or admin
+    /// Role of the token: producer, web, worker, viewer, operator or admin
     #[arg(long)]
-    role: Role,
+    role: TokenRole,
     /// Restrict the token to this queue, or to a name prefix such as 'mail*'; may be repeated
     /// [default: all queues]
     #[arg(long = "queue", value_name = "QUEUE")]
@@ -96,7 +99,9 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
             Verb::Create(args) => create(&server, args, out).await,
             Verb::List => list(&server, client.token()?.is_some(), out).await,
             Verb::Revoke { token, .. } => {
-                let revoked = |t: &AccessTokenView| out.line(format!("token {} ({}) revoked", t.name, t.id));
+                let revoked = |t: &AccessTokenView| {
+                    out.line(format!("token {} ({}) revoked", plain_name(&t.name), t.id))
+                };
                 let print = |tokens: Vec<_>| tokens.iter().try_for_each(revoked);
                 server.about("token").show(Request::RevokeToken { token }, out, print).await
             }
@@ -106,6 +111,9 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
 
 async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), CliError> {
     let CreateArgs { name, role, queues, expires, faktory, all_namespaces } = args;
+    let (name, role) = role
+        .to_stored(name)
+        .map_err(|error| CliError::api(&ApiError::new(ErrorCode::Invalid, error.0)).about("token"))?;
     let spec = AccessTokenSpec { name, role, queues, expires_in_ms: expires.map(millis), faktory };
     let print = |made: Box<CreatedAccessToken>| announce(&made, out);
     let request = if all_namespaces { Request::CreateClusterToken(spec) } else { Request::CreateToken(spec) };
@@ -116,7 +124,9 @@ fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
     out.hint(format!(
         "created token {} ({}) with role {}; save it now, because it cannot be shown again. Pass it in \
          WINDLASS_ACCESS_TOKEN, with --token-file, or as Authorization: Bearer …",
-        made.view.name, made.view.id, made.view.role
+        plain_name(&made.view.name),
+        made.view.id,
+        TokenRole::of(&made.view.name, made.view.role)
     ));
     out.line(&made.secret)?;
     match &made.faktory_password {
@@ -175,9 +185,14 @@ fn print(tokens: &[Listed], out: Output) -> Result<(), CliError> {
         };
         let ports = if token.faktory { "all" } else { "native, HTTP, AMQP" };
         vec![
-            token.name.as_str().into(),
+            plain_name(&token.name).into(),
             token.id.to_string().into(),
-            format!("{}{}", token.role, if *all_namespaces { " in all namespaces" } else { "" }).into(),
+            format!(
+                "{}{}",
+                TokenRole::of(&token.name, token.role),
+                if *all_namespaces { " in all namespaces" } else { "" }
+            )
+            .into(),
             queues.into(),
             ports.into(),
             relative(token.created_at, now).into(),

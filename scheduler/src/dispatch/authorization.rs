@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use windlass_core::access::{Caller, Operation, Target, allows, without_secrets};
+use windlass_core::access::{AccessDenied, Caller, Operation, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
 use windlass_core::requests::{
@@ -60,7 +60,14 @@ impl DispatcherParts {
         }
         let operation = Operation::of(request).for_role(caller.grant.role);
         // Check the role before any lookup, so that the error cannot reveal whether the target exists.
-        allows(&caller.grant, operation, None).map_err(denied)?;
+        allows(&caller.grant, operation, None).map_err(|error| match error {
+            AccessDenied::Role { .. } => denied(format!(
+                "a token with the role {} does not allow {}",
+                caller.token_role(),
+                operation.name()
+            )),
+            other => denied(other),
+        })?;
         self.check_reach(caller, operation)?;
         self.access.check_current(caller)?;
         if !caller.grant.is_limited() {

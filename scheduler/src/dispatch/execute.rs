@@ -295,6 +295,8 @@ impl DispatcherParts {
             Call::ResetFailures(call) => {
                 self.reset_failures(&caller.grant, call).await.map(Response::of_call)
             }
+            Call::EmitOutput(call) => self.emit(call).await.map(Response::of_call),
+            Call::FollowJobs(call) => self.follow_jobs(&caller.grant, call).await.map(Response::of_call),
             Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
             Call::Unknown(call) => Err(call.error),
             _ => Err(wrong_response()),

@@ -2,6 +2,8 @@
 //! see are searched for the id. The copies of a message share one id, so a change is refused if several jobs
 //! are found.
 
+mod follow;
+
 use std::time::Duration;
 
 use futures_util::future::join_all;

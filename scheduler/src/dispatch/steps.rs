@@ -1,46 +1,31 @@
 //! Handles the requests about the steps and signals of a job.
 
 mod reasons;
+mod resets;
 
-use futures_util::future::try_join_all;
 use windlass_core::access::Grant;
-use windlass_core::filter::Filter;
 use windlass_core::id::InvalidName;
 use windlass_core::job::{ON_CANCEL, steps_in};
 use windlass_core::limits;
-use windlass_core::queue::Command;
+use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::calls::{
-    AwaitAny, EndedWaits, FailuresReset, Recipient, ResetFailures, SaveValue, SendSignal, StepSaved,
+    Accepted, AwaitAny, EmitOutput, EndedWaits, Recipient, SaveValue, SendSignal, StepSaved,
 };
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobView, Response, SignalSent, StepKind, StepPage, StepState, StepView,
+    ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView,
 };
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
-use windlass_core::time::Timestamp;
 use windlass_core::wire::LeaseRef;
-use windlass_core::workflow::{Workflow, child_name, end_signal_name, read};
+use windlass_core::workflow::{Workflow, child_name, end_signal_name};
 
 use super::jobs::{Purpose, Wanted};
 use super::workflows::page_size;
 use super::{DispatcherParts, wrong_response};
-use crate::access::rights::denied;
 use crate::queue::{Op, QueueHandle, stale_lease, unreadable};
 use crate::workflows::{Workflows, step_command};
 
-/// The number of dead jobs whose steps are read at a time.
-const RESETS_AT_ONCE: usize = 16;
-
 fn invalid(error: InvalidName) -> ApiError {
     ApiError::new(ErrorCode::Invalid, error.0)
-}
-
-/// A saved step without its value.
-struct SavedStep {
-    name: String,
-    at: Timestamp,
-    has_failed: bool,
-    /// Whether the job's last error names the step's failure.
-    is_named: bool,
 }
 
 impl DispatcherParts {
@@ -70,17 +55,28 @@ impl DispatcherParts {
         action: StepAction,
     ) -> Result<Response, ApiError> {
         let is_wait = matches!(action, StepAction::Wait { .. } | StepAction::WaitForFirst { .. });
-        let (id, step) = (lease.id, step_command(name, action)?);
-        let queue = self.registry.find(&lease.queue).ok_or_else(|| stale_lease(id))?;
-        let command = |reply| Command::Step { reply, id, known: None, step };
+        let step = step_command(name, action)?;
         match is_wait {
-            true => queue.request(command).await.map(Response::Step),
-            false => queue.request(command).await.map(|count| Response::Done { count }),
+            true => self.ask_leased(lease, step).await.map(Response::Step),
+            false => self.ask_leased(lease, step).await.map(|count| Response::Done { count }),
         }
     }
 
+    async fn ask_leased<T>(&self, lease: &LeaseRef, step: Box<StepCommand>) -> Result<T, ApiError>
+    where
+        T: TryFrom<Reply, Error = ApiError>,
+    {
+        let queue = self.registry.find(&lease.queue).ok_or_else(|| stale_lease(lease.id))?;
+        queue.request(|reply| Command::Step { reply, id: lease.id, known: None, step }).await
+    }
+
+    pub(super) async fn emit(&self, call: EmitOutput) -> Result<Accepted, ApiError> {
+        let (lease, step) = (call.lease.clone(), StepCommand::emit(call).map_err(invalid)?);
+        self.ask_leased::<u64>(&lease, Box::new(step)).await.map(|_| Accepted::default())
+    }
+
     pub(super) async fn save_value(&self, call: SaveValue) -> Result<StepSaved, ApiError> {
-        let (LeaseRef { queue, id, token }, value) = (call.lease, call.value);
+        let (token, value) = (call.lease.token, call.value);
         let action = match call.forget {
             Some(forgotten) => StepAction::SaveAndForget(token, value, forgotten),
             None => StepAction::Save(token, value),
@@ -93,15 +89,12 @@ impl DispatcherParts {
             ..StepOptions::default()
         })
         .map_err(invalid)?;
-        let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
-        queue.request(|reply| Command::Step { reply, id, known: None, step }).await.map(StepSaved::of_count)
+        self.ask_leased(&call.lease, step).await.map(StepSaved::of_count)
     }
 
     pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
-        let LeaseRef { queue, id, token } = call.lease;
-        let step = Box::new(StepCommand::wait_for_any(token, call.waits).map_err(invalid)?);
-        let queue = self.registry.find(&queue).ok_or_else(|| stale_lease(id))?;
-        Ok(EndedWaits { ended: queue.request(|reply| Command::Step { reply, id, known: None, step }).await? })
+        let step = StepCommand::wait_for_any(call.lease.token, call.waits).map_err(invalid)?;
+        Ok(EndedWaits { ended: self.ask_leased(&call.lease, Box::new(step)).await? })
     }
 
     /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier
@@ -109,9 +102,7 @@ impl DispatcherParts {
     pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Response, ApiError> {
         let (id, token) = (lease.id, lease.token);
         let step = step_command(ON_CANCEL.to_owned(), StepAction::WakeOnCancel(token))?;
-        let queue = self.registry.find(&lease.queue).ok_or_else(|| stale_lease(id))?;
-        let woken: Option<Box<JobView>> =
-            queue.request(|reply| Command::Step { reply, id, known: None, step }).await?;
+        let woken: Option<Box<JobView>> = self.ask_leased(lease, step).await?;
         let mut last = None;
         while let Some(woken) = &woken
             && let Some(children) = Workflows::of(&self.router).ending_children(woken).await?
@@ -212,114 +203,6 @@ impl DispatcherParts {
             cursor = next;
         }
         Ok(picked)
-    }
-
-    /// Resets the failures of one page of dead jobs.
-    pub(super) async fn reset_failures(
-        &self,
-        grant: &Grant,
-        call: ResetFailures,
-    ) -> Result<FailuresReset, ApiError> {
-        let filter = Filter::parse("state:dead")?.and(Filter::parse(&call.filter)?).within(&grant.queues);
-        let page = self
-            .registry
-            .list_jobs(&filter, call.cursor.as_deref(), Some(limits::PAGE_MAX), self.clock.now().wall)
-            .await?;
-        let mut count = 0;
-        for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
-            count += try_join_all(jobs.iter().map(|job| self.reset_failure(job))).await?.iter().sum::<u64>();
-        }
-        Ok(FailuresReset { count, next: page.next })
-    }
-
-    /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the
-    /// handler may have acted on stays. Returns 1 if there was a failure to delete.
-    async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
-        let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
-        let queue = self.queue(&job.queue)?;
-        let saved = self
-            .pick_steps(&queue, job, |it| {
-                (it.state == StepState::Saved).then(|| SavedStep {
-                    has_failed: it.has_failed(),
-                    is_named: it.is_cause_of(&last.error),
-                    at: it.at,
-                    name: it.name,
-                })
-            })
-            .await?;
-        // A chain of errors can also name an earlier failure, which the handler was dealing with.
-        let Some(cause) = saved.iter().filter(|it| it.is_named).max_by_key(|it| it.at) else { return Ok(0) };
-        let progress = saved.iter().filter(|it| !it.has_failed).map(|it| it.at).max();
-        let parallel =
-            saved.iter().filter(|it| it.at >= cause.at && Some(it.at) > progress && it.name != cause.name);
-        // The cause is deleted last, so that a repeated request still finds the others.
-        let names: Vec<_> = parallel.chain([cause]).map(|it| it.name.clone()).collect();
-        for name in names {
-            let step = step_command(name, StepAction::Reset(StepKind::Step))?;
-            match queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await {
-                // The job has been retried or deleted since it was listed.
-                Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => {
-                    return Ok(0);
-                }
-                reset => reset?,
-            };
-        }
-        Ok(1)
-    }
-
-    pub(super) async fn reset_step(
-        &self,
-        wanted: Wanted<'_>,
-        name: String,
-        kind: StepKind,
-    ) -> Result<Response, ApiError> {
-        let step = step_command(name.clone(), StepAction::Reset(kind))?;
-        let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
-        // The next run would find its finished children, which signal it only once.
-        let children = match kind {
-            _ if !job.state.can_be_corrected() => Vec::new(),
-            StepKind::Wait => Vec::from_iter(self.children_of(&job, &name).await),
-            _ => self.children_in_loop(&job, name.clone()).await?,
-        };
-        if !children.iter().all(|children| children.is_visible_to(wanted.grant)) {
-            return Err(denied("the access token does not cover the queues of the job's children"));
-        }
-        let workflows = Workflows::of(&self.router);
-        let reset =
-            |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
-        for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
-            // This refuses the reset while they can run.
-            workflows.discard(children.id()).await?;
-        }
-        if kind == StepKind::Wait {
-            let taken = self.taken_signals((&queue, &job)).await?.into_iter().find(|it| it.0 == name);
-            let count = reset(step).await?;
-            // A wait for the first of several signals would take the same one again.
-            if let Some((_, signal)) = &taken {
-                let deleted = reset(step_command(signal.clone(), StepAction::Reset(kind))?).await;
-                deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
-            }
-            let signal = taken.map_or(name, |it| it.1);
-            self.change_waits((&queue, &job), &signal, StepAction::Reset(kind)).await?;
-            return Ok(Response::Done { count });
-        }
-        let count = reset(step).await?;
-        for (id, parent) in children.iter().filter_map(|it| Some((it.id(), it.parent()?))) {
-            let discarded = workflows.discard(id).await;
-            let wait = reset(step_command(parent.step.clone(), StepAction::Reset(StepKind::Wait))?).await;
-            // The workflow may have expired, and only an unfinished turn still has its wait.
-            discarded.err().filter(|error| error.code != ErrorCode::NotFound).map_or(Ok(()), Err)?;
-            wait.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
-        }
-        Ok(Response::Done { count })
-    }
-
-    async fn children_in_loop(&self, job: &JobView, name: String) -> Result<Vec<Workflow>, ApiError> {
-        let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
-        self.writer
-            .read(move |store| read::children_in_loop(store, (&queue, id, at), &name))
-            .await
-            .map_err(unreadable)
     }
 
     /// Returns the workflow that a job has started for one of its waits.

@@ -186,7 +186,7 @@ impl DispatcherParts {
         found
     }
 
-    async fn queue_of_job(&self, wanted: Wanted<'_>) -> Result<QueueHandle, ApiError> {
+    pub(super) async fn queue_of_job(&self, wanted: Wanted<'_>) -> Result<QueueHandle, ApiError> {
         match wanted.queue {
             Some(name) => self
                 .registry

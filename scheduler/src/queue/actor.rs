@@ -270,6 +270,9 @@ impl QueueActor {
         if let Some(queue) = self.driver.queue_mut() {
             self.share.balance(queue, now.mono);
             self.notes.drain(..).for_each(|note| queue.note_leases(note));
+            while let Some((id, tip)) = queue.take_output_tip() {
+                self.gauges.followed.update(id, tip);
+            }
             while let Some((warning, id)) = queue.take_warning() {
                 if let Some(left_out) = self.job_warnings[warning as usize].pass() {
                     tracing::warn!(queue = %queue.name(), job_id = %id, left_out, "{warning}");

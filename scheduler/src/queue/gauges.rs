@@ -14,6 +14,7 @@ use crate::mutex::lock;
 #[derive(Debug, Default)]
 pub(super) struct Gauges {
     pub(super) length: Mutex<LengthGauge>,
+    pub(super) followed: super::followed::FollowedJobs,
     refused: AtomicU64,
     stored_bytes: AtomicU64,
     unrouted_letters: AtomicU64,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use serde_json::json;
 use windlass_core::job::JobState;
 use windlass_scheduler::access::AdminToken;
 use windlass_scheduler::testing::TestServer;
@@ -168,4 +169,22 @@ async fn page_says_that_its_job_was_deleted_while_updates_were_paused() -> Resul
     // Skip the console check, because the refused stream logs an expected error.
     browser.driver.clone().close().await?;
     site.stop().await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn page_of_a_job_shows_its_current_output_as_text() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = crate::workflows::Site::new();
+    let mut job = site.running_job("answer", json!({}));
+    browser.goto(&format!("http://{}{}", site.server.http, job.path())).await?;
+    for word in ["<b>first</b>", "second"] {
+        job.report("output", json!({"events": [{"value": word}, {"value": " run"}]}));
+        browser
+            .until(&format!("document.querySelector('#output pre')?.textContent === '{word} run'"))
+            .await?;
+        job.report("release", json!({}));
+        job = site.take("answer");
+    }
+    browser.close().await?;
+    Ok(())
 }

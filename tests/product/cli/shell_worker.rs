@@ -202,3 +202,18 @@ fn hangup_stops_a_worker_and_its_commands() {
     assert_eq!(worker.ended().0, 0);
     until_blocking("the process group is gone", TIMEOUT, || group_is_gone(pid.trim()).then_some(()));
 }
+
+#[test]
+fn follow_prints_the_lines_of_a_command_with_live_log() {
+    let server = Server::start();
+    let _worker = server.worker(&[]);
+    let follow = |command: &str, flags: &[&str]| {
+        let enqueue = ["job", "enqueue", "shell", "--max-attempts", "1", "--payload", command];
+        let id = server.run(&[&enqueue, flags].concat()).ok().out;
+        let output = server.run(&["job", "follow", id.trim()]);
+        (output.code, output.out)
+    };
+    assert_eq!(follow(r#""echo a; printf b""#, &["--live-log"]), (0, "a\nb\n".to_owned()));
+    assert_eq!(follow(r#""echo oops >&2; false""#, &["--live-log"]), (1, "oops\n".to_owned()));
+    assert_eq!(follow(r#""echo a""#, &[]), (0, String::new()));
+}

@@ -8,6 +8,7 @@ use windlass_core::store::keys::region;
 use windlass_scheduler::store::{self, StoreConfig};
 use windlass_tests::api::{Api, TIMEOUT, text, workflow};
 use windlass_tests::process::{Server, binary};
+use windlass_tests::wait::until_blocking;
 
 use super::{Site, counts, members, on};
 
@@ -62,6 +63,20 @@ fn backup_of_unfinished_work_is_restored_and_finishes() {
     assert_eq!(join.payload(), &json!({"done": "early", "asleep": "late", "batch": ["a", "b"]}));
     join.ack(Value::Null);
     assert_eq!(counts(&api.until_state("w", "succeeded"), "batch"), [2, 2, 0, 0]);
+}
+
+#[test]
+fn output_is_in_a_backup_and_is_deleted_with_its_job() {
+    let site = Site::with(&[]);
+    let job = site.running_job("k", json!({}));
+    job.report("output", json!({"events": [{"value": "a"}]}));
+    job.ack(Value::Null);
+    let restored = Server::start(&back_up(&site), &["--require-store"]).unwrap();
+    assert_eq!(Api::new(restored.http).get(&format!("{}/output", job.path()))["events"][0]["value"], "a");
+    drop(restored);
+    assert_eq!(stored_keys(&site).len(), 2);
+    site.ok(&format!("DELETE {}", job.path()), &Value::Null);
+    until_blocking("the output is deleted", TIMEOUT, || stored_keys(&site).is_empty().then_some(()));
 }
 
 /// Ends workflows in every way. Each is deleted a second after its end.

@@ -6,8 +6,8 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::{
-    AwaitAny, Call, Callable, ExplainDelay, GetTime, OpenWait, Recipient, ResetFailures, ReturnDeadLetters,
-    SaveValue, SendSignal,
+    AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetTime, OpenWait,
+    Recipient, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -261,6 +261,8 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into_request(), "wa"),
         (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into_request(), "pwoa"),
         (ResetFailures::new(String::new()).into_request(), "oa"),
+        (EmitOutput::new(lease.clone(), None, Vec::new()).into_request(), "wa"),
+        (FollowJobs::from(FollowedJob::new(id, None, 0)).into_request(), "pwvoa"),
         (GetTime::default().into_request(), "pwvoa"),
         (ExplainDelay::new(lease.clone(), name()).into_request(), "wa"),
         (

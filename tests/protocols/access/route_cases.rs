@@ -352,6 +352,22 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /jobs/{id}/edit", JOBS, OF_OTHERS, &["priority=3"]),
     ("POST /api/v1/jobs/{id}/update", JOBS, OF_OTHERS, &[r#"{"priority":7}"#]),
     ("POST /api/v1/jobs/wait", NOTHING, NOTHING, WAITS),
+    ("POST /api/v1/jobs/follow", NOTHING, NOTHING, WAITS),
+    ("GET /api/v1/jobs/{id}/output", JOBS, OF_OTHERS, NOTHING),
+    (
+        "POST /api/v1/jobs/{id}/output",
+        JOBS,
+        NOTHING,
+        &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","events":[{"value":1}]}"#],
+    ),
+    (
+        "POST /api/v1/output",
+        NOTHING,
+        NOTHING,
+        &[
+            r#"{"jobs":[{"id":"02020202-0202-0202-0202-020202020202","lease":"1.1.00000000000040008000000000000002.payroll","events":[]}]}"#,
+        ],
+    ),
     ("POST /api/v1/jobs/find", NOTHING, NOTHING, &[r#"{"queue":"payroll","kind":"k","unique":{"key":"k"}}"#]),
     ("POST /api/v1/jobs/{id}/cancel", JOBS, OF_OTHERS, NOTHING),
     ("POST /api/v1/jobs/{id}/terminate", JOBS, OF_OTHERS, NOTHING),

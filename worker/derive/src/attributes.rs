@@ -10,7 +10,7 @@ use syn::{Attribute, Error, Expr, ExprLit, Lit, LitStr, Path, Result, Token, Typ
 
 /// The names of all options, for the error about an unknown option.
 const NAMES: &str = "kind, aliases, queue, priority, delay, expires_in, timeout, max_attempts, backoff, \
-    keep_expiry, redeliver, retention, unique, needs, tags, strict, result and crate";
+    keep_expiry, live_log, redeliver, retention, unique, needs, tags, strict, result and crate";
 
 /// The `#[job(…)]` options of one type.
 #[derive(Default)]
@@ -58,8 +58,10 @@ impl Attributes {
                 let value: Expr = option.value()?.parse()?;
                 self.call(option, &value);
             }
-            "redeliver" | "keep_expiry" if !option.input.peek(Token![=]) => self.call(option, &true),
-            "redeliver" | "keep_expiry" => self.call(option, &option.value()?.parse::<Expr>()?),
+            "redeliver" | "keep_expiry" | "live_log" if !option.input.peek(Token![=]) => {
+                self.call(option, &true);
+            }
+            "redeliver" | "keep_expiry" | "live_log" => self.call(option, &option.value()?.parse::<Expr>()?),
             "delay" | "expires_in" | "timeout" | "retention" => {
                 let value = duration(option)?;
                 self.call(option, &value);

@@ -43,7 +43,7 @@ impl<S: Subscriber> Layer<S> for AttemptLogLayer {
         let mut text = EventText::default();
         event.record(&mut text);
         let entry = entry(*event.metadata().level(), (text.message + &text.fields).trim_start());
-        jobs.iter().for_each(|job| job.running().log.push(entry.clone()));
+        jobs.iter().for_each(|job| job.add_log_entry(entry.clone()));
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use windlass_core::access::Operation;
+use windlass_core::access::{Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, QueueFull, Request, Response};
@@ -405,12 +405,9 @@ impl PendingCall {
         }
     }
 
-    /// Returns whether this call waits for a job or a workflow to end, or for the messages of a stream.
+    /// Returns whether this call may wait for a long time.
     fn is_wait(&self) -> bool {
-        matches!(self, PendingCall::Call { body, .. }
-            if matches!(**body, Request::WaitJob { .. } | Request::JobOf { act: JobAct::Wait { .. }, .. }
-                | Request::WaitJobs { .. } | Request::WaitWorkflow { .. }
-                | Request::ReadStream(_) | Request::ReadIncarnation { .. }))
+        matches!(self, PendingCall::Call { body, .. } if Operation::of(body).has(Flag::Waits))
     }
 
     /// Returns the jobs that this call enqueues.

@@ -26,8 +26,8 @@ const WAIT_PART_MS: u64 = 10_000;
 /// The time doubles up to this limit. A slow server could otherwise spend all its time on repeated waits.
 const WAIT_PART_MS_MAX: u64 = 160_000;
 /// How long a wait looks for an unknown job that an outbox may be about to relay.
-const OUTBOX_DELAY_MAX: Duration = Duration::from_secs(2);
-const OUTBOX_POLL: Duration = Duration::from_millis(50);
+pub(super) const OUTBOX_DELAY_MAX: Duration = Duration::from_secs(2);
+pub(super) const OUTBOX_POLL: Duration = Duration::from_millis(50);
 
 /// A handle to one job on the server, returned by [`Client::job`].
 ///
@@ -44,8 +44,8 @@ const OUTBOX_POLL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 #[must_use = "a job handle sends no request until one of its methods is awaited"]
 pub struct JobHandle<'a> {
-    client: &'a Client,
-    id: JobId,
+    pub(super) client: &'a Client,
+    pub(super) id: JobId,
     queue: Option<String>,
 }
 
@@ -110,7 +110,7 @@ impl JobHandle<'_> {
         self
     }
 
-    fn queue(&self) -> Result<Option<QueueName>, Error> {
+    pub(super) fn queue(&self) -> Result<Option<QueueName>, Error> {
         Ok(self.queue.as_deref().map(QueueName::new).transpose()?)
     }
 
@@ -356,7 +356,7 @@ impl JobHandle<'_> {
     }
 
     /// Whether the job was not found but may still be a row of an outbox, which has no ids of version 7.
-    fn may_be_in_outbox(&self, error: &Error) -> bool {
+    pub(super) fn may_be_in_outbox(&self, error: &Error) -> bool {
         error.code() == Some(ErrorCode::NotFound) && matches!(self.id.0[6] >> 4, 4 | 8)
     }
 }

@@ -131,10 +131,10 @@ impl Client {
 }
 
 /// Keeps the wait for a request out of the timeouts of its job, and of the other jobs in the same call.
-struct PausedTimeouts(Vec<JobCtx>);
+pub(crate) struct PausedTimeouts(Vec<JobCtx>);
 
 impl PausedTimeouts {
-    fn of(job: &JobCtx) -> PausedTimeouts {
+    pub(crate) fn of(job: &JobCtx) -> PausedTimeouts {
         let jobs = crate::many::jobs_of_call(job);
         jobs.iter().for_each(|job| job.running().stop.outages.begin_request());
         PausedTimeouts(jobs)

@@ -23,7 +23,6 @@ use crate::address::ConnectedTo;
 use crate::backoff::ReconnectBackoff;
 use crate::client::calls::{Calls, Submit};
 use crate::client::{CLOSED, Connection, ConnectionEvent, EventSink};
-use crate::context::ProgressNote;
 use crate::error::Error;
 use crate::log;
 use crate::redirect::Redirect;
@@ -389,10 +388,9 @@ impl ConnectionLoop {
     /// Handles an event from a worker's handlers or its application, and encodes the resulting frames.
     fn handle_jobs_event(&mut self, event: JobsEvent, out: &mut BytesMut, heartbeat: &mut Heartbeat) {
         match event {
-            JobsEvent::Changed => {}
-            JobsEvent::Progress(ProgressNote { lease, percent, message }) => {
-                encode_frame(out, &ClientFrame::Progress { lease, percent, message });
-            }
+            // The last progress of a job must reach the server before its outcome.
+            JobsEvent::Changed => self.jobs.iter_mut().for_each(|jobs| jobs.write_progress(out)),
+            JobsEvent::Progress(note) => note.write(out),
             JobsEvent::Stops => {
                 // Cancel any pending redirect, so that the worker sends its `Goodbye` on this connection.
                 self.pending_redirect = None;

@@ -24,7 +24,7 @@ use super::prefetch::Prefetch;
 use super::watchdog::Watchdog;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{JobCtx, ProgressNote, RunningJob};
+use crate::context::{JobCtx, Output, ProgressNote, RunningJob};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute, spawn_all};
 use crate::gossip::WorkerGossip;
 use crate::log;
@@ -186,6 +186,12 @@ impl WorkerJobs {
             Some(()) = credit_changed(self.credit.as_ref()), if self.credit.is_some() => JobsEvent::Changed,
             else => std::future::pending().await,
         }
+    }
+
+    pub(super) fn write_progress(&mut self, out: &mut BytesMut) {
+        (0..self.progress.len())
+            .map_while(|_| self.progress.try_recv().ok())
+            .for_each(|note| note.write(out));
     }
 
     fn finish_ended(&mut self) {
@@ -356,6 +362,7 @@ impl WorkerJobs {
         let (states, progress, client) = (&self.settings.states, &self.progress_in, &self.client);
         self.leases.deliver(batch, |delivery| {
             JobCtx::new(Arc::new(RunningJob {
+                output: Output::default(),
                 delivery,
                 stop: Stop::default(),
                 log: AttemptLog::default(),

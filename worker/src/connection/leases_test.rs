@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use super::*;
 use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{RunningJob, StateMap};
+use crate::context::{Output, RunningJob, StateMap};
 use crate::peer_test::{delivery, lease};
 use crate::stop::Stop;
 use tokio::sync::mpsc;
@@ -19,6 +19,7 @@ fn admit(delivery: Delivery) -> JobCtx {
     let states = Arc::new(StateMap::default());
     let client = Client::of_worker().0;
     JobCtx::new(Arc::new(RunningJob {
+        output: Output::default(),
         delivery,
         stop: Stop::default(),
         log: AttemptLog::default(),

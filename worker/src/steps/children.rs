@@ -118,6 +118,7 @@ impl JobCtx {
     }
 
     async fn start_children(&self, name: &str, on: EdgeKind, digest: &str) -> Result<BatchHandle, Error> {
+        self.flush_output().await;
         let node = CHILDREN.to_owned();
         let lease = lease_of(&self.running().delivery);
         let spec = WorkflowSpec {

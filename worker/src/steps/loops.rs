@@ -31,6 +31,7 @@ tokio::task_local! {
 }
 
 struct Turn {
+    name: String,
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
     used: Mutex<Forgotten>,
@@ -71,6 +72,10 @@ pub(super) fn note_opened(wait: &OpenWait) {
 /// Returns the loops and numbers of the current turn, such as `@shops:3@pages:0`, or an empty text.
 pub(super) fn suffix() -> String {
     TURN.try_with(|turn| turn.suffix.clone()).unwrap_or_default()
+}
+
+pub(super) fn current_name() -> Option<String> {
+    TURN.try_with(|turn| turn.name.clone()).ok()
 }
 
 /// Returns the state in the record of a loop, or any other value as it is.
@@ -231,6 +236,7 @@ impl JobCtx {
                 return Ok(current);
             }
             let scope = Arc::new(Turn {
+                name: name.to_owned(),
                 suffix: format!("{}@{name}:{}", suffix(), cursor.turn),
                 used: Mutex::default(),
                 opened: Mutex::default(),

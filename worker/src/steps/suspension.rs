@@ -55,6 +55,7 @@ impl JobCtx {
     async fn send_waits(&self, state: &RunState, mut waits: Vec<OpenWait>) -> Result<(), Error> {
         self.warn_of_new_wait(state, &waits);
         continue_joint_wait(state, &mut waits);
+        self.flush_output().await;
         // The server ends the lease when it suspends the job, so the worker may learn of that before the
         // response arrives. A resent request then finds its lease stale.
         let stop = &self.running().stop;

@@ -9,6 +9,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, Request, Response};
 
+use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;
 use super::{Performed, perform_all, perform_one};
 use crate::client::calls::{ReturnedJobs, Submit};
@@ -22,9 +23,9 @@ const RUNS_MAX: usize = 10_000;
 
 /// A client that stores jobs in memory, for testing code that enqueues.
 ///
-/// Jobs only run when the test runs them, and delays are ignored. The fake keeps the steps and signals of
-/// each job id, and all other requests fail. For workflows, [`run_all`](crate::JobCtx::run_all) and any other
-/// test that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
+/// Jobs only run when the test runs them, and delays are ignored. The fake keeps the steps, signals and
+/// output of each job id, and all other requests fail. For workflows, [`run_all`](crate::JobCtx::run_all) and
+/// any other test that needs a real server's behaviour, use `TestServer` from the crate `windlass-scheduler`.
 ///
 /// ```
 /// use serde::{Deserialize, Serialize};
@@ -136,6 +137,10 @@ impl Fake {
     pub fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) {
         let json = serde_json::to_vec(value).expect("the value of a signal must be JSON");
         self.jobs().steps.for_all.insert(name.to_owned(), Payload::json(json));
+    }
+
+    pub(super) fn with_output<T>(&self, id: JobId, change: impl FnOnce(&mut FakeOutput) -> T) -> T {
+        change(self.jobs().steps.outputs.entry(id).or_default())
     }
 
     pub(super) fn has_steps(&self, id: JobId) -> bool {

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
-use windlass_core::requests::calls::{Call, EndedWaits, OpenWait, StepSaved};
+use windlass_core::requests::calls::{Accepted, Call, EndedWaits, OpenWait, OutputPages, StepSaved};
 use windlass_core::requests::{
     ApiError, ErrorCode, Forgotten, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
 use windlass_core::step::first_signal;
 use windlass_core::time::Timestamp;
 
+use super::fake_output::FakeOutput;
 use crate::job::now;
 
 #[derive(Debug, Default)]
@@ -26,6 +27,7 @@ pub(super) struct FakeSteps {
     last_at: Timestamp,
     /// The signals that any job gets when it waits for them.
     pub(super) for_all: HashMap<String, Payload>,
+    pub(super) outputs: HashMap<JobId, FakeOutput>,
 }
 
 impl FakeSteps {
@@ -39,6 +41,7 @@ impl FakeSteps {
     }
 
     pub(super) fn save(&mut self, id: JobId, name: String, value: Payload) -> Response {
+        self.outputs.entry(id).or_default().save(&name, &value);
         self.put(id, name, StepState::Saved, Some(value));
         Response::Done { count: 1 }
     }
@@ -52,6 +55,14 @@ impl FakeSteps {
                 self.save(id, save.name, save.value);
                 Ok(Response::of_call(StepSaved::of_count(1)))
             }
+            Call::EmitOutput(call) => {
+                let has_steps = self.has(call.lease.id);
+                self.outputs.entry(call.lease.id).or_default().emit(call, has_steps);
+                Ok(Response::of_call(Accepted::default()))
+            }
+            Call::FollowJobs(call) if call.jobs.len() == 1 => Ok(Response::of_call(OutputPages {
+                jobs: vec![self.outputs.entry(call.jobs[0].id).or_default().read(&call.jobs[0])],
+            })),
             Call::AwaitAny(call) => {
                 Ok(Response::of_call(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
             }

@@ -47,8 +47,8 @@ impl Queue {
         if (job.kind != old.kind || job.payload != old.payload) && job.past.take().is_some() {
             job.run_at = job.run_at.min(if is_timer { due } else { now });
             // A new burst begins, or every further request would start the job at once. The children of a job
-            // with steps are named after this time.
-            if how == OnConflict::Debounce && !job.has_steps() {
+            // with steps are named after this time, and so is its output.
+            if how == OnConflict::Debounce && !job.has_steps() && !job.has_output() {
                 job.enqueued_at = now;
             }
         }

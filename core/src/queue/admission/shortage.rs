@@ -138,7 +138,9 @@ impl Queue {
 
     fn may_save_steps(&self, job: &Job) -> bool {
         let kinds = &self.shortage.growing_kinds;
-        self.steps.sizes.of(job) > 0 || kinds.len() >= GROWING_KINDS_MAX || kinds.contains(job.kind.as_str())
+        job.has_steps() && self.steps.sizes.of(job) > 0
+            || kinds.len() >= GROWING_KINDS_MAX
+            || kinds.contains(job.kind.as_str())
     }
 
     /// Returns whether the job may run at the moment.

@@ -118,7 +118,8 @@ impl Queue {
         state: JobState,
         fx: &mut EffectsBuilder,
     ) -> Option<JobPosition> {
-        let own_ms = unique::retention_ms(job, now).unwrap_or(0);
+        let output_ms = if job.has_output() { limits::OUTPUT_RETENTION_MS } else { 0 };
+        let own_ms = unique::retention_ms(job, now).unwrap_or(0).max(output_ms);
         // A job that holds its unique key for longer than the queue's retention is stored by its own time.
         // In the history, the scans would have to skip it repeatedly.
         let place = if self.ended.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms)

@@ -23,7 +23,7 @@ impl EffectsBuilder {
 
     /// Reports that a job will not run again, if it has steps. `is_erased` is true if it leaves the store.
     pub(crate) fn report_steps(&mut self, job: &Job, is_erased: bool) {
-        if job.has_steps() {
+        if job.has_steps() || is_erased && job.has_output() {
             self.report_end(JobEnd::Steps { job: job.id, enqueued_at: job.enqueued_at, is_erased });
         }
     }

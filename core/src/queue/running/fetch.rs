@@ -125,7 +125,7 @@ impl Queue {
             cancel: false,
             lease_batch: Some(lease_batch),
             has_own_record: false,
-            progress: None,
+            reported: None,
             recovered: false,
             is_stopping: false,
             delay_reason: None,

@@ -13,6 +13,7 @@ use crate::id::{JobId, WorkerId};
 use crate::job::Job;
 use crate::limits;
 use crate::queue::admission::size::JobBytes;
+use crate::queue::steps::output::Reported;
 use crate::store::keys::JobPosition;
 use crate::time::{Mono, Timestamp};
 use crate::wire::Token;
@@ -31,7 +32,7 @@ pub(crate) struct Lease {
     pub(crate) lease_batch: Option<Token>,
     /// Whether the lease has a record of its own in the store.
     pub(crate) has_own_record: bool,
-    pub(crate) progress: Option<(u8, String)>,
+    pub(crate) reported: Option<Box<Reported>>,
     /// Whether the lease was recovered after a restart and its worker has not resumed it yet. If such a lease
     /// is lost, that does not count towards the job's limit of worker crashes.
     pub(crate) recovered: bool,

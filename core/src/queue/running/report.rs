@@ -32,15 +32,17 @@ impl Queue {
         let mut results = Vec::with_capacity(outcomes.len());
         for (id, token, verdict) in outcomes {
             self.split_batch(fx);
-            results.push(if self.lease_with_token(&id, token).is_none() {
-                ReportResult::Refused(ErrorCode::StaleLease)
-            } else {
-                if matches!(verdict, Verdict::Snooze { .. } | Verdict::Throttle { .. }) {
-                    self.forget_wait(&id, fx);
-                }
-                self.end_attempt(now, &id, verdict, fx);
-                ReportResult::Recorded
-            });
+            let Some(lease) = self.lease_with_token(&id, token) else {
+                results.push(ReportResult::Refused(ErrorCode::StaleLease));
+                continue;
+            };
+            match verdict {
+                Verdict::Done(_) if lease.reported.is_some() => self.complete_output(&id, fx),
+                Verdict::Snooze { .. } | Verdict::Throttle { .. } => self.forget_wait(&id, fx),
+                _ => {}
+            }
+            self.end_attempt(now, &id, verdict, fx);
+            results.push(ReportResult::Recorded);
         }
         fx.reply(reply, Reply::Reported(results));
     }
@@ -334,12 +336,6 @@ impl Queue {
             self.mark_dead(now, entry.place, entry.job, reason, fx);
         } else {
             self.finish(now, entry.place, entry.job, state, reason, fx);
-        }
-    }
-
-    pub(crate) fn progress(&mut self, id: &JobId, token: Token, percent: u8, message: String) {
-        if let Some(lease) = self.lease_with_token(id, token) {
-            lease.progress = Some((percent.min(100), clip(message, limits::PROGRESS_BYTES_MAX)));
         }
     }
 }

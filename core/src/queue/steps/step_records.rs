@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::id::JobId;
 use crate::job::Job;
+use crate::output::stored::OutputTip;
 use crate::queue::admission::size::StepSizes;
 use crate::queue::driver::StoreQuery;
 use crate::queue::effect::Ticket;
@@ -27,6 +28,8 @@ pub(crate) struct Steps {
     order: VecDeque<(Ticket, Bytes)>,
     /// The time of the last signal of each job that has just got one.
     last_signals: BTreeMap<JobId, Timestamp>,
+    /// The changes of output and progress, by the batch after which the host may take them.
+    pub(super) output_tips: BTreeMap<(Ticket, JobId), OutputTip>,
 }
 
 impl Steps {
@@ -36,6 +39,7 @@ impl Steps {
             records: BTreeMap::new(),
             order: VecDeque::new(),
             last_signals: BTreeMap::new(),
+            output_tips: BTreeMap::new(),
         }
     }
 
@@ -73,7 +77,7 @@ impl Steps {
 /// The job that a command is about, and what was read from the store for that command.
 pub(crate) struct Records {
     pub(crate) owner: StepOwner,
-    stored: StoredSteps,
+    pub(super) stored: StoredSteps,
     /// Whether the job is dead. Its steps then count for the size of the dead jobs.
     pub(crate) is_dead: bool,
 }
@@ -88,6 +92,7 @@ impl Queue {
             let counter = records.as_ref().and_then(|it| self.step_record(it, &names::counter(&step.name)));
             wanted.push(names::next_in(&step.name, counter).1);
         }
+        wanted.extend(self.lacks_head(&id).then(|| names::OUTPUT_HEAD.to_owned()));
         let needs_job = matches!(
             step.action,
             StepAction::Signal { .. }
@@ -162,7 +167,7 @@ impl Queue {
         }
     }
 
-    fn write_step(
+    pub(super) fn write_step(
         &mut self,
         records: &Records,
         name: &str,

@@ -277,7 +277,7 @@ impl Recovery {
             cancel: lease_record.cancel,
             lease_batch,
             has_own_record,
-            progress: None,
+            reported: None,
             recovered: true,
             is_stopping: false,
             delay_reason: None,

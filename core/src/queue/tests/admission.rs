@@ -480,3 +480,24 @@ fn settings_can_be_sent_back_and_a_list_is_no_object() {
         assert_eq!(SettingsChange::from_json(json).unwrap_err().code, ErrorCode::Invalid, "{json}");
     }
 }
+
+#[test]
+fn output_is_counted_and_is_dropped_without_ample_room() {
+    let mut rig = Rig::new();
+    rig.enqueue(1);
+    for room in [Room::Ample, Room::Ample, Room::Low, Room::Exhausted] {
+        let (run, before) = (rig.fetch().unwrap(), rig.size());
+        rig.set_room(room);
+        let lease = serde_json::json!({"queue": "default", "id": run.0, "token": run.1});
+        let events =
+            serde_json::json!([{"value": "x".repeat(20_000)}, {"log": "x"}, {"progress": {"percent": 1}}]);
+        let call = serde_json::from_str(&format!(r#"{{"lease":{lease},"events":{events}}}"#)).unwrap();
+        let step = Box::new(StepCommand::emit(call).unwrap());
+        assert_eq!(
+            rig.ask(Command::Step { reply: REPLY, id: run.0, known: None, step }),
+            Some(Ok(Reply::Done(1)))
+        );
+        assert_eq!(rig.size() > before + 20_000, room == Room::Ample);
+        assert!(rig.report(run, Verdict::Released));
+    }
+}

@@ -1,7 +1,9 @@
 //! This module prints jobs in human-readable form.
 
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, Membership, Payload, STEPS, WORKFLOW, amqp};
+use windlass_core::job::{
+    AttemptOutcome, JobState, Membership, OUTPUT, PROGRESS, Payload, STEPS, WORKFLOW, amqp,
+};
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -77,8 +79,12 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     lines.extend(job.timeout_ms.map(|ms| ("timeout", span(ms))));
     lines.extend(job.retention_ms.map(|ms| ("retention", span(ms))));
     lines.extend(
-        job.progress.as_ref().map(|(percent, text)| ("progress", format!("{percent} % {}", cell(text)))),
+        job.last_progress()
+            .map(|it| (it.percent, it.message))
+            .or(job.progress.clone())
+            .map(|(percent, text)| ("progress", format!("{percent} % {}", cell(&text)))),
     );
+    lines.extend(job.header(OUTPUT).map(|_| ("output", format!("run `windlass job follow {}`", job.id))));
     if job.crashes > 0 {
         lines.push(("crashes", format!("the worker running this job was lost {} times", job.crashes)));
     }
@@ -105,8 +111,9 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     lines.extend(UniqueOption::of(&job.headers).map(|unique| ("unique", cell(&unique.to_json()))));
     // Skip the encoded AMQP properties and the headers of workflows, because other lines show them readably.
     let headers = job.readable_headers();
-    let headers =
-        headers.iter().filter(|(name, _)| ![amqp::PROPERTIES, WORKFLOW, STEPS].contains(&name.as_str()));
+    let headers = headers
+        .iter()
+        .filter(|(name, _)| ![amqp::PROPERTIES, WORKFLOW, STEPS, OUTPUT, PROGRESS].contains(&name.as_str()));
     lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     for (name, value) in lines {
         out.line(format!("{name:<10} {value}"))?;

@@ -209,11 +209,14 @@ fn table(mut rows: Vec<(Timestamp, Vec<TableCell>)>, out: Output) -> Result<(), 
 
 fn row(step: &StepView) -> (Timestamp, Vec<TableCell>) {
     let now = value::now();
-    let state = match step.deadline {
-        Some(deadline) => format!("{} until {}", step.state.name(), deadline.to_rfc3339()),
-        None => step.state.name().to_owned(),
+    let failure = step.failure();
+    let state = match (&failure, step.deadline) {
+        (Some(failure), _) => if failure.unsaved { "value not saved" } else { "failed" }.to_owned(),
+        (None, Some(deadline)) => format!("{} until {}", step.state.name(), deadline.to_rfc3339()),
+        (None, None) => step.state.name().to_owned(),
     };
     let value = step.value.as_ref().map(|value| cell(&String::from_utf8_lossy(&value.data)));
+    let value = failure.map(|failure| cell(&failure.error)).or(value);
     let cells = [step.name.clone(), state, relative(step.at, now), value.unwrap_or_default()];
     (step.at, cells.map(TableCell::from).to_vec())
 }

@@ -57,6 +57,8 @@ async fn play(scenario: &Scenario) -> Result<()> {
                 }
                 incident.check_ledger(ledger.collect(), &incident.arguments[1..])?;
                 incident.check_error(error)?;
+                incident.check_output(&client.job(id)).await?;
+                incident.check_option("progress", performed.progress.last().map(|it| it.0))?;
                 incident.check_option("result", performed.result::<Value>().ok())?;
             }
             _ => incident.send_to(client.job(id)).await?,

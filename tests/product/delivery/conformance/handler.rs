@@ -82,9 +82,13 @@ impl Scope {
         Ok(self.values(body).await?.pop().unwrap_or_default())
     }
 
-    fn effect(&self, mut parts: Vec<Value>) -> Value {
+    fn line(&self, parts: &[Value]) -> String {
         let words = parts.iter().map(text_of).chain(self.turns.iter().map(|turn| format!("@{turn}")));
-        self.program.record().ledger.push(Vec::from_iter(words).join(" "));
+        Vec::from_iter(words).join(" ")
+    }
+
+    fn effect(&self, mut parts: Vec<Value>) -> Value {
+        self.program.record().ledger.push(self.line(&parts));
         parts.pop().unwrap_or_default()
     }
 
@@ -112,6 +116,14 @@ impl Scope {
         match it.operation.as_str() {
             "value" => Ok(it.arguments[0].clone()),
             "effect" => Ok(self.effect([it.arguments.clone(), self.values(body).await?].concat())),
+            "emit" => {
+                job.emit(&self.line(&it.arguments));
+                Ok(Value::Null)
+            }
+            "progress" => {
+                job.progress(serde_json::from_value(it.arguments[0].clone())?, "").await;
+                Ok(Value::Null)
+            }
             "do" => self.sequence(body).await,
             "list" => self.values(body).await.map(Value::Array),
             "if" => {

@@ -51,6 +51,13 @@ impl Instruction {
         self.options.get(option).map_or(Ok(()), |expected| self.check(&actual.into(), expected))
     }
 
+    pub(super) async fn check_output(&self, job: &JobHandle<'_>) -> Result<()> {
+        if self.options["output"].is_null() {
+            return Ok(());
+        }
+        self.check_option("output", job.output::<Value>().await?)
+    }
+
     pub(super) fn check_ledger(&self, mut ledger: Vec<String>, effects: &[Value]) -> Result<()> {
         let mut effects = Vec::from_iter(effects.iter().map(text_of));
         if self.options["any_order"] == true {

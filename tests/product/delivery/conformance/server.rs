@@ -140,6 +140,8 @@ impl Script<'_> {
         run.check((job.state.to_string().as_str(), &job.reason), (run.name(), &job.reason))?;
         run.check_ledger(std::mem::take(&mut self.program.record().ledger), &run.arguments[1..])?;
         run.check_error(&job.reason)?;
+        run.check_output(&handle).await?;
+        run.check_option("progress", job.last_progress().map(|it| it.percent))?;
         run.check_option("attempt", job.attempt)?;
         run.check_option("dead_jobs", self.count(&[JobState::Dead]).await)?;
         if job.state == JobState::Succeeded {

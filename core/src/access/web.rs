@@ -1,0 +1,120 @@
+//! Defines the token of a web application: a producer with a further grant.
+//!
+//! Released clients decode tokens with a fixed layout and five roles, so the grant is a suffix of the stored
+//! name. No earlier token can have it, because names have never had spaces. An older server refuses to create
+//! such a token, and gives a stored one the rights of a producer.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::Deserialize;
+
+use super::{Caller, Flag, Grant, Operation, Principal, Role};
+use crate::id::InvalidName;
+
+const SUFFIX: &str = " (web)";
+
+/// The role that a person chooses for a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+#[non_exhaustive]
+pub enum TokenRole {
+    /// A role without a further grant.
+    Plain(Role),
+    /// A producer that may also list, cancel and retry single jobs and workflows.
+    Web,
+}
+
+impl TokenRole {
+    /// Returns the role of a token with this stored name and role.
+    #[must_use]
+    pub fn of(name: &str, role: Role) -> TokenRole {
+        if role == Role::Producer && name.ends_with(SUFFIX) { TokenRole::Web } else { TokenRole::Plain(role) }
+    }
+
+    /// Returns the name and the role for an [`AccessTokenSpec`](crate::requests::AccessTokenSpec).
+    ///
+    /// # Errors
+    /// [`InvalidName`] if `name` is not a valid name of a token.
+    pub fn to_stored(self, name: String) -> Result<(String, Role), InvalidName> {
+        super::check_name(&name)?;
+        Ok(match self {
+            TokenRole::Plain(role) => (name, role),
+            TokenRole::Web => (name + SUFFIX, Role::Producer),
+        })
+    }
+}
+
+/// Returns the name of a token as it was chosen.
+#[must_use]
+pub fn plain_name(stored: &str) -> &str {
+    stored.strip_suffix(SUFFIX).unwrap_or(stored)
+}
+
+impl fmt::Display for TokenRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if let TokenRole::Plain(role) = self { role.name() } else { "web" })
+    }
+}
+
+impl FromStr for TokenRole {
+    type Err = InvalidName;
+
+    fn from_str(text: &str) -> Result<TokenRole, InvalidName> {
+        if text.trim().eq_ignore_ascii_case("web") {
+            return Ok(TokenRole::Web);
+        }
+        text.parse().map(TokenRole::Plain).map_err(|InvalidName(list)| InvalidName(format!("{list}, web")))
+    }
+}
+
+impl TryFrom<String> for TokenRole {
+    type Error = InvalidName;
+
+    fn try_from(text: String) -> Result<TokenRole, InvalidName> {
+        text.parse()
+    }
+}
+
+impl Caller {
+    /// Returns the caller's role with its further grant.
+    #[must_use]
+    pub fn token_role(&self) -> TokenRole {
+        let name = if matches!(self.principal, Principal::Token(_)) { &self.name } else { "" };
+        TokenRole::of(name, self.grant.role)
+    }
+
+    /// Returns the caller with the rights that it has for one operation, if they exceed those of its role.
+    #[must_use]
+    pub fn granted(&self, operation: Operation) -> Option<Caller> {
+        let grant = || Grant { role: Role::Operator, ..self.grant.clone() };
+        (operation.has(Flag::Web) && self.token_role() == TokenRole::Web)
+            .then(|| Caller { grant: grant(), ..self.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::AccessTokenId;
+
+    fn further_rights(principal: Principal, name: &str, role: Role) -> String {
+        let caller =
+            Caller { grant: Grant { role, queues: Vec::new() }, ..Caller::unlimited(principal, name) };
+        let granted = Operation::ALL.iter().filter(|operation| caller.granted(**operation).is_some());
+        Vec::from_iter(granted.map(|operation| operation.name())).join(" ")
+    }
+
+    #[test]
+    fn only_a_stored_web_token_has_further_rights() {
+        let token = || Principal::Token(AccessTokenId(1));
+        assert_eq!(
+            further_rights(token(), "site (web)", Role::Producer),
+            "job.list job.search job.cancel job.retry job.retry.reset \
+             workflow.list workflow.cancel workflow.retry workflow.find"
+        );
+        assert_eq!(further_rights(token(), "web", Role::Producer), "");
+        assert_eq!(further_rights(token(), "site (web)", Role::Viewer), "");
+        assert_eq!(further_rights(Principal::Password, "site (web)", Role::Producer), "");
+    }
+}

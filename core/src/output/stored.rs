@@ -1,0 +1,181 @@
+//! Stores the output of a job, and reads it for its followers.
+
+use std::sync::Arc;
+
+use super::{JobProgress, OutputContent, OutputEvent, OutputHead};
+use crate::job::{JobState, OUTPUT, PROGRESS, Payload};
+use crate::queue::read::{Reads, each_pair};
+use crate::requests::calls::{FollowedJob, OutputPage};
+use crate::requests::{JobView, StepState};
+use crate::step::{StepOwner, StepRecord, names};
+use crate::store::ReadError;
+use crate::store::keys::QueueNo;
+use crate::store::versioned::{decode, encode};
+use crate::time::Timestamp;
+
+/// A chunk takes no further event at this size, in bytes.
+const CHUNK_BYTES: usize = 16 * 1024;
+/// A page takes no further chunk at this size, in bytes.
+const PAGE_BYTES: usize = 64 * 1024;
+
+/// Returns a hash that is the same in every version.
+pub(super) fn hash(text: &str) -> u32 {
+    text.bytes().fold(1, |hash, byte| crate::retry::mix(hash ^ u64::from(byte))) as u32
+}
+
+/// Returns the value of the header [`PROGRESS`] for a report that follows this offset.
+#[must_use]
+pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
+    serde_json::to_string(&(offset, progress)).unwrap_or_default()
+}
+
+pub(super) fn read_progress(header: &str) -> Option<(u64, JobProgress)> {
+    serde_json::from_str(header).ok()
+}
+
+pub(crate) fn to_record(content: &impl bincode::Encode) -> StepRecord {
+    StepRecord::new(
+        StepState::Saved,
+        Some(Payload { data: encode(content), ..Payload::default() }),
+        Timestamp(0),
+    )
+}
+
+pub(crate) fn of_record<T: bincode::Decode<()>>(record: &StepRecord) -> Result<T, ReadError> {
+    decode("the output of a job", record.value.as_ref().map_or(&[], |value| &value.data))
+}
+
+/// Returns the names and records of the chunks for the events that end at this offset.
+pub(crate) fn chunks(events: &[OutputContent], end: u64) -> Vec<(String, StepRecord)> {
+    let (mut chunks, mut first, mut bytes) = (Vec::new(), 0, 0);
+    let start = end - events.len() as u64;
+    for (at, event) in events.iter().enumerate() {
+        bytes += encode(event).len();
+        if bytes >= CHUNK_BYTES || at + 1 == events.len() {
+            let record = to_record(&(start + first as u64, &events[first..=at]));
+            chunks.push((names::output_chunk(start + at as u64), record));
+            (first, bytes) = (at + 1, 0);
+        }
+    }
+    chunks
+}
+
+/// The newest state of a job that its followers may see.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct OutputTip {
+    /// The owner of the chunks, if the job has any.
+    pub owner: Option<StepOwner>,
+    /// The offset of the last durable event.
+    pub offset: u64,
+    /// The value of the header [`PROGRESS`].
+    pub progress: Option<Arc<str>>,
+    /// The final state if the job has ended. The inner `None` means that it was deleted.
+    pub end: Option<Option<JobState>>,
+}
+
+impl OutputTip {
+    /// Takes the owner and the progress from a job.
+    #[must_use]
+    pub fn of(job: &JobView, queue: QueueNo) -> OutputTip {
+        let owner =
+            job.header(OUTPUT).map(|_| StepOwner { queue, job: job.id, enqueued_at: job.enqueued_at });
+        OutputTip { owner, progress: job.header(PROGRESS).map(Arc::from), ..OutputTip::default() }
+    }
+
+    /// Reads the offset of a job's last event.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store fails or is damaged.
+    pub fn read_offset(store: &(impl Reads + ?Sized), owner: StepOwner) -> Result<u64, ReadError> {
+        let Some(bytes) = store.get(&owner.key(names::OUTPUT_HEAD))? else { return Ok(0) };
+        of_record(&StepRecord::from_bytes(&bytes)?).map(|head: OutputHead| head.end())
+    }
+
+    fn progress_hash(&self) -> u32 {
+        self.progress.as_deref().map_or(0, hash)
+    }
+
+    /// Returns whether a follower has something to learn.
+    #[must_use]
+    pub fn has_news_for(&self, reader: &FollowedJob) -> bool {
+        self.end.is_some() || self.offset > reader.offset || reader.seen != Some(self.progress_hash())
+    }
+
+    /// Reads a follower's next page, and returns it with its stored size in bytes.
+    ///
+    /// # Errors
+    /// [`ReadError`] if the store fails or is damaged.
+    pub fn read(
+        &self,
+        store: &(impl Reads + ?Sized),
+        reader: &FollowedJob,
+    ) -> Result<(OutputPage, usize), ReadError> {
+        let from = reader.last.map_or(0, |count| self.offset.saturating_sub(count)).max(reader.offset);
+        // The end of a job can overtake the offset of its last events.
+        let to = if self.end.is_some() { u64::MAX } else { self.offset };
+        let (mut page, mut bytes) = (OutputPage::at(from), 0);
+        if let Some(owner) = self.owner.filter(|_| from < to) {
+            let [first, last] = [from, to].map(|offset| owner.key(&names::output_chunk(offset)));
+            each_pair(store, (&first, &last), |_, record| {
+                page.more = bytes >= PAGE_BYTES;
+                if !page.more {
+                    bytes += record.len();
+                    let (start, events): (u64, Vec<_>) = of_record(&StepRecord::from_bytes(&record)?)?;
+                    page.extend(start, events);
+                }
+                Ok::<_, ReadError>(!page.more)
+            })?;
+        }
+        let is_erased = self.end.is_some() && self.owner.is_none() && from > 0;
+        if is_erased || !page.more && page.offset < self.offset {
+            page.skip_to(self.offset);
+        }
+        Ok((self.complete(page, reader), bytes))
+    }
+
+    /// Adds the progress and the end to a page of stored events.
+    #[must_use]
+    pub fn complete(&self, mut page: OutputPage, reader: &FollowedJob) -> OutputPage {
+        (page.queue, page.seen) = (reader.queue.clone().unwrap_or_default(), self.progress_hash());
+        match self.progress.as_deref().filter(|_| reader.seen != Some(page.seen)).and_then(read_progress) {
+            Some((offset, _)) if page.more && offset > page.offset => page.seen = 0,
+            Some((offset, progress)) => {
+                let offset = offset.max(reader.offset).min(page.offset);
+                let at = page.events.partition_point(|event| event.offset <= offset);
+                page.events.insert(at, OutputEvent { content: OutputContent::Progress(progress), offset });
+            }
+            None => {}
+        }
+        if let Some(state) = self.end.filter(|_| !page.more) {
+            page.events.push(OutputEvent { content: OutputContent::End { state }, offset: page.offset });
+        }
+        page
+    }
+}
+
+impl OutputPage {
+    /// Creates an empty page.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at(offset: u64) -> OutputPage {
+        OutputPage { offset, ..OutputPage::default() }
+    }
+
+    /// Adds those of the events after the offset `start` that the reader does not have.
+    #[doc(hidden)]
+    pub fn extend(&mut self, start: u64, events: Vec<OutputContent>) {
+        if start > self.offset {
+            self.skip_to(start);
+        }
+        for content in events.into_iter().skip(usize::try_from(self.offset - start).unwrap_or(usize::MAX)) {
+            self.offset = self.offset.saturating_add(1);
+            self.events.push(OutputEvent { content, offset: self.offset });
+        }
+    }
+
+    fn skip_to(&mut self, offset: u64) {
+        self.offset = self.offset.max(offset);
+        let content = OutputContent::Dropped { reason: "it is no longer kept".to_owned() };
+        self.events.push(OutputEvent { content, offset: self.offset });
+    }
+}

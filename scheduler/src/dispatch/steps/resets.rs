@@ -1,0 +1,141 @@
+//! Deletes steps, waits and signals, so that a job runs them again.
+
+use futures_util::future::try_join_all;
+use windlass_core::access::Grant;
+use windlass_core::filter::Filter;
+use windlass_core::job::steps_in;
+use windlass_core::limits;
+use windlass_core::queue::Command;
+use windlass_core::requests::calls::{FailuresReset, ResetFailures};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, Response, StepKind, StepState};
+use windlass_core::step::StepAction;
+use windlass_core::time::Timestamp;
+use windlass_core::workflow::{Workflow, read};
+
+use crate::access::rights::denied;
+use crate::dispatch::DispatcherParts;
+use crate::dispatch::jobs::{Purpose, Wanted};
+use crate::queue::unreadable;
+use crate::workflows::{Workflows, step_command};
+
+/// The number of dead jobs whose steps are read at a time.
+const RESETS_AT_ONCE: usize = 16;
+
+/// A saved step without its value.
+struct SavedStep {
+    name: String,
+    at: Timestamp,
+    has_failed: bool,
+    /// Whether the job's last error names the step's failure.
+    is_named: bool,
+}
+
+impl DispatcherParts {
+    /// Resets the failures of one page of dead jobs.
+    pub(in crate::dispatch) async fn reset_failures(
+        &self,
+        grant: &Grant,
+        call: ResetFailures,
+    ) -> Result<FailuresReset, ApiError> {
+        let filter = Filter::parse("state:dead")?.and(Filter::parse(&call.filter)?).within(&grant.queues);
+        let page = self
+            .registry
+            .list_jobs(&filter, call.cursor.as_deref(), Some(limits::PAGE_MAX), self.clock.now().wall)
+            .await?;
+        let mut count = 0;
+        for jobs in page.jobs.chunks(RESETS_AT_ONCE) {
+            count += try_join_all(jobs.iter().map(|job| self.reset_failure(job))).await?.iter().sum::<u64>();
+        }
+        Ok(FailuresReset { count, next: page.next })
+    }
+
+    /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the
+    /// handler may have acted on stays. Returns 1 if there was a failure to delete.
+    async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
+        let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
+        let queue = self.queue(&job.queue)?;
+        let saved = self
+            .pick_steps(&queue, job, |it| {
+                (it.state == StepState::Saved).then(|| SavedStep {
+                    has_failed: it.has_failed(),
+                    is_named: it.is_cause_of(&last.error),
+                    at: it.at,
+                    name: it.name,
+                })
+            })
+            .await?;
+        // A chain of errors can also name an earlier failure, which the handler was dealing with.
+        let Some(cause) = saved.iter().filter(|it| it.is_named).max_by_key(|it| it.at) else { return Ok(0) };
+        let progress = saved.iter().filter(|it| !it.has_failed).map(|it| it.at).max();
+        let parallel =
+            saved.iter().filter(|it| it.at >= cause.at && Some(it.at) > progress && it.name != cause.name);
+        // The cause is deleted last, so that a repeated request still finds the others.
+        let names: Vec<_> = parallel.chain([cause]).map(|it| it.name.clone()).collect();
+        for name in names {
+            let step = step_command(name, StepAction::Reset(StepKind::Step))?;
+            match queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await {
+                // The job has been retried or deleted since it was listed.
+                Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => {
+                    return Ok(0);
+                }
+                reset => reset?,
+            };
+        }
+        Ok(1)
+    }
+
+    pub(in crate::dispatch) async fn reset_step(
+        &self,
+        wanted: Wanted<'_>,
+        name: String,
+        kind: StepKind,
+    ) -> Result<Response, ApiError> {
+        let step = step_command(name.clone(), StepAction::Reset(kind))?;
+        let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
+        // The next run would find its finished children, which signal it only once.
+        let children = match kind {
+            _ if !job.state.can_be_corrected() => Vec::new(),
+            StepKind::Wait => Vec::from_iter(self.children_of(&job, &name).await),
+            _ => self.children_in_loop(&job, name.clone()).await?,
+        };
+        if !children.iter().all(|children| children.is_visible_to(wanted.grant)) {
+            return Err(denied("the access token does not cover the queues of the job's children"));
+        }
+        let workflows = Workflows::of(&self.router);
+        let reset =
+            |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
+        for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
+            // This refuses the reset while they can run.
+            workflows.discard(children.id()).await?;
+        }
+        if kind == StepKind::Wait {
+            let taken = self.taken_signals((&queue, &job)).await?.into_iter().find(|it| it.0 == name);
+            let count = reset(step).await?;
+            // A wait for the first of several signals would take the same one again.
+            if let Some((_, signal)) = &taken {
+                let deleted = reset(step_command(signal.clone(), StepAction::Reset(kind))?).await;
+                deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
+            }
+            let signal = taken.map_or(name, |it| it.1);
+            self.change_waits((&queue, &job), &signal, StepAction::Reset(kind)).await?;
+            return Ok(Response::Done { count });
+        }
+        let count = reset(step).await?;
+        for (id, parent) in children.iter().filter_map(|it| Some((it.id(), it.parent()?))) {
+            let discarded = workflows.discard(id).await;
+            let wait = reset(step_command(parent.step.clone(), StepAction::Reset(StepKind::Wait))?).await;
+            // The workflow may have expired, and only an unfinished turn still has its wait.
+            discarded.err().filter(|error| error.code != ErrorCode::NotFound).map_or(Ok(()), Err)?;
+            wait.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
+        }
+        Ok(Response::Done { count })
+    }
+
+    async fn children_in_loop(&self, job: &JobView, name: String) -> Result<Vec<Workflow>, ApiError> {
+        let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
+        self.writer
+            .read(move |store| read::children_in_loop(store, (&queue, id, at), &name))
+            .await
+            .map_err(unreadable)
+    }
+}

@@ -1,0 +1,61 @@
+//! Keeps the output of one job of a [`Fake`](super::Fake), by the rules of the server.
+
+use windlass_core::job::{JobState, Payload};
+use windlass_core::output::stored::{OutputTip, write_progress};
+use windlass_core::output::{JobProgress, OutputContent, OutputHead, Run};
+use windlass_core::requests::calls::{EmitOutput, FollowedJob, OutputPage};
+use windlass_core::wire::Token;
+
+#[derive(Debug, Default)]
+pub(super) struct FakeOutput {
+    head: OutputHead,
+    events: Vec<OutputContent>,
+    tip: OutputTip,
+    /// The number of runs. A test may run the same attempt twice, so their tokens do not tell them apart.
+    runs: u64,
+    /// The reports that were sent with the output.
+    pub(super) progress: Vec<(u8, String)>,
+}
+
+impl FakeOutput {
+    pub(super) fn begin_run(&mut self) {
+        (self.runs, self.tip.end) = (self.runs + 1, None);
+    }
+
+    fn run(&self, has_steps: bool) -> Run {
+        Run { token: Token { epoch: 1, delivery: self.runs }, has_steps, compensates: false }
+    }
+
+    pub(super) fn emit(&mut self, call: EmitOutput, has_steps: bool) {
+        if let Some((offset, progress)) = self.head.emit(self.run(has_steps), call.index, call.events, true) {
+            self.tip.progress = Some(write_progress(offset, &progress).into());
+            self.progress.push((progress.percent, progress.message));
+        }
+    }
+
+    pub(super) fn set_progress(&mut self, percent: u8, message: String) {
+        // Such a report precedes the output of its run, but the fake may get it later.
+        if self.progress.is_empty() {
+            self.tip.progress = Some(write_progress(0, &JobProgress::new(percent, message, None)).into());
+        }
+    }
+
+    pub(super) fn save(&mut self, name: &str, value: &Payload) {
+        self.head.save(self.run(true), name, value);
+    }
+
+    pub(super) fn end(&mut self, state: Option<JobState>) {
+        if state == Some(JobState::Succeeded) {
+            self.head.succeed();
+        }
+        self.tip.end = state.map(Some);
+    }
+
+    pub(super) fn read(&mut self, reader: &FollowedJob) -> OutputPage {
+        self.events.extend(self.head.take_events());
+        self.tip.offset = self.head.end();
+        let mut page = OutputPage::at(reader.offset);
+        page.extend(0, self.events.clone());
+        self.tip.complete(page, reader)
+    }
+}
