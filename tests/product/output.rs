@@ -1,4 +1,5 @@
-//! Tests the output and the progress of jobs on a complete server. The libraries' common scenarios cover replays.
+//! Tests the output and the progress of jobs on a complete server. The libraries' common scenarios cover
+//! replays.
 
 use std::sync::Arc;
 
@@ -181,7 +182,7 @@ fn web_token_acts_on_single_jobs_and_workflows_of_its_queues() {
     assert_eq!(admin.get("/audit"), audit);
     web.refused("POST /queues/default/purge", &json!({}), "denied");
     admin.ok("DELETE /tokens/site", &Value::Null);
-    web.refused(&format!("GET {path}"), &Value::Null, "denied");
+    web.refused(&format!("GET {path}"), &Value::Null, "unauthenticated");
 }
 
 /// Emits more than a page from a thread, and the rest once it may go on.

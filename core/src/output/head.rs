@@ -18,7 +18,8 @@ use crate::wire::Token;
 const PARTS_MAX: usize = 256;
 /// The number of values of a part that a replay can skip. Later ones are superseded and stored again.
 const COMPARED_MAX: usize = 256;
-/// The same before the first step. Most such jobs are never replayed, and the head is written with each chunk.
+/// The same before the first step. Most such jobs are never replayed, and the head is written with each
+/// chunk.
 const COMPARED_WITHOUT_STEPS_MAX: usize = 16;
 
 /// The run that emits.
@@ -88,14 +89,13 @@ impl OutputHead {
             self.note_gap("the worker could not send it");
         }
         for event in events {
-            if let Some(reported) = event.progress {
-                progress = Some((self.end, reported));
-                continue;
+            let is_new = index >= self.received;
+            index = index.saturating_add(event.progress.is_none().into());
+            match event.progress {
+                _ if !is_new => {}
+                Some(reported) => progress = Some((self.end, reported)),
+                None => self.add(run, event, has_room),
             }
-            if index >= self.received {
-                self.add(run, event, has_room);
-            }
-            index = index.saturating_add(1);
         }
         self.received = self.received.max(index);
         progress
