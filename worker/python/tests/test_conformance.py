@@ -75,6 +75,10 @@ class Script:
         expect(incident, status.attempt, options.get("attempt", status.attempt))
         if "result" in options:
             expect(incident, handle.result(DEADLINE), options["result"])
+        if "output" in options:
+            expect(incident, handle.output(), options["output"])
+        if "progress" in options:
+            expect(incident, status.last_progress and status.last_progress.percent, options["progress"])
         if "dead_jobs" in options:
             expect(incident, len([*self.app.list_jobs(queue=self.queue, state="dead")]), options["dead_jobs"])
         if options.get("quiet"):

@@ -72,9 +72,10 @@ def test_stop_does_not_replace_an_outcome_while_its_process_ends(server, start_w
     assert (worker.wait(), handle.status().state) == (0, "dead")
 
 
-def test_isolated_kinds_have_steps_progress_and_the_lifespan(server, start_worker, tmp_path):
+def test_isolated_kinds_have_steps_output_progress_and_the_lifespan(server, start_worker, tmp_path):
     start_worker(server, "apps.isolated:jobs", "--concurrency", "1")
-    parent, own, opened_in = isolated.nap.enqueue().result(DEADLINE)
+    parent, own, opened_in = (nap := isolated.nap.enqueue()).result(DEADLINE)
+    assert nap.output() == ["tired", "awake"]
     assert isolated.shared.enqueue().result(DEADLINE) != parent != own == opened_in
     even, odd = isolated.jobs.enqueue_many([isolated.halve.job(4), isolated.halve.job(3)])
     assert even.result(DEADLINE) == 2

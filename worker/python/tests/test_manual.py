@@ -66,6 +66,7 @@ assert app.try_to_send(9)
 assert app.retry_receipts() >= 0
 app.announce(app.checkout())
 app.record_orders()
+app.watch()
 assert (app.audit_orders(), app.audit_orders()) == ([120, 80], [])
 
 @app.tenant_jobs.job

@@ -289,3 +289,9 @@ def test_workflow_and_its_children_stay_in_the_namespace_of_its_name(jobs, serve
         assert [jobs.workflow_handle(name).result(timeout=DEADLINE) for name in GROUPS] == [[12], [8]]
     for server, name in zip(servers, GROUPS, strict=True):
         assert [it["name"] for it in server.request("GET", "/workflows")["workflows"]][1:] == [name]
+
+
+def test_output_is_sent_to_and_read_from_the_namespace_of_its_job(jobs):
+    echo = jobs.job(kind="echo")(lambda: current_job().emit(current_job().group))
+    with running_worker(jobs):
+        assert [next(echo.using(group=group).enqueue().follow()).value for group in GROUPS] == GROUPS

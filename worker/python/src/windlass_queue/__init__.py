@@ -21,6 +21,7 @@ Save this as `app.py`, and run its jobs with `windlass-worker app:jobs`.
 | enqueue a job | `Enqueueable.enqueue`, `Enqueueable.using`, `Options`, `Unique`, `Windlass.enqueue_many` |
 | await, change or cancel a job | `Handle`, `Enqueueable.find`, `Windlass.list_jobs` |
 | write a handler, with steps and signals | `current_job`, `Job`, `Retry`, `Dead`, `Snooze`, `Throttle` |
+| show a job's output and progress live | `Job.emit`, `Job.progress`, `Handle.follow`, `Handle.sse` |
 | build a workflow | `Windlass.workflow`, `Windlass.chain`, `Workflow`, `WorkflowHandle` |
 | publish and read messages | `Windlass.publish`, `Windlass.subscribe`, `Stream` |
 | declare schedules and limits | `Windlass.schedule`, `Windlass.limit`, `Windlass.retain`, `Windlass.apply` |
@@ -42,7 +43,8 @@ from typing import Final
 from . import _quantities
 from ._app import Windlass
 from ._client import stream as _stream
-from ._client.handle import Handle, Published, PublishedMany, Status, Step
+from ._client.events import DiscardEvent, DroppedEvent, EndEvent, Event, LogEvent, OutputEvent, ProgressEvent
+from ._client.handle import Attempt, Handle, Progress, Published, PublishedMany, Status, Step
 from ._client.job_type import Enqueueable, JobType, ManyJobType
 from ._client.search import ListedJob
 from ._client.stream import Stream, StreamConsumer, StreamStatus
@@ -101,6 +103,15 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "Row",
     "Handle",
     "Status",
+    "Progress",
+    "Attempt",
+    "Event",
+    "OutputEvent",
+    "LogEvent",
+    "ProgressEvent",
+    "DiscardEvent",
+    "DroppedEvent",
+    "EndEvent",
     "ListedJob",
     "current_job",
     "current_jobs",

@@ -30,7 +30,9 @@ def shared() -> int:
 async def nap() -> tuple[int, int, int]:
     job = current_job()
     first = await job.astep("first", os.getppid)
+    job.emit("tired")
     await job.asleep("nap", "1ms")
+    job.emit("awake")
     return first, os.getpid(), opened_in.get()
 
 

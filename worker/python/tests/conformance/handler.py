@@ -86,8 +86,11 @@ class Scope:
     async def sequence(self, body):
         return [None, *await self.values(body)][-1]
 
+    def line(self, parts):
+        return " ".join([*map(text_of, parts), *(f"@{turn}" for turn in self.turns)])
+
     def effect(self, parts):
-        self.program.ledger.append(" ".join([*map(text_of, parts), *(f"@{turn}" for turn in self.turns)]))
+        self.program.ledger.append(self.line(parts))
         return parts[-1]
 
     def is_skipped(self, instruction, options):
@@ -107,6 +110,10 @@ class Scope:
                 return arguments[0]
             case "effect":
                 return self.effect(arguments + await self.values(body))
+            case "emit":
+                current_job().emit(self.line(arguments))
+            case "progress":
+                current_job().progress(*arguments)
             case "do":
                 return await self.sequence(body)
             case "list":

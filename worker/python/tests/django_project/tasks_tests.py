@@ -23,6 +23,7 @@ from shop.tasks import database_process, echo
 from support import DEADLINE, running_worker, until
 
 from windlass_queue import JobFailed, OutgoingJob, ResultGone, Windlass
+from windlass_queue.django import handle as handle_of
 from windlass_queue.django import job as job_of
 from windlass_queue.django._tasks import handler_for
 
@@ -37,6 +38,15 @@ def either(request):
 def finished(result):
     until(lambda: result.refresh() or result.is_finished)
     return result
+
+
+def test_handle_follows_and_cancels_a_task(either):
+    done, cancelled = (handle_of(tasks.export, tasks.export.using(queue_name="mail").enqueue().id) for _ in range(2))
+    cancelled.cancel()
+    either.run_all()
+    line, progress, row, end = done.follow()
+    assert (line.text.split()[-1], progress.percent, row.value, end.state) == ("exporting", 40, "row", "succeeded")
+    assert [event.state for event in cancelled.follow()] == ["cancelled"]
 
 
 def test_task_is_not_sent_after_a_rollback(outbox, worker):

@@ -8,6 +8,7 @@ from .backend import WAIT_MAX, Backend, Prepared, Receipt, Server, redirect, red
 from .backup import save_backup
 from .client import AfterEnqueue, BeforeEnqueue, Client
 from .flows import ServerFlows
+from .following import Feed
 from .foreign import ForeignTask, is_task, task_adapter
 from .handle import RESULT_NOT_KEPT, Handle, Published, PublishedMany
 from .job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType

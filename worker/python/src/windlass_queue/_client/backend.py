@@ -26,6 +26,7 @@ from .._errors import WindlassError, ignoring, is_transient
 from .._transactions import CustomTransaction, Destination, ainsert, insert, inserting, warn_about
 from .._transport import Connection, Repeatable, Settings, aoutlast, needs_0_1_2, outlast, query, segment
 from .flows import ServerFlows
+from .following import Feed, Followers
 from .merger import Entry, Merger, post_jobs
 from .search import Search
 from .watcher import Watcher
@@ -37,7 +38,8 @@ _PURGE_WAIT = 3600
 #: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
 WAIT_MAX = 25.0
 #: The requests in flight that the server does not hold, and those that wait for a single job. With the requests of
-#: `Merger` and `Watcher` and the waits for workflows, a process has at most 64 connections to a namespace.
+#: `Merger` and `Watcher` and the waits for workflows, a process has at most 64 connections to a namespace,
+#: apart from those of `Followers`.
 _SHORT_REQUESTS_MAX, _SINGLE_WAITS_MAX = 24, 4
 
 
@@ -96,6 +98,8 @@ class Backend(Protocol):
     async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
         """Like `get` with `wait`. It holds no thread while it waits."""
 
+    def read_output(self, id: str, queue: str, offset: int) -> Feed: ...
+
     def find(self, body: dict[str, Any]) -> str | None:
         """Returns the id of the job that holds a unique key. `body` is that of `POST /jobs/find`."""
 
@@ -141,7 +145,7 @@ class Server(Connection):
     def _start_in_this_process(self) -> None:
         # A cycle of references would keep the connections and threads of an unused client until a collection.
         server = weakref.proxy(self)
-        self._merger, self._watcher = Merger(server), Watcher(server)
+        self._merger, self._watcher, self._followers = Merger(server), Watcher(server), Followers(server)
         self._short_requests = threading.Semaphore(_SHORT_REQUESTS_MAX)
         self._single_waits = threading.Semaphore(_SINGLE_WAITS_MAX)
         super()._start_in_this_process()
@@ -270,6 +274,10 @@ class Server(Connection):
         self._check_process()
         watch = self._watcher.watch(id, queue, is_async=True) if wait else None
         return (watch and await watch.await_(wait)) or await in_thread(self._get, id, queue, 0, time.monotonic())
+
+    def read_output(self, id: str, queue: str, offset: int) -> Feed:
+        self._check_process()
+        return self._followers.open(id, queue, offset)
 
     def _get(self, id: str, queue: str | None, wait: float | None, since: float | None = None) -> dict[str, Any] | None:
         path = f"/jobs/{segment(id)}"

@@ -2,12 +2,14 @@
 
 import time
 from collections.abc import Mapping, Sequence
+from concurrent import futures
 from functools import partial
 from typing import Any
 
 from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json, gap_test, without_none
-from .._errors import Dead, WindlassError, ignoring
+from .._errors import Dead, Unreachable, WindlassError, ignoring
 from .._transport import Connection, Repeatable, needs_0_1_2, outlast, query, segment, with_optional
+from .output_sender import OutputSender
 
 #: The server's limit for the entries of a page.
 _PAGE_MAX = 1_000
@@ -20,6 +22,7 @@ class ServerFlows:
 
     def __init__(self, server: Connection) -> None:
         self._server, self.urls = server, server.settings.urls
+        self.output = OutputSender(server)
 
     def start(self, body: dict[str, Any], jobs: Mapping[str, OutgoingJob[Any]]) -> dict[str, Any]:
         with needs_0_1_2("a workflow with a deadline or on_failure", "deadline_ms", "on_failure"):
@@ -79,6 +82,14 @@ class ServerFlows:
     def close(self, name: str, node: str) -> int:
         return int(self.repeat("POST", f"{_path(name, node)}/close")["count"])
 
+    def emit(self, job: Leased, event: bytes | None) -> None:
+        self.output.add(job, event)
+
+    def flush(self, job: Leased, with_progress: bool = True) -> None:
+        sent = self.output.flush(job, with_progress)
+        if sent and not futures.wait([sent], self._server.settings.timeout).done:
+            raise Unreachable("the server has not confirmed the job's output", "unreachable")
+
     def steps(self, job: Leased) -> list[dict[str, Any]]:
         read = partial(self.pages, f"/jobs/{job.id}/steps", "steps", queue=job.queue)
 
@@ -102,6 +113,7 @@ class ServerFlows:
             return dict(with_optional(optional, put))
 
     def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        self.flush(job)
         post = partial(self._server.request, "POST")
         with ignoring("unknown_route"):
             return list(post(f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits})["ended"])

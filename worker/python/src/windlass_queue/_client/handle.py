@@ -2,7 +2,8 @@
 
 import dataclasses
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from datetime import datetime, timezone
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -24,6 +25,8 @@ from .._transactions import note_change
 from .._transport import PAUSE_MAX, UNREADABLE_RESULT, Retries
 from .._values import check_name, check_series_name, encode_signal
 from .backend import Backend
+from .events import DiscardEvent, Event, OutputEvent, typed
+from .following import KEEP_ALIVE, Reader, as_sse
 from .polling import Polling, View, gone
 
 T = TypeVar("T")
@@ -58,8 +61,27 @@ class PublishedMany:
 
 
 @dataclasses.dataclass(frozen=True)
+class Progress:
+    """The `percent`, `message` and `data` of a call of `Job.progress`. The data is plain JSON, or `None`."""
+
+    percent: int
+    message: str
+    data: Any
+
+
+@dataclasses.dataclass(frozen=True)
+class Attempt:
+    """One run in a job's history: its `worker`, `started_at` in UTC, `outcome` such as `failed`, and `error` text."""
+
+    worker: str
+    started_at: datetime
+    outcome: str
+    error: str
+
+
+@dataclasses.dataclass(frozen=True)
 class Status:
-    """The state of a job at one moment, as `Handle.status` returns it."""
+    """The state of a job at one moment, as `Handle.status` returns it. `==` compares its first four attributes."""
 
     state: str
     """`scheduled`, `ready`, `running`, `retrying`, `succeeded`, `dead`, `cancelled` or `expired`."""
@@ -69,6 +91,14 @@ class Status:
     """The percentage and message that the running attempt last reported."""
     reason: str
     """Why the job is in this state, for example its last error."""
+    last_progress: Progress | None = dataclasses.field(default=None, compare=False)
+    """The latest progress of any run, which lasts across waits and retries. It needs server 0.1.3."""
+    payload: Any = dataclasses.field(default=None, compare=False, repr=False)
+    """The payload as plain JSON values. It is `None` once the server keeps only the job's final state."""
+    group: str | None = dataclasses.field(default=None, compare=False)
+    """The job's group, or `None`."""
+    attempts: Sequence[Attempt] = dataclasses.field(default=(), compare=False, repr=False)
+    """The runs that the job's history lists, oldest first."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -156,10 +186,62 @@ class Handle(CeleryHints, Generic[R_co]):
         """Returns the job's current state. Raises `WindlassError` with the code `not_found` for an unknown job."""
         job = self._request(self._backend.get)
         assert job is not None
-        progress = job.get("progress")
-        return Status(job["state"], job["attempt"], (progress[0], progress[1]) if progress else None, job["reason"])
+        progress, last = job.get("progress"), job.get("last_progress")
+        return Status(
+            job["state"],
+            job["attempt"],
+            (progress[0], progress[1]) if progress else None,
+            job["reason"],
+            Progress(last["percent"], last["message"], last.get("data")) if last else None,
+            job.get("payload"),
+            job.get("group") or dict(job.get("headers", ())).get("windlass-group"),
+            [_attempt(it) for it in job.get("attempts", ())],
+        )
 
     astatus = async_form(status)
+
+    def follow(self, offset: int | str | None = 0) -> Iterator[Event]:
+        """Yields the job's output, log lines and progress in order, and finally an `EndEvent`. It needs server 0.1.3.
+
+        `offset` is that of the last event that the reader already has, also as the text of `Last-Event-ID`. Any other
+        text raises `ValueError`. Like `result`, it waits through outages and for a job of a transaction. For an unknown
+        job, the iterator raises `WindlassError` with the code `not_found`.
+        """
+        return (event for events in self._reader(offset).read() for event in typed(events))
+
+    def afollow(self, offset: int | str | None = 0) -> AsyncIterator[Event]:
+        """Like `follow`, for `async for`. It holds no thread, and all readers share their requests."""
+        return (event async for events in self._reader(offset).aread() for event in typed(events))
+
+    def sse(self, offset: int | str | None = 0) -> Iterator[str]:
+        """Like `follow`, but yields the body of a `text/event-stream` response, with a comment after 15 s of silence."""
+        return (text for events in self._reader(offset).read(KEEP_ALIVE) for text in as_sse(events))
+
+    def asse(self, offset: int | str | None = 0) -> AsyncIterator[str]:
+        """Like `sse`, for `async for`."""
+        return (text async for events in self._reader(offset).aread(KEEP_ALIVE) for text in as_sse(events))
+
+    def _reader(self, offset: int | str | None) -> Reader:
+        return Reader(partial(self._request, self._backend.read_output), offset, self._deferred)
+
+    def output(self) -> list[Any]:
+        """Returns the values that the job has emitted so far as plain JSON, without the superseded ones.
+
+        It does not wait for the job. Only `follow` shows whether values were dropped.
+        """
+        kept: list[OutputEvent] = []
+        offset, has_more = 0, True
+        while has_more:
+            page = self._request(self._backend.read_output, offset).page
+            offset, has_more = page["offset"], page.get("more", False)
+            for event in typed(page["events"]):
+                if isinstance(event, OutputEvent):
+                    kept.append(event)
+                elif isinstance(event, DiscardEvent):
+                    kept = [it for it in kept if it.step != event.step or it.offset < event.since]
+        return [event.value for event in kept]
+
+    aoutput = async_form(output)
 
     def cancel(self) -> None:
         """Cancels a waiting job, or asks a running one to stop. The error for an ended job has the code `conflict`.
@@ -200,7 +282,7 @@ class Handle(CeleryHints, Generic[R_co]):
     aupdate = async_form(update)
 
     def retry(self, *, reset_attempts: bool = False) -> None:
-        """Makes a dead, cancelled, expired, retrying or delayed job ready now. It needs an operator's token.
+        """Makes a dead, cancelled, expired, retrying or delayed job ready now. It needs a `web` or operator's token.
 
         `reset_attempts` restores all of its attempts.
         """
@@ -334,3 +416,8 @@ class Handle(CeleryHints, Generic[R_co]):
                 f"job {self.id} succeeded, but its result cannot be read: {cause}", "malformed_response"
             )
         return self._decode(job["result"])
+
+
+def _attempt(entry: View) -> Attempt:
+    started_at = datetime.fromtimestamp(entry["started_at"] / 1000, timezone.utc)
+    return Attempt(entry["worker"], started_at, entry["outcome"], entry["error"])

@@ -100,6 +100,7 @@ class Spread:
         raise _error_to_raise(errors)
 
     get = _in_any_namespace(Server.get)
+    read_output = _in_any_namespace(Server.read_output)
 
     cancel = _in_any_namespace(Server.cancel)
     update = _in_any_namespace(Server.update)

@@ -28,15 +28,20 @@ _ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 class Watch(Waiter[dict[str, Any]]):
     """A wait for one job. Its outcome is the job, an error, or `None` if the caller should ask for the job itself."""
 
-    __slots__ = ("id", "queue")
+    __slots__ = ("id", "position", "queue")
 
-    def __init__(self, id: str, queue: str | None, is_async: bool) -> None:
+    def __init__(self, id: str, queue: str | None, is_async: bool, position: dict[str, int] | None = None) -> None:
         super().__init__(is_async)
         self.id, self.queue = id, queue
+        #: The place in the job's output, for a reader of that.
+        self.position = position
 
 
 class Watcher:
     """The waits of one process for the jobs of one namespace. Each request in flight has a thread."""
+
+    #: How long a thread gathers watches before each request, in seconds.
+    _pause = 0.0
 
     def __init__(self, server: Connection) -> None:
         self._server = server
@@ -44,7 +49,7 @@ class Watcher:
         self._unasked: collections.deque[Watch] = collections.deque()
         #: The watches of each request in flight. A superseded request has none.
         self._requests: dict[object, list[Watch]] = {}
-        #: The requests in flight that have the shortest hold. Their threads will soon take the unasked watches.
+        #: The requests that have the shortest hold or have just ended. Their threads will soon take the unasked watches.
         self._short: set[object] = set()
         self._is_starting = False
         self._refused_until = 0.0
@@ -54,7 +59,16 @@ class Watcher:
         # Another spelling of an id would not be recognised in the response, or would fail the whole request.
         if time.monotonic() < self._refused_until or not _ID.fullmatch(id):
             return None
-        watch = Watch(id, queue, is_async)
+        return self._add(Watch(id, queue, is_async))
+
+    def _jobs_max(self) -> int:
+        return _JOBS_MAX
+
+    def _is_passed_on(self, error: Exception) -> bool:
+        """After any other error, each caller asks for its job and gets its own error."""
+        return isinstance(error, WindlassError) and is_transient(error)
+
+    def _add(self, watch: Watch) -> Watch:
         with self._lock:
             self._unasked.append(watch)
             self._start_if_needed()
@@ -63,7 +77,7 @@ class Watcher:
     def _start_if_needed(self) -> None:
         if self._is_starting or not self._unasked or len(self._requests) >= REQUESTS_MAX:
             return
-        if not self._short or len(self._unasked) >= _JOBS_MAX:
+        if not self._short or len(self._unasked) >= self._jobs_max():
             try:
                 start_thread("results", self._run)
                 self._is_starting = True
@@ -77,6 +91,7 @@ class Watcher:
 
     def _run(self) -> None:
         key = object()
+        time.sleep(self._pause)
         with self._lock:
             self._is_starting = False
             watches, hold = self._begin(key)
@@ -84,22 +99,26 @@ class Watcher:
             outcomes: list[tuple[Watch, object]] | None
             try:
                 outcomes = self._ask(watches, hold)
-            except Exception as error:  # noqa: BLE001  Each caller gets its own error when it asks for its job.
-                is_temporary = isinstance(error, WindlassError) and is_transient(error)
-                outcomes = [(watch, error) for watch in watches] if is_temporary else None
+            except Exception as error:  # noqa: BLE001  The callers raise it.
+                outcomes = [(watch, error) for watch in watches] if self._is_passed_on(error) else None
             with self._lock:
                 if outcomes is None:
                     self._give_up(watches)
                 else:
                     settle(outcomes)
-                self._unasked.extend(self._requests.pop(key))
+                self._unasked.extend(watch for watch in self._requests[key] if not watch.is_done)
+                self._requests[key] = []
+                self._short.add(key)
+            time.sleep(self._pause)
+            with self._lock:
+                del self._requests[key]
                 self._short.discard(key)
                 watches, hold = self._begin(key)
 
     def _begin(self, key: object) -> tuple[list[Watch], float]:
         """Registers the next request of a thread, and returns its watches and its hold."""
         watches: list[Watch] = []
-        while self._unasked and len(watches) < _JOBS_MAX:
+        while self._unasked and len(watches) < self._jobs_max():
             if not (watch := self._unasked.popleft()).is_done:
                 watches.append(watch)
         if not watches:

@@ -1,4 +1,4 @@
-"""Defines the operations on workflows and steps, which a server and the fake both provide."""
+"""Defines the operations on workflows, steps and output, which a server and the fake both provide."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
@@ -61,6 +61,12 @@ class Flows(Protocol):
         """`offset` is the position of the first job among those with this idempotency key, or in the whole batch."""
 
     def close(self, name: str, node: str) -> int: ...
+
+    def emit(self, job: Leased, event: bytes | None) -> None:
+        """Takes an encoded event of `POST /output` without blocking. `None` stands for a dropped one."""
+
+    def flush(self, job: Leased, with_progress: bool = True) -> None:
+        """Waits until the job's events are stored. Raises `Unreachable` after the timeout of a request."""
 
     def steps(self, job: Leased) -> list[dict[str, Any]]: ...
 

@@ -21,6 +21,7 @@ DEFAULT_QUEUE = "default"
 DEFAULT_EXCHANGE = "amq.topic"
 REDELIVER_HEADER, THROTTLES_HEADER = "windlass-redeliver", "windlass-throttles"
 KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by"
+LIVE_LOG_HEADER = "windlass-live-log"
 #: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
 ON_CANCEL_HEADER = "windlass-on-cancel"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
@@ -100,6 +101,7 @@ class CommonOptions(TypedDict, total=False):
     max_attempts: int | None
     redeliver: bool | None
     keep_expiry: bool | None
+    live_log: bool | None
     backoff: str | None
     retention: Duration | None
     group: str | None
@@ -148,6 +150,7 @@ class Options(JobOptions, MessageOptions, total=False):
     | `keep_expiry` | whether `expires_in` still applies after a step or wait | off |
     | `timeout` | a `Duration` for each attempt | no limit |
     | `retention` | a `Duration` for which the finished job is kept | that of the queue |
+    | `live_log` | whether the lines of `Job.log` and `AttemptLogHandler` also go to the job's output | off |
     | `tags` | a list of strings for searching | none |
     | `needs` | a list of the labels that a worker must have | none |
     | `headers` | a dict of strings; `using` adds to those of the decorator | none |
@@ -256,6 +259,7 @@ class OutgoingJob(Generic[R_co]):
     """The id. Unless the caller chose one, it is set after the `before_enqueue` hooks."""
     idempotency_key: str | None = None
     tx: object = None
+    live_log: bool | None = dataclasses.field(default=None, kw_only=True)
     #: Converts the result from plain JSON values to the handler's return type.
     decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
     #: The other kinds whose results `decode_result` can read.
@@ -313,11 +317,13 @@ class OutgoingJob(Generic[R_co]):
             raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
         if self.delay is not None and self.run_at is not None:
             raise ValueError("give delay or run_at, not both")
-        for name in "redeliver", "keep_expiry":
+        for name in "redeliver", "keep_expiry", "live_log":
             if (flag := getattr(self, name)) not in (None, True, False):
                 raise TypeError(f"{name} must be True or False, not {flag!r}")
         redeliver = self._defaults and self.max_attempts != 1 if self.redeliver is None else self.redeliver
         headers = {**(self.headers or {}), REDELIVER_HEADER: "1"} if redeliver else self.headers or {}
+        if self.live_log:
+            headers = {**headers, LIVE_LOG_HEADER: "1"}
         options = {
             "queue": queue_name(self.queue) if self.topic is None else None,
             "priority": self.priority,

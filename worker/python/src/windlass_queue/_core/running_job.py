@@ -13,7 +13,7 @@ from typing import Any
 from .attempt_log import AttemptLog
 from .flows import Flows
 from .logs import log
-from .options import ON_CANCEL_HEADER, REDELIVER_HEADER
+from .options import LIVE_LOG_HEADER, ON_CANCEL_HEADER, REDELIVER_HEADER, encode_json
 from .outage_clock import OutageClock
 
 
@@ -61,7 +61,6 @@ class RunningJob:
         self.result_waits: list[None] = []
 
         self.log = AttemptLog()
-        self.progress: tuple[int, str] | None = None
         #: The handler's isolation scope and current scope, and whether Sentry has the failure of this attempt.
         self.sentry_scopes: tuple[Any, Any] | None = None
         self.is_captured = False
@@ -73,6 +72,15 @@ class RunningJob:
     def deadline(self) -> float:
         """The monotonic time at which the attempt times out. It is infinite until a worker starts the handler."""
         return math.inf if self.first_deadline == math.inf else self.first_deadline + self.outages.total()
+
+    def send_output(self, event: bytes | None) -> None:
+        if not self.has_returned:
+            self.flows.emit(self, event)
+
+    def add_log(self, entry: bytes) -> None:
+        self.log.add(entry)
+        if LIVE_LOG_HEADER in self.headers:
+            self.send_output(encode_json({"log": entry.decode()}))
 
     def start_timeout(self) -> None:
         if self.timeout_ms is not None:

@@ -10,6 +10,7 @@ from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from .._core import (
     KEEP_EXPIRY_HEADER,
+    LIVE_LOG_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
     UNSET_HEADER,
@@ -39,15 +40,12 @@ from .._steps import (
 )
 from .._values import Codec, TimedOut, codec_of
 from .._workflows import AnyJobs, Jobs
+from .output import emit, report_progress
 
 P = ParamSpec("P")
 T = TypeVar("T")
 #: The return type of an async method.
 Async = Coroutine[Any, Any, T]
-
-#: The server's limit for a progress message.
-_PROGRESS_BYTES_MAX = 512
-
 
 #: These headers describe only their own job, and a handler may pass its headers on to other jobs.
 _HIDDEN_HEADERS = (
@@ -55,8 +53,11 @@ _HIDDEN_HEADERS = (
     THROTTLES_HEADER,
     UNSET_HEADER,
     KEEP_EXPIRY_HEADER,
+    LIVE_LOG_HEADER,
     WOKEN_BY_HEADER,
     "windlass-waits",
+    "windlass-output",
+    "windlass-progress",
 )
 
 #: The jobs of the running handler, and whether it is a handler for many jobs.
@@ -175,20 +176,27 @@ class Job:
     def log(self, message: object) -> None:
         """Adds a line with the current time and the level `INFO` to the log of this attempt.
 
-        If the attempt fails, the last 4 KiB of that log are stored with its error. The line goes nowhere else.
+        If the attempt fails, the last 4 KiB of that log are stored with its error. With the job option
+        `live_log`, the line also goes to the job's output.
         """
-        self._run.log.add(log_entry("INFO", safe_text(message)))
+        self._run.add_log(log_entry("INFO", safe_text(message)))
 
-    def progress(self, percent: float, message: str = "") -> None:
-        """Reports progress from 0 to 100, with a message that is cut to 512 bytes.
+    def emit(self, value: object) -> None:
+        """Appends a value to the job's output, which `Handle.follow` reads as plain JSON. It needs server 0.1.3.
+
+        It never blocks or raises. The worker sends values in the background, and stores them before the job's next
+        step, wait or end. It drops a value that JSON cannot carry or that exceeds 64 KiB, and any value while 8 MiB
+        are unsent; readers then get a `DroppedEvent`. A call from a step that has ended or timed out does nothing.
+        """
+        emit(self._run, self._durable().scope() if self._run.uses_steps else None, value)
+
+    def progress(self, percent: float, message: str = "", data: object = None) -> None:
+        """Reports progress from 0 to 100, with a message that is cut to 512 bytes, and up to 1,024 bytes of JSON data.
 
         It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
+        Larger data is left out with a warning.
         """
-        try:
-            percent = int(min(max(percent, 0), 100))
-        except (TypeError, ValueError):
-            percent = 0  # A wrong progress value must not fail the attempt.
-        self._run.progress = percent, safe_text(message).encode()[:_PROGRESS_BYTES_MAX].decode(errors="ignore")
+        report_progress(self._run, percent, message, data)
 
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Returns the value saved under `name`, or else calls the function and saves its result durably.

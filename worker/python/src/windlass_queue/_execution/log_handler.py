@@ -25,4 +25,4 @@ class AttemptLogHandler(logging.Handler):
             self.handleError(record)
             return
         for job in jobs:
-            job.log.add(entry)
+            job.add_log(entry)

@@ -14,6 +14,7 @@ from .engine import Steps
 from .loops import loop
 from .retries import try_step
 from .run import Ending
+from .scopes import Scope
 from .signals import Signal, receive, sleep, sleep_until, wait_for, wait_for_first
 from .table import Key
 from .unfinished import describe_unfinished, find_unfinished, refuse_unfinished

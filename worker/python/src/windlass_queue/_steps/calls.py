@@ -11,6 +11,7 @@ from functools import partial, wraps
 from typing import Any, TypeVar, cast
 
 from .._core import (
+    encode_json,
     ending_forks,
     has_event_loop,
     in_daemon_thread,
@@ -92,7 +93,13 @@ class StepCall:
                 self._steps.checks.around_work(f"the step {self._key.name!r}") as check,
             ):
                 yield
-        except Exception as error:
+        except BaseException as error:
+            self._scope.is_over = True
+            # A job that is stopped keeps its partial output until it runs again.
+            if self._scope.has_emitted and not (job := self._steps.job).stop.is_set():
+                job.send_output(encode_json({"discard": self._key.name}))
+            if not isinstance(error, Exception):
+                raise
             # The next call of the function passes its inner steps again.
             self._steps.free(self._scope.used)
             if self._on_error is None:
@@ -111,6 +118,7 @@ class StepCall:
                 # An invalid item or a closed cursor would fail every attempt, so `_encode` reports it.
                 if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
                     raise failure.error
+        self._scope.is_over = True
         try:
             self._store({FAILED: self._failure} if self._failure else self._encode())
         except (TypeError, ValueError, RecursionError, TooLarge) as error:

@@ -186,9 +186,12 @@ class Steps:
     def result(self, key: Key, codec: Codec) -> Any:
         name = key.name
         if failure := self.failure(key):
-            detail = f"{failure.error}; to try it again, run {self.reset_command(key)} and retry"
+            advice = f"run {self.reset_command(key)} and retry"
             if failure.unsaved:
+                detail = f"{failure.error}; to try it again, {advice}"
                 raise ValueNotSaved(f"the step '{name}' has run, but its value was not saved: {detail}", name)
+            retry = f"`windlass job retry {self.job.id} --reset-failure`"
+            detail = f"{failure.error}; to try it again, run {retry}, or {advice}"
             raise StepFailed(f"the step '{name}' has failed with {detail}", name, failure.error)
         if self.table.is_loop(key) and self.table.is_older(key, math.inf):
             raise Dead(f"the job has saved {name!r} as a loop and not as a step; give the step another name")
@@ -288,8 +291,13 @@ class Steps:
 
     def request(self, name: str, send: Callable[[], T]) -> T:
         """Sends a request with the job's lease. Stops the handler if that is lost, so that it runs no further step."""
+
+        def send_after_output() -> T:
+            self.flows.flush(self.job, with_progress=False)
+            return send()
+
         with ignoring("stale_lease"):
-            return persist(self.job, send)
+            return persist(self.job, send_after_output)
         if self.has_compensation or ON_CANCEL_HEADER in self.job.headers:
             # This is how the server wakes a cancelled job, which must not be interrupted.
             self.run.end("suspended", name)

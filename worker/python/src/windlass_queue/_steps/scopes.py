@@ -48,6 +48,11 @@ class Scope:
     is_unwinding: bool = False
     #: The idempotency keys of `add_to_batch`.
     additions: ContentKeys | None = None
+    #: The name of the loop, if this scope is one of its turns.
+    loop: str | None = None
+    #: Whether the function of a step has ended or timed out. Its threads and tasks may still run.
+    is_over: bool = False
+    has_emitted: bool = False
 
     def current(self) -> Scope:
         """Given the handler's scope, returns that of the caller. A context may have been copied from another job."""
@@ -60,7 +65,15 @@ class Scope:
         return Scope(self.owner, self, name, self.turns, self.began_at)
 
     def for_turn(self, loop: str, turn: int, began_at: float) -> Scope:
-        return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at)
+        return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at, loop=loop)
+
+    def record_output(self) -> dict[str, str] | None:
+        """Returns the members that attribute a value to its step or loop, or `None` if that step is over."""
+        if self.step is None:
+            return {"loop": self.loop} if self.loop else {}
+        step = next(it for it in self.chain() if not it.loop)
+        step.has_emitted = True
+        return None if step.is_over else {"step": self.step}
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:

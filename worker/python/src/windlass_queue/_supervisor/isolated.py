@@ -1,7 +1,8 @@
 """The main function of a process that runs isolated jobs, one call at a time.
 
 The worker's process keeps the leases. It sends a `Run`, then `Orders` as they change, and `None` to end this process.
-This process sends its kinds when it is ready, and then a `State` whenever that changes.
+This process sends its kinds when it is ready, and then a `State` whenever that changes. It sends the steps and
+the output of its jobs to the server itself.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import sys
 import threading
 import time
 from collections.abc import Coroutine, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from multiprocessing.connection import Connection
 from types import FrameType
 from typing import Any, NamedTuple
@@ -55,7 +56,7 @@ class Orders(NamedTuple):
 
 
 #: The attributes of a job that the worker's process needs.
-_SHARED = ("progress", "is_captured", "result_waits", "unsent")
+_SHARED = ("is_captured", "result_waits", "unsent")
 
 
 class State(NamedTuple):
@@ -73,6 +74,8 @@ class State(NamedTuple):
     has_leftovers: bool = False
     #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
     resident: str = ""
+    #: Whether output is still unsent at the handler's end. The message `True` follows once it is stored.
+    has_output: bool = False
 
 
 def main(plan: Plan, mark: str, worker: Connection) -> None:
@@ -94,6 +97,7 @@ class _Call:
         self.is_unclean = False
         #: The task of the handler's coroutine. Only the event loop uses it.
         self.task: asyncio.Task[Any] | None = None
+        self.flushes: list[Future[None]] = []
         self.sent: State | None = None
         self.leftovers = leftovers.Leftovers()
         self.are_statements_cancelled = threading.Event()
@@ -156,8 +160,12 @@ class _Process:
                 cancel_statements()
             if has_events and is_interrupted:
                 sentry.flush()
+            call.flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
+            if call.flushes:
+                wait(call.flushes)
+                self._worker.send(True)
             if has_events and not is_interrupted:
                 sentry.flush()
 
@@ -278,7 +286,7 @@ class _Process:
             state = State(leases, jobs, outcomes, call.has_started, self._is_ending)
             if outcomes is not None:
                 has_leftovers, resident = self._left_behind(call)
-                state = state._replace(has_leftovers=has_leftovers, resident=resident)
+                state = state._replace(has_leftovers=has_leftovers, resident=resident, has_output=bool(call.flushes))
             if state != call.sent:
                 self._worker.send(state)
                 call.sent = state

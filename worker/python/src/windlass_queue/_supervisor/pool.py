@@ -40,7 +40,7 @@ class _Process:
         #: As in the `State` after its last call.
         self.has_leftovers, self.resident = False, ""
         #: As in the latest `State`.
-        self.has_started_call = self.is_ending = False
+        self.has_started_call = self.is_ending = self.has_output = False
         self._is_killed = False
 
     def is_alive(self) -> bool:
@@ -123,7 +123,8 @@ class Pool:
             log.error("%s failed: %s", jobs[0], error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
         decide(outcomes)
-        if any(job.stop.is_set() or job.has_timed_out() for job in jobs):
+        self._wait_for_output(process, jobs)
+        if process.has_output or any(job.stop.is_set() or job.has_timed_out() for job in jobs):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)
         elif process.has_leftovers and any(outcome.action == "fail" for outcome in outcomes):
@@ -135,6 +136,15 @@ class Pool:
         else:
             self._give_back(process)
         return outcomes
+
+    def _wait_for_output(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
+        """The report must follow the output. After a stop the wait is limited, because the process must be killed."""
+        deadline = math.inf
+        with contextlib.suppress(ProcessEnded):
+            while process.has_output and time.monotonic() < deadline:
+                process.has_output = process.receive() is None
+                if all(job.stop.is_set() for job in jobs):
+                    deadline = min(deadline, time.monotonic() + STOP_GRACE)
 
     def _take(self, handler: Handler) -> _Process:
         while True:
@@ -183,6 +193,7 @@ class Pool:
                     job.outages.past = outages
                 if state.outcomes is not None:
                     process.has_leftovers, process.resident = state.has_leftovers, state.resident
+                    process.has_output = state.has_output
                     return state.outcomes
             if time.monotonic() > kill_at:
                 raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")

@@ -8,7 +8,6 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from .._client import ServerFlows
 from .._core import encode_json, log
 from .._errors import WindlassError, is_from_proxy, malformed
 from .._execution import RELEASED, Handler, Outcome, Registry, capture, failure, runs_alone
@@ -87,7 +86,6 @@ class Fetcher:
 
     def __post_init__(self) -> None:
         self._gatherings: dict[Handler, _Gathering] = {}
-        self._flows = ServerFlows(self.server)
         self._retries, self._timeout = Retries(lambda _: True, warning="cannot fetch jobs"), _TIMEOUT_MIN
         self._has_fetched = self.status is not None and self.status.has_fetched
         #: The most jobs that the next fetch asks for, if the worker has several processes.
@@ -200,7 +198,8 @@ class Fetcher:
         try:
             fetched = parse_response(response)
             jobs = [
-                LeasedJob(it, self.namespace, self._flows, self._start_by(it), self.status) for it in fetched["jobs"]
+                LeasedJob(it, self.namespace, self.reporter.flows, self._start_by(it), self.status)
+                for it in fetched["jobs"]
             ]
             self.leases.duration, self.leases.interval = fetched["lease_ms"] / 1000, fetched["heartbeat_ms"] / 1000
         except (ValueError, LookupError, TypeError, RecursionError):

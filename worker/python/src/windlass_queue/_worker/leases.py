@@ -1,6 +1,5 @@
-"""Renews the lease of every job from its fetch until its report, and sends its progress."""
+"""Renews the lease of every job from its fetch until its report."""
 
-import contextlib
 import math
 import threading
 import time
@@ -11,7 +10,7 @@ from .._core import Flows, RunningJob, log
 from .._errors import WindlassError, is_from_proxy
 from .._execution import Outcome
 from .._transport import Connection
-from .connection import HEARTBEAT_TIMEOUT, heartbeat
+from .connection import heartbeat
 from .options import DEFAULT_LEASE_MS
 from .status import SharedLease, SharedStatus
 
@@ -138,7 +137,7 @@ class Leases:
         return [it for it in self.held(namespace) if (it.unconfirmed_since or math.inf) < limit and not it.has_ended]
 
     def keep_alive(self, namespace: int, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
-        """Sends the heartbeats and progress of one namespace until `finished` is set."""
+        """Sends the heartbeats of one namespace until `finished` is set."""
         due, has_warned = 0.0, False
         while not finished.is_set():
             now = time.monotonic()
@@ -155,13 +154,4 @@ class Leases:
                 log.warning(
                     "the leases of %d jobs have not been confirmed for %g s; %s", len(jobs), self.duration, risk
                 )
-            self._send_progress(namespace, until=due)
             finished.wait(TICK)
-
-    def _send_progress(self, namespace: int, until: float) -> None:
-        for job in self.held(namespace):
-            if job.progress is not None and not job.has_ended and time.monotonic() < until:
-                (percent, message), job.progress = job.progress, None
-                body = {"lease": job.lease, "percent": percent, "message": message}
-                with contextlib.suppress(WindlassError):
-                    self._servers[namespace].send("POST", f"/jobs/{job.id}/progress", body, HEARTBEAT_TIMEOUT)

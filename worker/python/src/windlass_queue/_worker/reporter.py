@@ -5,6 +5,7 @@ import threading
 import time
 from typing import NamedTuple
 
+from .._client import ServerFlows
 from .._core import encode_json, log
 from .._errors import WindlassError, is_from_proxy
 from .._execution import Outcome
@@ -45,6 +46,8 @@ class Reporter:
 
     def __init__(self, server: Connection, leases: Leases) -> None:
         self._server, self._leases = server, leases
+        #: Sends the steps and the output of the jobs that are reported here.
+        self.flows = ServerFlows(server)
         self._changed = threading.Condition(threading.Lock())
         self._waiting: collections.deque[_Report] = collections.deque()
         #: The number and size of the reports that are waiting or in flight.
@@ -59,9 +62,17 @@ class Reporter:
         data = encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body | outcome.optional()})
         report = _Report(job, outcome, data, time.monotonic() if since is None else since)
         with self._changed:
-            self._waiting.append(report)
             self._count += 1
             self._bytes += len(report.data)
+        # The report ends the lease, after which the server refuses the job's output.
+        if sent := self.flows.output.flush(job):
+            sent.add_done_callback(lambda _: self._queue(report))
+        else:
+            self._queue(report)
+
+    def _queue(self, report: _Report) -> None:
+        with self._changed:
+            self._waiting.append(report)
             self._changed.notify_all()
 
     def wait_for_room(self, timeout: float) -> bool:
@@ -77,7 +88,7 @@ class Reporter:
 
     def close(self) -> None:
         with self._changed:
-            self._is_closed = True
+            self._is_closed = self.flows.output.is_closed = True
             self._changed.notify_all()
             unreported = self._count
         if unreported:

@@ -6,7 +6,7 @@ TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
 ```
 
 While the application is installed, a job that is enqueued inside `atomic()` exists only if the transaction commits.
-`Backend` and `job` need Django 6.0 or later. The manual's page "Django" describes the settings and the worker.
+`Backend`, `handle` and `job` need Django 6.0 or later. The manual's page "Django" has the settings and the worker.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 import django
 
 if TYPE_CHECKING:
-    from ._backend import Backend
+    from ._backend import Backend, handle
     from ._jobs import job
 
-__all__ = ["Backend", "job"]
+__all__ = ["Backend", "handle", "job"]
 
 
 def __getattr__(name: str) -> Any:
@@ -28,7 +28,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if django.VERSION < (6, 0):
         raise ImportError("the backend for django.tasks needs Django 6.0 or later; with this version, use @jobs.job")
-    from ._backend import Backend
+    from ._backend import Backend, handle
     from ._jobs import job
 
-    return Backend if name == "Backend" else job
+    return {"Backend": Backend, "handle": handle, "job": job}[name]

@@ -14,14 +14,15 @@ from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTask, TaskResultDoesNotExist
 from django.tasks.signals import task_enqueued
 
-from .._client import redirected
+from .._client import Handle, redirected
+from .._core import unchanged
 from .._errors import WindlassError
 from ._atomic import current_transaction
 from ._client import windlass_of
 from ._jobs import AnyTask, decode_arguments, outgoing, own_options
 from ._outbox import read_job
 from ._results import AnyResult, Result, enqueue_time, result_of, update
-from ._settings import JOB_OPTIONS, Entry, find_problem
+from ._settings import JOB_OPTIONS, Entry, entry_for, find_problem
 from ._tasks import WindlassTask, as_enqueued, imported
 from ._worker import import_tasks
 
@@ -149,3 +150,17 @@ class Backend(BaseTaskBackend):
             raise
         assert job is not None
         return job
+
+
+def handle(task: Task[..., Any], id: str | uuid.UUID) -> Handle[Any]:
+    """Returns the handle of an enqueued task, to follow, cancel or signal it. `id` is that of its `TaskResult`.
+
+    It sends no request. The handle's first call waits about a second for a task that is still in the outbox.
+    """
+    if not isinstance(task, Task):
+        raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
+    app, id = windlass_of(entry_for(task.backend)), str(id).strip()
+    found: Handle[Any] = Handle(id, task.queue_name, False, app.backend, unchanged, (task.module_path,))
+    # The outbox takes no UUID of version 7.
+    found._any_queue, found._strict, found._awaits_row = True, app.strict_values, id[14:15] != "7"
+    return found

@@ -23,6 +23,7 @@ JOB_OPTIONS = {
     "max_attempts": 1,
     "redeliver": None,
     "keep_expiry": None,
+    "live_log": None,
     "backoff": None,
     "timeout": None,
     "expires_in": None,

@@ -40,6 +40,7 @@ class WindlassTask(AnyTask):
     max_attempts: int | None = None
     redeliver: bool | None = None
     keep_expiry: bool | None = None
+    live_log: bool | None = None
     backoff: str | None = None
     timeout: Duration | None = None
     expires_in: Duration | None = None

@@ -13,9 +13,9 @@ import uuid
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn
 
-from .._client import Enqueueable, Prepared, Receipt, Search, redirect
+from .._client import Enqueueable, Feed, Prepared, Receipt, Search, redirect
 from .._core import DEFAULT_EXCHANGE, KEEP_EXPIRY_HEADER, OutgoingJob, OutgoingSignal, RunningJob, encode_json
 from .._errors import WindlassError
 from .._execution import Outcome, topic_matches
@@ -45,6 +45,7 @@ class Fake(Runner):
       rollback of Django's transaction or savepoint removes the job.
     - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
       `pause` and `resume`.
+    - It keeps output and progress. `follow` raises `TimeoutError` after the last event of a job that has not ended.
     - It imitates no automatic retries, priorities, expiry, limits or schedules. A filter raises `RuntimeError`.
     - It records a job even if its unique key is held. `find` returns the newest such job, and ignores `for_`.
     - It records `publish_many` and counts every message as routed, but streams need `windlass_server`.
@@ -141,7 +142,7 @@ class Store:
         self.recorded.append(dataclasses.replace(job, payload=body["payload"]))
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}
         view.update(priority=job.priority or 0, state="ready", attempt=0, attempts=[])
-        view.update(reason="", result=None, ended_at=None)
+        view.update(reason="", result=None, ended_at=None, group=body.get("group"))
         view.update(run_at=max(body.get("run_at", 0), now_ms), headers=[*map(list, body.get("headers", {}).items())])
         self._jobs[job.queue, id] = stored = StoredJob(view, data, self._due_ms(body), self.recorded[-1])
         if "expires_in_ms" in body:
@@ -212,6 +213,8 @@ class Store:
                 return
             state, ended = ("succeeded", "succeeded") if outcome.action == "ack" else ("dead", "failed")
             state = "cancelled" if state == "succeeded" and stored.on_cancel == "woken" else state
+            if state == "succeeded":
+                stored.output.close(None)
             attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
             stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
             stored.view.update(result=body.get("result"), reason=body.get("error") or body.get("note", ""))
@@ -274,10 +277,24 @@ class Store:
                 # No worker exists, so waiting could never succeed.
                 raise TimeoutError(NOT_RUN.format(f"job {id}"))
             is_delayed = stored.view["state"] == "ready" and stored.due_ms > self.advanced_ms
+            if stored.view["state"] != "running":
+                stored.view["progress"] = None
             return stored.view | ({"state": "scheduled"} if is_delayed else {})
 
     async def await_end(self, id: str, queue: str | None, wait: float) -> dict[str, Any] | None:
         return self.get(id, queue, wait)
+
+    def read_output(self, id: str, queue: str, offset: int) -> Feed:
+        def refuse_wait(*_: object) -> NoReturn:
+            raise TimeoutError(f"job {id} has not ended; call run_all() before following it, or use output()")
+
+        with self.lock:
+            output = (stored := self.stored(id, queue)).output
+            events = [it for it in output.events if it["offset"] > offset or it["type"] == "progress"]
+            events = [it | {"offset": max(it["offset"], offset)} for it in events]
+            if stored.view["ended_at"] is not None:
+                events.append({"type": "end", "offset": output.offset, "state": stored.view["state"]})
+            return Feed({"events": json.loads(encode_json(events)), "offset": output.offset}, refuse_wait)
 
     def _find_in_state(self, id: str, queue: str, *states: str) -> StoredJob:
         stored = self.stored(id, queue)

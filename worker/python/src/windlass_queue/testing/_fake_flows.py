@@ -13,7 +13,7 @@ from typing import Any
 
 from .._client import RESULT_NOT_KEPT
 from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json
-from .._errors import WindlassError
+from .._errors import WindlassError, ignoring
 from .._steps import digests_agree
 from ._fake_jobs import JobStore, StoredJob
 from ._fake_steps import conflict
@@ -438,9 +438,20 @@ class FakeFlows:
     def now_ms(self) -> int:
         return int(time.time() * 1000) + self._store.advanced_ms
 
+    def emit(self, job: Leased, event: bytes | None) -> None:
+        with self._store.lock, ignoring("not_found"):
+            if (stored := self._store.stored(job.id, job.queue)).view["state"] == "running":
+                stored.output.add(parsed := json.loads(event or "null"))
+                if report := parsed and parsed.get("progress"):
+                    stored.view.update(progress=[report["percent"], report["message"]], last_progress=report)
+
+    def flush(self, job: Leased, with_progress: bool = True) -> None:
+        """The fake stores each event at once."""
+
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
         with self._store.lock:
             stored, now_ms = self._store.stored(job.id, job.queue), self._store.advanced_ms
+            stored.output.close(name)
             if stored.steps.save(name, json.loads(value), members, now_ms) and not job.keeps_attempts:
                 stored.view["attempt"] = 1
             if stored.is_cancelling and stored.on_cancel == "wake":

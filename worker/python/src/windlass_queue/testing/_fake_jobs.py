@@ -10,6 +10,7 @@ from typing import Any, Protocol
 from .._client import Backend, Receipt
 from .._core import ON_CANCEL_HEADER, THROTTLES_HEADER, WOKEN_BY_HEADER, Flows, OutgoingJob, RunningJob
 from .._execution import runs_alone
+from ._fake_output import FakeOutput
 from ._fake_steps import FakeSteps
 
 #: The server's default.
@@ -27,6 +28,7 @@ class StoredJob:
     #: The entry of `Fake.jobs`.
     record: OutgoingJob[Any]
     steps: FakeSteps = dataclasses.field(default_factory=FakeSteps)
+    output: FakeOutput = dataclasses.field(default_factory=FakeOutput, init=False)
     #: The value of `ON_CANCEL_HEADER`.
     on_cancel: str | None = None
     #: Whether the job was cancelled while it ran.
@@ -41,7 +43,8 @@ class StoredJob:
 
     def start(self, flows: Flows) -> RunningJob:
         body = json.loads(self.data)
-        self.view.update(state="running", attempt=self.view["attempt"] + 1)
+        self.view.update(state="running", attempt=self.view["attempt"] + 1, progress=None)
+        self.output.start_run(bool(self.steps.entries), self.on_cancel == "woken")
         if self.steps.awaited:
             self.steps.awaited, self.view["reason"] = (), ""
         steps = {"windlass-steps": ""} if self.steps.entries else {}

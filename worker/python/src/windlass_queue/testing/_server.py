@@ -61,6 +61,7 @@ def windlass_server(*, outbox: str | None = None) -> Iterator[LocalServer]:
             with redirect(server._backend):
                 yield server
         finally:
+            server._backend.flows().output.is_closed = True
             if server._outbox is not None:
                 server._outbox.close()
 
@@ -209,6 +210,7 @@ class LocalServer(Runner):
 
     def _report(self, job: RunningJob, outcome: Outcome) -> None:
         path, body = f"/jobs/{job.id}/{outcome.action}", {"lease": job.lease, **outcome.body}
+        job.flows.flush(job)
         # The job has timed out or was deleted while it ran, and the server has recorded that.
         with ignoring("stale_lease"):
             with_optional(outcome.optional(), lambda optional: self.request("POST", path, body | optional))

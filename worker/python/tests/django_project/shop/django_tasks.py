@@ -20,6 +20,13 @@ async def create_group(name):
     return (await Group.objects.acreate(name=name)).name
 
 
+@task(live_log=True)
+def export():
+    current_job().log("exporting")
+    current_job().progress(40, "page 4")
+    current_job().emit("row")
+
+
 @task
 def parse(text):
     return json.loads(text)

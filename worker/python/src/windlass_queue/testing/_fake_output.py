@@ -1,0 +1,75 @@
+"""The output of one job in the fake. The caller holds the lock of the store."""
+
+from typing import Any
+
+
+class FakeOutput:
+    def __init__(self) -> None:
+        #: The events have the form of the HTTP API.
+        self.events: list[dict[str, Any]] = []
+        self.offset = 0
+        #: The values of each unsaved step or turn, and under `None` those of the handler itself.
+        self._parts: dict[str | None, list[dict[str, Any]]] = {}
+        #: The values of earlier runs that this run has not repeated yet.
+        self._earlier: dict[str | None, list[dict[str, Any]]] = {}
+        self._steps: set[str] = set()
+        self._is_new_run = self._has_steps = False
+        self._compensations = 0
+
+    def start_run(self, has_steps: bool, compensates: bool) -> None:
+        self._is_new_run, self._has_steps = True, has_steps
+        self._compensations += compensates
+
+    def _begin(self) -> None:
+        """A run supersedes nothing until it emits or saves something."""
+        if self._is_new_run:
+            self._is_new_run = False
+            self._earlier |= {name: it + self._earlier.get(name, []) for name, it in self._parts.items()}
+            self._parts = {}
+            for name in [it for it in self._earlier if it in self._steps or not self._has_steps]:
+                self._end_replay(name)
+
+    def add(self, event: dict[str, Any] | None) -> None:
+        self._begin()
+        if event is None:
+            self._append("dropped", reason="the worker could not send it")
+        elif "log" in event:
+            self._append("log", text=event["log"])
+        elif "discard" in event:
+            self._discard(self._parts.pop(event["discard"], []))
+        elif "progress" in event:
+            self.events = [it for it in self.events if it["type"] != "progress"]
+            self._append("progress", **event["progress"])
+        else:
+            if name := event.get("step"):
+                self._steps.add(name)
+            self._add_value(name or event.get("loop"), event["value"])
+
+    def _add_value(self, name: str | None, value: Any) -> None:
+        part, earlier = self._parts.setdefault(name, []), self._earlier.get(name)
+        if earlier and earlier[0]["value"] == value:
+            part.append(earlier.pop(0))
+        else:
+            self._end_replay(name)
+            part.append(self._append("output", name, value=value))
+
+    def close(self, name: str | None) -> None:
+        """Makes the values of a saved step or turn final, or with `None` those of a handler that has succeeded."""
+        self._begin()
+        self._end_replay(name)
+        self._parts.pop(name, None)
+
+    def _end_replay(self, name: str | None) -> None:
+        earlier = self._earlier.pop(name, [])
+        # The first run of a compensation does not repeat the handler's work.
+        if self._compensations != 1:
+            self._discard(earlier)
+
+    def _discard(self, values: list[dict[str, Any]]) -> None:
+        if values:
+            self._append("discard", values[0].get("step"), since=values[0]["offset"])
+
+    def _append(self, type: str, step: str | None = None, **members: Any) -> dict[str, Any]:
+        self.offset += type != "progress"
+        self.events.append({"type": type, "offset": self.offset, **members} | ({"step": step} if step else {}))
+        return self.events[-1]
