@@ -6,7 +6,7 @@
  * |---|---|
  * | connect | {@link Windlass}, {@link WindlassOptions} |
  * | define and enqueue jobs | {@link Windlass.define}, {@link JobType}, {@link JobOptions} |
- * | wait for a job, change it or cancel it | {@link JobHandle} |
+ * | wait for a job, follow it, change it or cancel it | {@link JobHandle} |
  * | write a handler | {@link JobType.handle}, {@link JobContext}, {@link Retry}, {@link Dead}, {@link Snooze} |
  * | save progress and wait for signals | {@link StepMethods}, {@link FlowMethods} |
  * | run a graph or a batch of jobs | {@link Workflow}, {@link WorkflowHandle} |
@@ -51,8 +51,10 @@ export {
   WindlassError,
   WorkflowFailed,
 } from "./common/errors.js";
+export type { EventOffset, FollowOptions, JobEvent, JobProgress } from "./client/events.js";
 export type { Fetch } from "./transport/fetch-transport.js";
 export type {
+  JobAttempt,
   JobChanges,
   JobHandle,
   JobState,

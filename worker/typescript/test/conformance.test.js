@@ -71,12 +71,14 @@ class Script {
   }
 
   async check(incident, handle, options, [expectedState, ...effects]) {
-    const { state, reason, attempt } = await handle.status();
+    const { state, reason, attempt, lastProgress } = await handle.status();
     const order = (list) => (options.any_order ? list.toSorted() : list);
     expect([incident, reason], [state, order(this.program.ledger.splice(0))], [expectedState, order(effects)]);
     expectText(incident, reason, (options.error_typescript ?? options.error ?? "").replace("{id}", handle.id));
     expect(incident, attempt, options.attempt ?? attempt);
     if ("result" in options) expect(incident, await handle.result(), options.result);
+    if ("output" in options) expect(incident, await handle.output(), options.output);
+    if ("progress" in options) expect(incident, lastProgress?.percent, options.progress);
     if ("dead_jobs" in options) {
       expect(incident, await this.jobs.count({ queue: this.queue, state: "dead" }), options.dead_jobs);
     }

@@ -17,8 +17,10 @@ import {
 } from "../transport.js";
 import type { StepJson } from "../worker/steps/step-backend.js";
 import { allPages, postSignal, ServerWorkflows, type Signal, type WorkflowBackend } from "../workflow/backend.js";
-import type { JobState } from "./handle.js";
+import type { EventPage, JobProgress, Position } from "./events.js";
+import type { JobAttempt, JobState } from "./handle.js";
 import { MergedEnqueues } from "./merged-enqueues.js";
+import { MergedFollows } from "./merged-follows.js";
 import { MergedWaits } from "./merged-waits.js";
 import { insertRows, type Query } from "./outbox.js";
 import type { OutgoingJob } from "./producer.js";
@@ -65,6 +67,10 @@ export interface JobJson {
   reason: string;
   result: unknown;
   progress: [number, string] | null;
+  last_progress?: JobProgress | null;
+  payload?: unknown;
+  group?: string | null;
+  attempts?: { worker: string; started_at: number; outcome: JobAttempt["outcome"] | null; error: string }[];
 }
 
 /** The server's entry for a job that was enqueued. */
@@ -163,6 +169,7 @@ export class ServerBackend implements Backend {
   readonly #pool: Pool;
   readonly #enqueues: MergedEnqueues;
   readonly #waits: MergedWaits;
+  readonly #follows: MergedFollows;
   readonly #throughProxy: ReturnType<typeof waitsThroughProxy>;
 
   constructor(endpoint: Endpoint, giveUpMs: number, failsIfFull = false, transport?: Transport) {
@@ -180,6 +187,7 @@ export class ServerBackend implements Backend {
         signal,
       ),
     );
+    this.#follows = new MergedFollows(pool);
     this.workflows = new ServerWorkflows(
       (request) => this.#call(request),
       (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)),
@@ -267,6 +275,16 @@ export class ServerBackend implements Backend {
    */
   wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
     return this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal));
+  }
+
+  /** Returns the next events without waiting for any. */
+  events(position: Position): Promise<EventPage> {
+    return outlastOutage(this.endpoint.urls, () => this.#follows.read(position));
+  }
+
+  /** With `seen`, it waits until the job has changed. The caller retries. */
+  follow(position: Position, signal: AbortSignal | undefined): Promise<EventPage> {
+    return this.#throughProxy(this.#follows.follow(position, signal));
   }
 
   async cancel(id: string, queue: string | undefined): Promise<void> {

@@ -5,6 +5,7 @@ import {
   byteLength,
   type Eager,
   flag,
+  LIVE_LOG_HEADER,
   parseValue,
   REDELIVER_HEADER,
   toJson,
@@ -95,8 +96,10 @@ export class Draft {
     const redelivers = flag("redeliver", options.redeliver ?? (!!this.rules?.defaults && options.maxAttempts !== 1));
     // Only the option decides, so that a handler does not pass the header on with the others of its job.
     const keepsExpiry = flag("keepExpiry", options.keepExpiry ?? false);
-    if (redelivers || keepsExpiry || fields.headers) {
-      const headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+    const hasLiveLog = flag("liveLog", options.liveLog ?? false);
+    if (redelivers || keepsExpiry || hasLiveLog || fields.headers) {
+      let headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+      headers = withHeader(headers, LIVE_LOG_HEADER, hasLiveLog ? "1" : undefined);
       fields.headers = withHeader(headers, "windlass-keep-expiry", keepsExpiry ? "1" : undefined);
     }
     return fields;

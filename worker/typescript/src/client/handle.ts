@@ -33,6 +33,17 @@ import { classify, noteResultWait, retry } from "../transport.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Backend, JobJson } from "./backend.js";
 import { checkPayload } from "./draft.js";
+import {
+  currentValues,
+  type EventOffset,
+  type EventPage,
+  type FollowOptions,
+  isKnown,
+  type JobEvent,
+  type JobProgress,
+  offsetOf,
+  serverSentEvents,
+} from "./events.js";
 import { encodeOptions } from "./options.js";
 import type { Namespaces } from "./spread.js";
 
@@ -49,7 +60,11 @@ const NOT_ARRIVED =
 export type JobState =
   "scheduled" | "ready" | "running" | "retrying" | "succeeded" | "dead" | "cancelled" | "expired" | "held";
 
-/** The state of a job at one moment, as {@link JobHandle.status} returns it. */
+/**
+ * The state of a job at one moment, as {@link JobHandle.status} returns it. There, `payload`, `group` and `attempts`
+ * are not enumerable, so a route that responds with a status does not reveal them. They are undefined once the server
+ * keeps only the job's final state.
+ */
 export interface JobStatus {
   /** Whether the job waits, runs or has ended. */
   state: JobState;
@@ -59,6 +74,26 @@ export interface JobStatus {
   reason: string;
   /** The last `percent` (0 to 100) and `message` that the running attempt has reported, or undefined. */
   progress: { percent: number; message: string } | undefined;
+  /** The last report of any run. It lasts across waits and retries. */
+  lastProgress?: JobProgress;
+  /** No schema has checked it. Reading it throws a `RangeError` if an integer would be rounded. */
+  readonly payload?: unknown;
+  /** The job's group, or undefined if it has none. */
+  group?: string | undefined;
+  /** The runs in the job's history, oldest first. `list` does not return them, and the fake records none. */
+  attempts?: JobAttempt[];
+}
+
+/** One run in the history of a job. */
+export interface JobAttempt {
+  /** The id of its worker. */
+  worker: string;
+  /** When the job was delivered, by the server's clock. */
+  startedAt: Date;
+  /** Undefined while it runs. */
+  outcome: "succeeded" | "failed" | "snoozed" | "released" | "lost" | "cancelled" | undefined;
+  /** Empty if there was no error. */
+  error: string;
 }
 
 /** The options of a wait for a job or a workflow. */
@@ -153,8 +188,14 @@ export interface HandleSource {
 }
 
 /** @internal */
-export function statusOf({ state, attempt, reason, progress }: JobJson): JobStatus {
-  return { state, attempt, reason, progress: progress ? { percent: progress[0], message: progress[1] } : undefined };
+export function statusOf({ state, attempt, reason, progress, last_progress }: JobJson): JobStatus {
+  return {
+    state,
+    attempt,
+    reason,
+    progress: progress ? { percent: progress[0], message: progress[1] } : undefined,
+    ...(last_progress && { lastProgress: last_progress }),
+  };
 }
 
 /**
@@ -209,12 +250,63 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   /** Returns the job's current state. Throws an error with the code `not_found` if the server does not know the job. */
   @withoutOptions(0)
   async status(): Promise<JobStatus> {
-    return statusOf(await this.#onceArrived((backend, queue) => backend.get(this.id, queue)));
+    const job = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
+    if (job.kind === "") return statusOf(job);
+    const { rules } = this.#source;
+    const attempts = (job.attempts ?? []).map(({ worker, started_at, outcome, error }): JobAttempt => ({
+      worker,
+      startedAt: new Date(started_at),
+      outcome: outcome ?? undefined,
+      error,
+    }));
+    return Object.defineProperties(statusOf(job), {
+      payload: { get: () => received(`${job.kind}: payload`, job.payload, rules) },
+      group: { value: job.group ?? undefined },
+      attempts: { value: attempts },
+    });
+  }
+
+  /**
+   * Yields the job's output and progress after `offset`, and then its end. It outlasts outages of the server, and waits
+   * for a job in the outbox as {@link result} does. The followers of a client share a few connections.
+   *
+   * @throws {@link WindlassError} with the code `not_found` if the server does not know the job, or `unsupported` if
+   * its version is below 0.1.3.
+   * @throws `RangeError` if a value has an integer that a `number` would round.
+   */
+  async *follow<Value = unknown>(
+    offset?: EventOffset,
+    options: FollowOptions = {},
+  ): AsyncGenerator<JobEvent<Value>, void, undefined> {
+    checkKeys("follow()", options, ["signal"]);
+    for await (const event of this.#events(offsetOf(offset), options.signal))
+      yield received(event.type, event, this.#source.rules) as JobEvent<Value>;
+  }
+
+  /**
+   * Yields the events of {@link follow} as the body of a response with the type `text/event-stream`, with a comment
+   * after every 15 s of silence. The browser must close its `EventSource` at the event `end`.
+   */
+  sse(offset?: EventOffset, options: FollowOptions = {}): AsyncGenerator<string, void, undefined> {
+    checkKeys("sse()", options, ["signal"]);
+    const start = offsetOf(offset);
+    return serverSentEvents((signal) => this.#events(start, signal), options.signal);
+  }
+
+  /** Returns the values that the job has emitted so far, without superseded ones. Its errors are those of `follow`. */
+  @withoutOptions(0)
+  async output<Value = unknown>(): Promise<Value[]> {
+    const pages: EventPage[] = [];
+    do {
+      const offset = pages.at(-1)?.offset ?? 0;
+      pages.push(await this.#onceArrived((backend, queue) => backend.events({ id: this.id, queue, offset })));
+    } while (pages.at(-1)?.more);
+    return received("output", currentValues(pages.flatMap(({ events }) => events)), this.#source.rules) as Value[];
   }
 
   /**
    * Cancels a waiting job, or aborts `job.signal` of a running one. A job that has called `onCancel` is woken instead.
-   * A producer's token may cancel only jobs that never ran.
+   * A producer's token may cancel only jobs that never ran, and a web token any job.
    */
   @withoutOptions(0)
   async cancel(): Promise<void> {
@@ -247,7 +339,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /**
    * Makes a dead, cancelled or expired job, or one that waits for its time, ready now. `resetAttempts` restores all of
-   * its attempts; by default a job without attempts left gets one more. It needs an operator's token. After
+   * its attempts; by default a job without attempts left gets one more. It needs the role `web` or `operator`. After
    * {@link Unreachable}, the retry may or may not have taken effect.
    */
   async retry(options: { resetAttempts?: boolean | undefined } = {}): Promise<void> {
@@ -346,6 +438,31 @@ export class JobHandle<Result = unknown, Payload = unknown> {
       when: (error) => hasCode(error, "not_found") && this.#source.arrivalMs > 0,
       giveUp: () => new WindlassError("not_found", `cannot find job ${this.id}: ${NOT_ARRIVED}`, { status: 404 }),
     });
+  }
+
+  async *#events(start: number, signal: AbortSignal | undefined): AsyncGenerator<JobEvent, void, undefined> {
+    const { id } = this;
+    const arrivalLeftMs = deadlineIn(this.#source.arrivalMs);
+    const isRetryable = (error: unknown): boolean => classify(error).retry !== "never";
+    const begin: JobCall<{ backend: Backend; page: EventPage }> = async (backend, queue) => {
+      if (this.#source.otherKindError) this.#checkKind((await backend.get(id, queue)).kind);
+      return { backend, page: await backend.follow({ id, queue, offset: start }, signal) };
+    };
+    const first = await retry(() => this.#find(begin), {
+      signal,
+      when: (error) => isRetryable(error) || (hasCode(error, "not_found") && arrivalLeftMs() > 0),
+    });
+    for (let { page } = first; ;) {
+      for (const event of page.events.filter(isKnown)) {
+        signal?.throwIfAborted();
+        yield event;
+        if (event.type === "end") return;
+      }
+      const { queue, offset, seen } = page;
+      const poll = (): Promise<EventPage> => first.backend.follow({ id, queue, offset, seen }, signal);
+      const next = await retry(poll, { signal, when: isRetryable }).catch(ifCode("not_found"));
+      page = next ?? { ...page, events: [{ type: "end", offset, state: "deleted" }] };
+    }
   }
 
   async #ended(options: ResultOptions): Promise<JobJson> {

@@ -55,12 +55,13 @@ export interface Job extends StepMethods {
   /**
    * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`.
    * Rejects only if the worker has lost the job's lease. You need not await it: while one value is being sent, only the
-   * latest further one is kept.
+   * latest further one is kept. `data` is a JSON value of up to 1,024 bytes; any other is left out with a warning.
    */
-  progress(percent: number, message?: string): Promise<void>;
+  progress(percent: number, message?: string, data?: unknown): Promise<void>;
   /**
    * Adds a line with the current time and a level, by default `"info"`, to the log of this attempt. If the attempt
-   * fails, the last 4 KiB of that log are stored with its error. The line is not written anywhere else.
+   * fails, the last 4 KiB of that log are stored with its error. With the job option `liveLog`, the line also goes to
+   * the followers of the job. It is not written anywhere else.
    */
   log(message: string, level?: keyof Logger): void;
 }
@@ -76,6 +77,12 @@ export interface JobContext extends Job, FlowMethods {
   readonly stopping: AbortSignal;
   /** How often the job has ended a run with {@link Throttle}. It stays 0 with a server before 0.1.3. */
   readonly throttles: number;
+  /**
+   * Appends a JSON value to the job's output, which {@link JobHandle.follow} reads. It neither waits nor throws, and
+   * the value is stored before the job's next step, wait or end. A value is dropped with a warning if it cannot be
+   * encoded, exceeds 64 KiB, or follows 8 MiB that are still unsent. It needs a server of version 0.1.3 or later.
+   */
+  emit(value: unknown): void;
   /**
    * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change
    * during a run. Once it has been true, it stays true: later steps of the run, such as a refund, no longer restore the

@@ -38,6 +38,8 @@ export interface JobDefaults<Payload = unknown> {
    * several attempts.
    */
   redeliver?: boolean | undefined;
+  /** Whether the lines of `job.log` also go to the job's followers and the dashboard. Defaults to `false`. */
+  liveLog?: boolean | undefined;
   /**
    * The wait between attempts: `"fixed:5s"`, `"list:1s,5s,1m"`, or `"exp:1s:2:1h~20"` with the first wait, the factor,
    * the longest wait and the jitter in percent. Defaults to 2 s, doubling up to 2 days, with up to 20 % of jitter.
@@ -155,6 +157,7 @@ const COMMON = [
   "priority",
   "maxAttempts",
   "redeliver",
+  "liveLog",
   "keepExpiry",
   "backoff",
   "timeout",

@@ -64,7 +64,7 @@ export interface Search {
 }
 
 /** The keys of a listed job in the HTTP API that this package reads. */
-export interface ListedJson extends JobJson, Pick<ListedJob, "id" | "queue" | "priority" | "tags" | "payload"> {
+export interface ListedJson extends JobJson, Pick<ListedJob, "id" | "queue" | "priority" | "tags"> {
   max_attempts: number;
   group: string | null;
   enqueued_at: number;

@@ -47,7 +47,7 @@ export class StepFailed extends Dead {
 
   constructor(step: string, error: string, jobId = "ID") {
     super(
-      `the step ${quote(step)} has failed: ${error}; to run it again, use \`windlass job reset ${jobId} --step ${shellWord(step)}\` and retry the job`,
+      `the step ${quote(step)} has failed: ${error}; to run it again, use \`windlass job retry ${jobId} --reset-failure\`, or use \`windlass job reset ${jobId} --step ${shellWord(step)}\` and retry the job`,
     );
     this.step = step;
     this.error = error;

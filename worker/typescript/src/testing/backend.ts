@@ -1,22 +1,26 @@
 // Replaces the server with a list in memory.
 
 import type { Backend, EncodedJob, Fields, JobJson, StoredJob } from "../client/backend.js";
+import type { EventPage, JobEvent, Position } from "../client/events.js";
 import type { JobState } from "../client/handle.js";
 import type { Query } from "../client/outbox.js";
 import type { OutgoingJob } from "../client/producer.js";
 import type { ListedJson, Search } from "../client/search.js";
 import { callsOf, type Messages } from "../client/transaction.js";
-import { copyOf, milliseconds } from "../common.js";
+import { copyOf, milliseconds, sleep } from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
 import type { StepBackend, StepJson } from "../worker/steps/step-backend.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Recorded } from "./fake.js";
+import { MemoryOutput } from "./output.js";
 import { cancelJob, conflict, decode, MemorySteps, notFound, staleLease } from "./steps.js";
 import { holdsKey } from "./unique.js";
 import { MemoryWorkflows } from "./workflows.js";
 
 const WAITING: JobState[] = ["ready", "scheduled"];
 const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
+
+const FOLLOW_POLL_MS = 5;
 
 export interface Entry {
   recorded: Recorded;
@@ -28,6 +32,7 @@ export interface Entry {
   isPurged?: boolean;
   isTerminated?: boolean;
   steps?: MemorySteps;
+  output: MemoryOutput;
   /** The header `windlass-workflow`. */
   membership: string | undefined;
 }
@@ -65,6 +70,7 @@ export class MemoryBackend implements Backend {
       membership,
       expiry,
       enqueuedAt: Date.now(),
+      output: new MemoryOutput(),
     };
     this.entries.set(id, entry);
     return entry;
@@ -88,7 +94,11 @@ export class MemoryBackend implements Backend {
     return {
       workflows: this.workflows,
       load: async () => steps.load(),
-      save: async (name, json, options) => steps.save(name, json, options),
+      save: async (name, json, options) => {
+        const response = steps.save(name, json, options);
+        entry.output.close(name);
+        return response;
+      },
       wait: async (waits) => steps.wait(waits),
       now: async () => Date.now() + this.now,
       wakeOnCancel: async () => {
@@ -149,7 +159,31 @@ export class MemoryBackend implements Backend {
   }
 
   async get(id: string): Promise<JobJson> {
-    return this.#entry(id).job;
+    const { job, recorded } = this.#entry(id);
+    return { ...job, payload: copyOf(recorded.payload), group: recorded.group ?? null };
+  }
+
+  async events({ id, queue, offset, seen }: Position): Promise<EventPage> {
+    const { job, output } = this.#entry(id);
+    const events: object[] = output.events
+      .filter((event) => (event.type === "progress" ? seen !== output.progressReports : event.offset > offset))
+      .map((event) => ({ ...event, offset: Math.max(offset, event.offset) }));
+    if (job.state !== "running" && !WAITING.includes(job.state))
+      events.push({ type: "end", offset: output.offset, state: job.state });
+    return { events: copyOf(events) as JobEvent[], queue, offset: output.offset, seen: output.progressReports };
+  }
+
+  async follow(position: Position, signal: AbortSignal | undefined): Promise<EventPage> {
+    for (;;) {
+      signal?.throwIfAborted();
+      const { state } = this.#entry(position.id).job;
+      const page = await this.events(position);
+      if (page.events.length > 0) return page;
+      await sleep(FOLLOW_POLL_MS, signal);
+      // Only the test can let a waiting job run, so a longer wait might never end.
+      const isIdle = ![...this.entries.values()].some(({ job }) => job.state === "running");
+      if (isIdle && this.#entry(position.id).job.state === state) await this.wait(position.id);
+    }
   }
 
   /** With `states`, the job must be in one of them. */

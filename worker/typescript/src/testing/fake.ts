@@ -6,7 +6,15 @@ import { redirect } from "../client/backend.js";
 import { type Handler, runsAlone } from "../client/handler.js";
 import type { JobType } from "../client/job-type.js";
 import type { OutgoingJob } from "../client/producer.js";
-import { copyOf, type Duration, messageOf, milliseconds, noOptions, withoutOptions } from "../common.js";
+import {
+  copyOf,
+  type Duration,
+  LIVE_LOG_HEADER,
+  messageOf,
+  milliseconds,
+  noOptions,
+  withoutOptions,
+} from "../common.js";
 import { useChecks, wantsChecks } from "../development.js";
 import { attempt } from "../worker/attempt.js";
 import { NoRoom } from "../worker/no-room.js";
@@ -34,6 +42,7 @@ export interface Recorded extends OutgoingJob {
  * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated
  *   `idempotencyKey` records no second job. With `defaults: 2027`, a rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
+ * - It keeps output and progress. `follow()` throws after the last event of a waiting job, unless a job is running.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
  * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel`
@@ -155,12 +164,13 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
   const jobs = new Map(entries.map((entry) => [start(backend, entry), entry]));
   const errors: unknown[] = [];
   await attempt(handler, [...jobs.keys()], (running, outcome) => {
-    const { job, steps } = jobs.get(running) as Entry;
+    const { job, steps, output } = jobs.get(running) as Entry;
     if (running.isSuspended) return;
     if (!outcome.ok && steps?.wakeIfCancelled()) return;
     if (outcome.ok && steps?.onCancel === "woken") {
       Object.assign(job, { state: "cancelled", reason: "" });
     } else if (outcome.ok) {
+      output.close();
       const { json, note } = encodeResult(running, outcome.result, handler.source.producer.log);
       Object.assign(job, { state: "succeeded", result: decode(json), reason: note });
     } else {
@@ -181,11 +191,13 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   if (!recorded.keepExpiry) entry.expiry = Infinity;
   job.state = "running";
   job.attempt += 1;
+  entry.output.startRun(!!steps, steps?.onCancel === "woken");
   const own = Object.entries(recorded.headers).filter(
-    ([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER].includes(name),
+    ([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER, LIVE_LOG_HEADER].includes(name),
   );
   const added = {
     ...(group && { "windlass-group": group }),
+    ...(recorded.liveLog && { [LIVE_LOG_HEADER]: "1" }),
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
     ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
@@ -213,7 +225,10 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     payload: copyOf(recorded.payload),
   };
   return new RunningJob(delivery, {
-    async progress(_, percent, message) {
+    emit: (_, event) => entry.output.add(event),
+    async progress(_, percent, message, data) {
+      job.last_progress = { percent, message, ...(data && { data: decode(data) }) };
+      entry.output.setProgress(job.last_progress);
       job.progress = [percent, message];
       return "held";
     },

@@ -16,13 +16,14 @@ export class AttemptLog {
   /** The size of the entries, with a line break after each. */
   #bytes = 0;
 
-  /** Adds a message with the current time. Its further lines are indented, so that none passes for an entry. */
-  add(level: keyof Logger, message: string): void {
+  /** Adds and returns an entry with the current time. Its further lines are indented, so that none passes for one. */
+  add(level: keyof Logger, message: string): string {
     const text = clip(message.trimEnd().toWellFormed().replaceAll("\n", "\n  "), MESSAGE_BYTES_MAX);
     const entry = `${new Date().toISOString()} ${level.toUpperCase()} ${text}`;
     this.#entries.push(entry);
     this.#bytes += Buffer.byteLength(entry) + 1;
     while (this.#bytes > LOG_BYTES_MAX) this.#bytes -= Buffer.byteLength(this.#entries.shift() as string) + 1;
+    return entry;
   }
 
   /** Returns the error followed by the lines, within the server's limit. */

@@ -57,7 +57,7 @@ export class Dispatcher {
     this.#log = log;
     this.#onFailure = onFailure;
     const call: JobCall = (name, ...args) => network.call(name, ...args);
-    this.#link = linkTo(call);
+    this.#link = { ...linkTo(call), emit: (lease, event) => network.emit(lease, event) };
     this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call, log);
   }
 

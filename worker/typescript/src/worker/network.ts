@@ -57,6 +57,10 @@ export class Network {
     return (this.#crash ? Promise.reject(this.#crash) : this.#replies.expect(send)) as ReturnType<Calls[Name]>;
   }
 
+  emit(lease: string, event: string | undefined): void {
+    this.#thread.postMessage({ type: "emit", lease, event } satisfies ToThread);
+  }
+
   /** The thread sends the report, and retries it until the server has responded. */
   report(lease: string, { action, body }: Report): void {
     this.#thread.postMessage({ type: "report", lease, action, body } satisfies ToThread);

@@ -86,6 +86,7 @@ export interface Calls extends Pick<
 /** @internal */
 export type ToThread =
   | ({ type: "report"; lease: string } & Report)
+  | { type: "emit"; lease: string; event: string | undefined }
   | { type: "call"; call: number; name: keyof Calls; args: unknown[] }
   /** The answer to `overdue`. */
   | { type: "alive" }

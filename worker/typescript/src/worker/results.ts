@@ -1,4 +1,4 @@
-// Checks and encodes the result of a job. The work is done, so the job succeeds even if its result cannot be stored.
+// Checks and encodes the result and the output of a job. The job succeeds even if they cannot be stored.
 
 import type { Producer } from "../client/producer.js";
 import { isPlain, type Log, messageOf, parseValue, type Schema, SchemaError, toJson, validate } from "../common.js";
@@ -21,6 +21,20 @@ export function encodeResult(job: RunningJob, result: unknown, log: Log): { json
     const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
     log("warn", `${subjectOf([job])} succeeded, but ${note}`);
     return { json: "null", note };
+  }
+}
+
+/** Returns undefined for a value that cannot be sent, and warns once for each kind. */
+export function encodeOutput(job: RunningJob, name: string, value: unknown, bytesMax: number): string | undefined {
+  const producer = job.context?.producer;
+  try {
+    const json = toJson(name, value, producer?.options);
+    const bytes = Buffer.byteLength(json);
+    if (bytes > bytesMax) throw new Error(`it has ${bytes} bytes, but the limit is ${bytesMax}`);
+    return json;
+  } catch (error) {
+    producer?.warnOnce(`${subjectOf([job])}: ${name} is dropped: ${messageOf(error)}`, `${name}:${job.kind}`);
+    return undefined;
   }
 }
 

@@ -2,7 +2,7 @@
 
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
-import { type Logger, parseResponse, RunEnded, sleep } from "../common.js";
+import { LIVE_LOG_HEADER, type Logger, parseResponse, RunEnded, sleep, withMember } from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -11,6 +11,7 @@ import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./process/group-signals.js";
 import type { Delivery, LeaseState } from "./protocol.js";
+import { encodeOutput } from "./results.js";
 import { StepRun } from "./steps/run.js";
 import { serverSteps, type StepBackend } from "./steps/step-backend.js";
 import { UNWIND_MS, Unwinding } from "./steps/unwinding.js";
@@ -20,10 +21,16 @@ import { callMethod, STEP_METHODS, type StepMethod } from "./steps.js";
 
 /** The number of characters of a progress message that are sent. */
 const PROGRESS_LENGTH_MAX = 500;
+/** The server's limits for the data of a progress report, and for an emitted value. */
+const PROGRESS_DATA_BYTES_MAX = 1024;
+const VALUE_BYTES_MAX = 64 * 1024;
 
 /** How a running job reaches the server. */
 export interface JobLink {
-  progress(lease: string, percent: number, message: string): Promise<LeaseState>;
+  /** `event` is the JSON of an event of the HTTP API, or undefined for one that was dropped. */
+  emit(lease: string, event: string | undefined): void;
+  /** `data` is JSON. */
+  progress(lease: string, percent: number, message: string, data?: string): Promise<LeaseState>;
   steps(job: RunningJob): StepBackend;
   /** Tells the worker of an isolated job that a request has begun or ended, because it also enforces the timeout. */
   onRequest?(lease: string, hasBegun: boolean): void;
@@ -34,9 +41,9 @@ export interface JobLink {
 /** How a run ends without its handler: with an error, or as a success after a compensation. */
 type Ending = { error: unknown } | "compensated";
 
-export function linkTo(call: JobCall): JobLink {
+export function linkTo(call: JobCall): Omit<JobLink, "emit"> {
   return {
-    progress: (lease, percent, message) => call("progress", lease, percent, message),
+    progress: (...args) => call("progress", ...args),
     steps: (job) =>
       serverSteps(job.delivery, (request) =>
         job.waitForServer(call("request", job.lease, request)).then(parseResponse<never>),
@@ -189,8 +196,22 @@ export class RunningJob implements JobContext {
     if (typeof message !== "string" || !["info", "warn", "error"].includes(level)) {
       throw new TypeError('log() takes a text and optionally "info", "warn" or "error", as in log("slow", "warn")');
     }
-    (this.#log ??= new AttemptLog()).add(level, message);
+    const log = (this.#log ??= new AttemptLog()).add(level, message);
+    if (this.headers[LIVE_LOG_HEADER] === "1") this.sendEvent(JSON.stringify({ log }));
   };
+
+  // This is a property, so that a handler can destructure it.
+  readonly emit = (value: unknown): void => {
+    if (this.hasReturned || this.isInterrupted) return;
+    const source = this.#steps ? this.#steps.calls.outputSource() : {};
+    if (!source) return;
+    const json = encodeOutput(this, "output", value, VALUE_BYTES_MAX);
+    this.sendEvent(json && withMember(source, "value", json));
+  };
+
+  sendEvent(event: string | undefined): void {
+    if (!this.hasEnded) this.#link.emit(this.lease, event);
+  }
 
   /** Lets a handler log its job, whose other fields are internal and have cycles. */
   toJSON(): object {
@@ -204,20 +225,21 @@ export class RunningJob implements JobContext {
   }
 
   // This is a property, so that a handler can destructure it.
-  readonly progress = (percent: number, message = ""): Promise<void> => {
+  readonly progress = (percent: number, message = "", data?: unknown): Promise<void> => {
     // Handlers often do not await the promise, and an unhandled rejection would end the process.
     if (typeof percent !== "number" || typeof message !== "string") {
       throw new TypeError('progress() takes a percentage and optionally a text, as in progress(50, "half")');
     }
-    const sending = this.#reportProgress(percent, message);
+    const sending = this.#reportProgress(percent, message, data);
     sending.catch(() => {});
     return sending;
   };
 
-  async #reportProgress(percent: number, message: string): Promise<void> {
+  async #reportProgress(percent: number, message: string, data: unknown): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
-    if (!this.hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text)));
+    const json = data === undefined ? undefined : encodeOutput(this, "progress data", data, PROGRESS_DATA_BYTES_MAX);
+    if (!this.hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text, json)));
     if (this.stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 

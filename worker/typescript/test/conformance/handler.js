@@ -40,8 +40,10 @@ async function values(scope, body) {
   return results;
 }
 
-function effect({ program, turns }, parts) {
-  program.ledger.push([...parts.map(textOf), ...turns.map((turn) => `@${turn}`)].join(" "));
+const lineOf = ({ turns }, parts) => [...parts.map(textOf), ...turns.map((turn) => `@${turn}`)].join(" ");
+
+function effect(scope, parts) {
+  scope.program.ledger.push(lineOf(scope, parts));
   return parts.at(-1);
 }
 
@@ -79,6 +81,8 @@ const INSTRUCTIONS = {
   snooze: (_, delay) => Promise.reject(new Snooze(delay)),
   throttle: (_, delay) => Promise.reject(new Throttle(delay)),
 
+  emit: ({ scope, job }, text) => job.emit(lineOf(scope, [text])),
+  progress: ({ job }, percent) => void job.progress(percent),
   attempt: ({ job }) => job.attempt,
   throttles: ({ job }) => job.throttles,
   isLastAttempt: ({ job }) => job.isLastAttempt(),

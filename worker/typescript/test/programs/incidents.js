@@ -167,6 +167,10 @@ const actions = {
     say("cleaned up");
     return "partial";
   },
+  emit(job, blockMs) {
+    job.emit("before");
+    block(blockMs);
+  },
   async flood(job, blockMs) {
     const calls = Array.from({ length: 3_000 }, (_, index) => job.progress(index / 30, `chunk ${index}`));
     if (blockMs) block(blockMs);

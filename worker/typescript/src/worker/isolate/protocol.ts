@@ -53,6 +53,7 @@ export type FromProcess =
    * lost their parent.
    */
   | { type: "subprocesses"; found: ProcessInfo[] }
+  | { type: "emit"; lease: string; event: string | undefined }
   | { type: "suspended"; lease: string }
   | { type: "uncaught"; lease: string; error: string }
   /**

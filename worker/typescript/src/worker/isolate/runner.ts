@@ -67,6 +67,7 @@ class Runner {
   readonly #replies = new Replies();
   readonly #link: JobLink = {
     ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
+    emit: (lease, event) => send({ type: "emit", lease, event }),
     onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
     // The signal may end a shell, whose commands can then no longer be found.
     beforeStop: () => send({ type: "subprocesses", found: descendantsOf([process.pid]) }),

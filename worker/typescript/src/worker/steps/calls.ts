@@ -25,8 +25,12 @@ export class Calls {
   }
 
   /** Calls a function of the handler. The methods that it calls have the place of `operation`, with these changes. */
-  within<Value>({ inside, turn, isCompensation }: Operation, changes: Partial<Place>, run: () => Value): Value {
-    return currentPlace.run({ owner: this.#owner, inside, turn, isCompensation, ...changes }, run);
+  within<Value>(
+    { inside, stepTry, turn, isCompensation }: Operation,
+    changes: Partial<Place>,
+    run: () => Value,
+  ): Value {
+    return currentPlace.run({ owner: this.#owner, inside, stepTry, turn, isCompensation, ...changes }, run);
   }
 
   /**
@@ -45,6 +49,7 @@ export class Calls {
     const inside = place.inside && this.running.has(place.inside) ? place.inside : undefined;
     return {
       inside,
+      stepTry: inside && place.stepTry,
       turn,
       isCompensation: place.isCompensation,
       isLost: turn !== place.turn || inside !== place.inside,
@@ -54,6 +59,18 @@ export class Calls {
   get currentTurn(): Turn | undefined {
     const { turn, isLost } = this.place();
     return isLost ? [...this.turns].at(-1) : turn;
+  }
+
+  /** Returns the step or loop to which the caller's output belongs, or undefined if the caller's step has ended. */
+  outputSource(): { step?: string; loop?: string } | undefined {
+    const own = currentPlace.getStore();
+    if (own?.owner !== this.#owner || !own.inside || !own.stepTry) return { loop: this.currentTurn?.loop.name };
+    if (!own.stepTry.hasEnded) {
+      own.stepTry.hasEmitted = true;
+      return { step: own.inside.name };
+    }
+    this.#run.warnOnce("late output", `output is dropped, because ${own.inside.label} has ended; ${BIND_ADVICE}`);
+    return undefined;
   }
 
   /** Records a call. If its context is lost, it joins the running turn, unless another branch may have made it. */

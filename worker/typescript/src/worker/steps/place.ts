@@ -7,6 +7,8 @@ import type { Turn } from "./names.js";
 export interface Place {
   /** The step whose function is running. A wait inside it would wait for that step for ever. */
   inside?: Operation;
+  /** The call of that function. One that has timed out may still run beside the next try. */
+  stepTry?: { hasEnded: boolean; hasEmitted: boolean };
   turn?: Turn;
   /** Whether the code runs in the function of `onCancel`. */
   isCompensation: boolean;

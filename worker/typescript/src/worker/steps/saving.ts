@@ -137,15 +137,20 @@ export async function runStep(
   run.checkMayWork(operation);
   let value: unknown;
   let failure: string | undefined;
+  const stepTry = { hasEnded: false, hasEmitted: false };
   const checkTransactions = checks?.watchStep(run, operation);
   try {
     // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
-    value = await run.calls.within(operation, { inside: operation }, async () => work());
+    value = await run.calls.within(operation, { inside: operation, stepTry }, async () => work());
   } catch (error) {
+    stepTry.hasEnded = true;
+    // A cancelled job keeps its partial output.
+    if (stepTry.hasEmitted && !job.stopReason) job.sendEvent(JSON.stringify({ discard: name }));
     if (!onError || operation.wasAbandoned) throw error;
     await job.awaitStopSignal(error);
     failure = onError(error);
   }
+  stepTry.hasEnded = true;
   if (operation.wasAbandoned) throw RUN_HAS_ENDED;
   if (!failure) checkTransactions?.();
   // The function may have returned early because of the stop, and later attempts would take its value as complete.

@@ -28,7 +28,7 @@ const inAll = async (run: (session: Session) => Promise<void>): Promise<void> =>
 
 const calls: Calls = {
   fetch: (request, options, namespace) => sessions[namespace].fetch(request, options),
-  progress: (lease, percent, message) => sessionOf(lease).progress(lease, percent, message),
+  progress: (lease, ...report) => sessionOf(lease).progress(lease, ...report),
   request: (lease, request) => sessionOf(lease).request(lease, request),
   backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
@@ -39,6 +39,7 @@ const calls: Calls = {
 
 parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
+  if (message.type === "emit") return sessionOf(message.lease).emit(message.lease, message.event);
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
     await inAll((session) =>

@@ -25,7 +25,8 @@ import {
   startsOnlyOnce,
   type ThreadSettings,
 } from "../protocol.js";
-import { ProgressRequests } from "./progress.js";
+import { OutputBuffer } from "./output-buffer.js";
+import { OutputSender } from "./output-sender.js";
 import { RENEWALS_MAX, Reporter, shouldRetry } from "./reporter.js";
 
 /** Set by `build.js`. */
@@ -52,6 +53,8 @@ const START_WITHIN_MS = 3_000;
  */
 const UNLISTED_PART_MAX = 1 / 5;
 const UNLISTED_MS_MAX = 10_000;
+/** Fetching pauses while this many reports wait for the output of their jobs. */
+const DELAYED_REPORTS_MAX = 64;
 
 interface Held {
   id: string;
@@ -67,6 +70,7 @@ interface Held {
   confirmedAt: number;
   isOnceOnly: boolean;
   isReported: boolean;
+  output?: OutputBuffer;
 }
 
 export function largestBacklog(all: Backlog[]): Backlog {
@@ -80,7 +84,8 @@ export class Session {
   readonly #post: (message: FromThread) => void;
   readonly #log: Log = (level, message) => this.#post({ type: "log", level, message });
   readonly #reporter: Reporter;
-  readonly #progress = new ProgressRequests();
+  readonly #output: OutputSender;
+  readonly #delayedReports = new Set<Promise<void>>();
   readonly #leases = new Map<string, Held>();
   readonly #workers = new Set<string>();
   /** For each worker id of the main thread: the id that the server gets, and the token with which it was first used. */
@@ -110,11 +115,13 @@ export class Session {
       renewalsOf: (lease) => this.#renewalsOf(lease),
       onDone: (lease) => this.#leases.delete(lease),
     });
+    this.#output = new OutputSender(connection, this.#log, (lease) => this.#renewalsOf(lease));
     void this.#sendHeartbeats();
   }
 
   /** Returns undefined after a transient error and a pause. */
   async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
+    while (this.#delayedReports.size >= DELAYED_REPORTS_MAX) await Promise.race(this.#delayedReports);
     await this.#reporter.room();
     const { id: worker, token } = this.#identities.get(request.worker) ?? { id: request.worker, token: this.#token };
     this.#identities.set(request.worker, { id: worker, token });
@@ -240,7 +247,13 @@ export class Session {
     const held = this.#leases.get(lease);
     if (!held || held.isReported) return;
     held.isReported = true;
-    this.#reporter.add(held.id, lease, report);
+    const flushed = held.output?.flush();
+    if (!flushed) return this.#reporter.add(held.id, lease, report);
+    const delayed = flushed.then(() => {
+      this.#delayedReports.delete(delayed);
+      this.#reporter.add(held.id, lease, report);
+    });
+    this.#delayedReports.add(delayed);
   }
 
   /** The jobs whose outcome is not known. */
@@ -292,24 +305,19 @@ export class Session {
     );
   }
 
-  progress(lease: string, percent: number, message: string): Promise<LeaseState> {
-    const request = {
-      method: "POST",
-      path: `/jobs/${this.#leases.get(lease)?.id}/progress`,
-      body: JSON.stringify({ lease, percent, message }),
-    };
-    return this.#progress.submit(lease, () => this.#sendProgress(request));
+  emit(lease: string, event: string | undefined): void {
+    const buffer = this.#outputOf(lease);
+    if (buffer) this.#output.emit(buffer, event);
   }
 
-  async #sendProgress(request: Request): Promise<LeaseState> {
-    try {
-      return (
-        await this.#connection.send<{ state: LeaseState }>({ ...request, expects: "state" }, HEARTBEAT_TIMEOUT_MS)
-      ).body.state;
-    } catch (error) {
-      // Progress is only information, so other errors must not fail the attempt.
-      return hasCode(error, "stale_lease") ? "lost" : "held";
-    }
+  async progress(lease: string, percent: number, message: string, data?: string): Promise<LeaseState> {
+    const buffer = this.#outputOf(lease);
+    return buffer ? this.#output.progress(buffer, percent, message, data) : "held";
+  }
+
+  #outputOf(lease: string): OutputBuffer | undefined {
+    const held = this.#leases.get(lease);
+    return held && !held.isReported ? (held.output ??= new OutputBuffer(held.id, lease)) : undefined;
   }
 
   /**
@@ -317,6 +325,8 @@ export class Session {
    * response.
    */
   async request(lease: string, request: Request): Promise<string> {
+    // The server assigns output to steps and runs by the order of its arrival.
+    if (request.method !== "GET") await this.#leases.get(lease)?.output?.flush();
     let renewalsAtRefusal: number | undefined;
     const send = async (): Promise<string> => {
       if (this.#renewalsOf(lease) === Infinity)
@@ -357,8 +367,9 @@ export class Session {
   }
 
   /** Resolves when no report is waiting to be sent. */
-  flush(): Promise<void> {
-    return this.#reporter.flush();
+  async flush(): Promise<void> {
+    while (this.#delayedReports.size > 0) await Promise.all(this.#delayedReports);
+    await this.#reporter.flush();
   }
 
   /**
@@ -366,7 +377,7 @@ export class Session {
    * would otherwise lose an attempt.
    */
   async leave(mayRetry = () => false): Promise<void> {
-    const { unsent } = this.#reporter;
+    const unsent = this.#reporter.unsent + this.#delayedReports.size;
     if (unsent > 0)
       this.#log(
         "warn",

@@ -1,0 +1,76 @@
+// The output of one job of the fake.
+
+import type { JobEvent, JobProgress } from "../client/events.js";
+import { decode } from "./steps.js";
+
+/** The values of a step, a turn or the handler, which can run again until it is saved. */
+interface Part {
+  isStep: boolean;
+  values: { json: string; offset: number }[];
+  /** The number of values that this run has emitted or repeated. */
+  reached: number;
+}
+
+type Emitted = { value?: unknown } & Partial<Record<"step" | "loop" | "log" | "discard", string>>;
+
+export class MemoryOutput {
+  events: JobEvent[] = [];
+  offset = 0;
+  progressReports = 0;
+  readonly #parts = new Map<string | undefined, Part>();
+  #compensations = 0;
+
+  add(json: string | undefined): void {
+    if (!json) {
+      if (this.events.at(-1)?.type !== "dropped")
+        this.#append({ type: "dropped", reason: "the worker could not send it" });
+      return;
+    }
+    const { value, step, loop, log, discard } = decode(json) as Emitted;
+    if (log !== undefined) return this.#append({ type: "log", text: log });
+    if (discard !== undefined) return this.#supersede(discard, 0);
+    const name = step ?? loop;
+    const part = this.#parts.get(name) ?? { isStep: step !== undefined, values: [], reached: 0 };
+    this.#parts.set(name, part);
+    if (part.values[part.reached]?.json !== json) {
+      this.#supersede(name);
+      this.#append({ type: "output", value }, name);
+      part.values.push({ json, offset: this.offset });
+    }
+    part.reached++;
+  }
+
+  setProgress(progress: JobProgress): void {
+    this.progressReports++;
+    this.events = this.events.filter(({ type }) => type !== "progress");
+    this.events.push({ type: "progress", ...progress, offset: this.offset });
+  }
+
+  /** A step starts afresh, and so does a job without steps. Other values are compared with those of the earlier run. */
+  startRun(hasSteps: boolean, compensates: boolean): void {
+    if (compensates) this.#compensations++;
+    for (const [name, part] of this.#parts) {
+      part.reached = 0;
+      if (part.isStep || !hasSteps) this.#supersede(name);
+    }
+  }
+
+  /** Makes the values of a saved step or turn final, or without a name those of the handler. */
+  close(name?: string): void {
+    this.#supersede(name);
+    this.#parts.delete(name);
+  }
+
+  /** By default it keeps the values that this run has repeated. */
+  #supersede(name: string | undefined, kept?: number): void {
+    const part = this.#parts.get(name);
+    const [first] = part?.values.splice((part.reached = kept ?? part.reached)) ?? [];
+    // The first run of a compensation does not repeat the handler's work.
+    if (first && (kept === 0 || this.#compensations !== 1))
+      this.#append({ type: "discard", since: first.offset }, name);
+  }
+
+  #append(event: object, step?: string): void {
+    this.events.push({ ...event, offset: ++this.offset, ...(step && { step }) } as JobEvent);
+  }
+}
