@@ -23,7 +23,7 @@ class Block(NamedTuple):
     @property
     def file(self):
         """The file that the first line names, as in `# tasks.py`."""
-        found = re.match(r"(?:#|//) ([\w.]+\.(?:py|ts))\b", self.text)
+        found = re.match(r"(?:#|//|<!--) ([\w.]+\.(?:py|ts|html))\b", self.text)
         return found and found[1]
 
 

@@ -19,7 +19,9 @@ from servers import Postgres
 # The folder in which `check` has installed the packages.
 PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
 GUIDES = sorted(set(ROOT.glob("docs/guides/*.md")) - {ROOT / "docs/guides/README.md"})
-PAGES = GUIDES + sorted(ROOT.glob("docs/recipes/*.md"))
+# test_live.py runs the recipes that need a browser.
+LIVE = set(ROOT.glob("docs/recipes/live-*.md"))
+PAGES = GUIDES + sorted(set(ROOT.glob("docs/recipes/*.md")) - LIVE)
 LANGUAGES = ["python", "ts", "rust"]
 # The examples that let a job die on purpose.
 DEAD_JOBS = {"retries", "many", "batches", "dead-job-alerts"}
@@ -115,7 +117,7 @@ def test_guide_has_each_language_and_at_most_1000_words(page):
     ("language", "command"),
     [
         ("python", "mypy --strict --cache-dir /dev/null *.py"),
-        ("ts", "tsc --strict --noEmit --skipLibCheck --module nodenext --target esnext --types node *.ts"),
+        ("ts", "tsc --strict --noEmit --allowImportingTsExtensions --skipLibCheck --module nodenext --target esnext --types node *.ts"),
     ],
     ids=["python", "ts"],
 )
@@ -126,5 +128,7 @@ def test_programs_pass_the_type_checker(language, command, folder):
         if block and not (block.file or "").endswith(".py"):
             name = f"{page.parent.name}_{page.stem.replace('-', '_')}.{language.replace('python', 'py')}"
             (folder / name).write_text(block.text)
+    for block in (block for page in LIVE for block in blocks(page) if block.language == language):
+        (folder / block.file).write_text(block.text)
     with Shell(folder, [PROJECT / "venv/bin", PROJECT / "node_modules/.bin"]) as shell:
         shell.run(command)
