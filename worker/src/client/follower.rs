@@ -32,8 +32,8 @@ pub struct Follower {
 }
 
 impl JobHandle<'_> {
-    /// Follows the job's [output](crate::JobCtx::emit), progress and end, after the event with this offset. The
-    /// offset 0 is the start. All followers share the client's connection, and outlast an outage.
+    /// Follows the job's [output](crate::JobCtx::emit), progress and end, after the event with this offset.
+    /// The offset 0 is the start. All followers share the client's connection, and outlast an outage.
     ///
     /// ```no_run
     /// # use windlass_worker::{Client, Error, JobId, OutputContent};

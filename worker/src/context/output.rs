@@ -82,12 +82,12 @@ impl Unsent {
 }
 
 impl JobCtx {
-    /// Adds a value to the job's output, which [`JobHandle::follow`](crate::JobHandle::follow) reads. The call
-    /// does not wait, and all values are stored before the next step is saved or the job ends.
+    /// Adds a value to the job's output, which [`JobHandle::follow`](crate::JobHandle::follow) reads. The
+    /// call does not wait, and all values are stored before the next step is saved or the job ends.
     ///
     /// The job never fails for its output. A value is dropped, and the readers are told, if it is not JSON,
-    /// has more than 64 KiB, or exceeds the job's limit of 8 MiB. It belongs to the step whose future makes the
-    /// call, so emit there and not from another task or thread.
+    /// has more than 64 KiB, or exceeds the job's limit of 8 MiB. It belongs to the step whose future makes
+    /// the call, so emit there and not from another task or thread.
     ///
     /// ```
     /// async fn answer(question: String, job: windlass_worker::JobCtx) {

@@ -88,7 +88,8 @@ pub(crate) async fn emit_many(request: JsonRequest<NewOutputs, BODY_BYTES_MAX>) 
     Ok(json(StatusCode::OK, &OutputStored { stale }))
 }
 
-/// Waits for news, but not beyond the start of the server's stop, which would otherwise wait for this request.
+/// Waits for news, but not beyond the start of the server's stop, which would otherwise wait for this
+/// request.
 async fn wait(dashboard: &Dashboard, call: FollowJobs) -> Result<Response, ApiError> {
     tokio::select! {
         pages = dashboard.call(call.into_request()) => pages,
