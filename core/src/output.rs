@@ -245,7 +245,7 @@ impl OutputText {
             OutputContent::Output { value, .. } => {
                 value.parse().unwrap_or_else(|_| format!("{start}{}\n", value.0))
             }
-            OutputContent::Log { text } => format!("{start}{text}\n"),
+            OutputContent::Log { text } => format!("{start}{}\n", without_colours(text)),
             OutputContent::Dropped { reason } => format!("{start}[output is missing: {reason}]\n"),
             OutputContent::Discard { .. } | OutputContent::End { .. } => start.to_owned(),
             _ => String::new(),
@@ -255,6 +255,18 @@ impl OutputText {
         }
         text
     }
+}
+
+/// Removes the sequences with which a command colours its text or erases a line.
+fn without_colours(text: &str) -> String {
+    let mut parts = text.split("\x1b[");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |plain, part| {
+        match part.trim_start_matches(|it| matches!(it, '0'..=';')).strip_prefix(['m', 'K']) {
+            Some(rest) => plain + rest,
+            None => plain + "\x1b[" + part,
+        }
+    })
 }
 
 /// An event of a job. Its members depend on its type.

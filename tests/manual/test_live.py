@@ -106,3 +106,6 @@ def test_page_shows_the_exact_text_after_a_reload_kills_and_a_stop(recipe, shell
     expect("A ")
     browser.act("#stop", "click")
     expect("A ", "cancelled")
+
+    browser.send("/url", url=f"http://127.0.0.1:{port}/#01010101-0101-0101-0101-010101010101")
+    expect("", "deleted")

@@ -3,10 +3,11 @@
 //! Each value belongs to a *part*: a step, a turn of a loop, or the handler itself. A part is open until it
 //! is saved, and only an open part can run again. A step then starts afresh. The code outside steps is
 //! replayed, so its values are compared with those of the earlier run, and are stored only from the first
-//! difference on.
+//! difference on. Their order may differ, because saved steps in parallel branches return at once.
 
 use bincode::{Decode, Encode};
 
+use super::stored::hash;
 use super::{Emitted, JobProgress, JsonText, OutputContent};
 use crate::job::Payload;
 use crate::limits::OUTPUT_BYTES_MAX;
@@ -21,6 +22,8 @@ const COMPARED_MAX: usize = 256;
 /// The same before the first step. Most such jobs are never replayed, and the head is written with each
 /// chunk.
 const COMPARED_WITHOUT_STEPS_MAX: usize = 16;
+/// The size of the values that a replay can repeat ahead of their turn, in bytes.
+const EARLY_BYTES_MAX: usize = 16 * 1024;
 
 /// The run that emits.
 #[derive(Debug, Clone, Copy)]
@@ -42,6 +45,29 @@ struct Part {
     rest: Option<u64>,
     /// The number of values that this run has repeated, until it emits a new one.
     repeated: Option<usize>,
+    /// The values that this run has repeated ahead of their turn. A difference supersedes their originals,
+    /// so they are kept to be stored again.
+    early: Vec<JsonText>,
+}
+
+impl Part {
+    /// Counts a value as repeated, if an earlier run has emitted it.
+    fn repeats(&mut self, value: &JsonText) -> bool {
+        let Some(count) = &mut self.repeated else { return false };
+        let mut earlier = Vec::from_iter(self.compared[*count..].iter().map(|(hash, _)| Some(*hash)));
+        let found = self.early.iter().chain([value]).all(|value| {
+            let wanted = Some(hash(value.as_str()));
+            earlier.iter_mut().find(|it| **it == wanted).and_then(Option::take).is_some()
+        });
+        if !found || self.early.iter().map(|it| it.as_str().len()).sum::<usize>() > EARLY_BYTES_MAX {
+            return false;
+        }
+        self.early.push(value.clone());
+        if earlier[..self.early.len()].iter().all(Option::is_none) {
+            *count += std::mem::take(&mut self.early).len();
+        }
+        true
+    }
 }
 
 /// The state of a job's output. It is stored with each chunk, so a run can go on after a fail-over.
@@ -112,6 +138,11 @@ impl OutputHead {
         self.close(None, false);
     }
 
+    /// Adds a log line of the server.
+    pub(crate) fn log(&mut self, run: Run, line: String) {
+        self.add(run, Emitted { log: Some(line), ..Emitted::default() }, true);
+    }
+
     fn begin(&mut self, run: Run) {
         if self.run.replace(run.token) == Some(run.token) {
             return;
@@ -119,7 +150,7 @@ impl OutputHead {
         self.received = 0;
         self.first_compensation = self.first_compensation.or(run.compensates.then_some(run.token));
         for mut part in std::mem::take(&mut self.parts) {
-            part.repeated = Some(0);
+            (part.repeated, part.early) = (Some(0), Vec::new());
             if run.has_steps && !part.compared.is_empty() {
                 self.parts.push(part);
             } else {
@@ -148,17 +179,14 @@ impl OutputHead {
     }
 
     fn add_value(&mut self, run: Run, part: &mut Part, (value, event): (JsonText, &Emitted), has_room: bool) {
-        let hash = super::stored::hash(value.as_str());
-        if let Some(count) = &mut part.repeated
-            && part.compared.get(*count).is_some_and(|(earlier, _)| *earlier == hash)
-        {
-            *count += 1;
+        if part.repeats(&value) {
             return;
         }
         self.end_replay(part);
         if !self.admits(event, has_room) {
             return;
         }
+        let hash = hash(value.as_str());
         self.push(OutputContent::Output { value, step: part.name.clone() });
         let max = if run.has_steps { COMPARED_MAX } else { COMPARED_WITHOUT_STEPS_MAX };
         if event.step.is_none() && part.rest.is_none() && part.compared.len() < max {
@@ -204,9 +232,16 @@ impl OutputHead {
         let Some(count) = part.repeated.take() else { return };
         if self.first_compensation == self.run {
             part.compared.truncate(count);
-            part.rest = None;
+            (part.rest, part.early) = (None, Vec::new());
         }
         self.discard_from(part, count);
+        for value in std::mem::take(&mut part.early) {
+            let event = Emitted { value: Some(value.clone()), ..Emitted::default() };
+            if self.admits(&event, true) {
+                part.compared.push((hash(value.as_str()), self.end + 1));
+                self.push(OutputContent::Output { value, step: part.name.clone() });
+            }
+        }
     }
 
     fn discard_from(&mut self, part: &mut Part, count: usize) {

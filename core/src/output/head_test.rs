@@ -163,3 +163,29 @@ fn log_lines_have_their_own_limit_and_survive_a_retry() {
     job.send(vec![value("a", None), Emitted { log: Some("short".to_owned()), ..Emitted::default() }]);
     assert!(job.shown() == [vec![line.as_str(); 139], vec!["gap", "a"]].concat());
 }
+
+#[test]
+fn replay_in_another_order_changes_nothing_unless_a_value_is_missing() {
+    for (replay, expected, events) in
+        [("cabaz", "abacz", 5), ("acz", "acz", 7), ("bbz", "bbz", 8), ("cb", "cb", 7)]
+    {
+        let mut job = Job { has_steps: true, ..Job::default() };
+        for texts in ["abac", replay] {
+            job.restart();
+            texts.chars().for_each(|text| job.emit(&text.to_string(), None));
+        }
+        job.head.succeed();
+        assert_eq!((job.shown().concat().as_str(), job.events.len()), (expected, events));
+    }
+}
+
+#[test]
+fn stored_head_and_chunk_keep_their_layout() {
+    let mut job = Job { has_steps: true, ..Job::default() };
+    job.send(vec![value("a", None), value("b", None), value("c", Some("s"))]);
+    job.restart();
+    job.send(vec![value("b", None), Emitted { log: Some("d".to_owned()), ..Emitted::default() }]);
+    let (name, chunk) = crate::output::stored::chunks(&job.events, job.head.end()).remove(0);
+    let [head, chunk] = [to_record(&job.head), chunk].map(|it| format!("{:x}", it.value.unwrap().data));
+    assert_eq!([name, head, chunk], ["", "", ""]);
+}

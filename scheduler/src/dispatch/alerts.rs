@@ -246,7 +246,7 @@ impl DispatcherParts {
             let hours = token.expires_soon_in_ms(now)?.div_ceil(60 * MINUTE_MS);
             let text = format!(
                 "the access token {} expires within {hours} h; give its users a new one, and then revoke it",
-                token.name
+                windlass_core::access::plain_name(&token.name)
             );
             Some(Alert::new(AlertCode::Server, text))
         });

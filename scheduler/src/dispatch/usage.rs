@@ -104,7 +104,9 @@ impl DispatcherParts {
         let quota = self.writer.quota();
         match quota.workflow_bytes() > quota.bytes() / 2 {
             true => format!("{first}, or run `windlass workflow delete --finished`"),
-            false => format!("{first}, purge a queue, or shorten a retention"),
+            false => format!(
+                "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, or shorten a retention"
+            ),
         }
     }
 }

@@ -213,7 +213,11 @@ fn follow_prints_the_lines_of_a_command_with_live_log() {
         let output = server.run(&["job", "follow", id.trim()]);
         (output.code, output.out)
     };
-    assert_eq!(follow(r#""echo a; printf b""#, &["--live-log"]), (0, "a\nb\n".to_owned()));
-    assert_eq!(follow(r#""echo oops >&2; false""#, &["--live-log"]), (1, "oops\n".to_owned()));
+    assert_eq!(
+        follow(r#""echo a; printf '\\033[1;32mb\\033[m'""#, &["--live-log"]),
+        (0, "a\nb\n".to_owned())
+    );
+    let (code, text) = follow(r#""echo oops >&2; false""#, &["--live-log"]);
+    assert!(code == 1 && text.starts_with("oops\n[the attempt failed: "), "{text}");
     assert_eq!(follow(r#""echo a""#, &[]), (0, String::new()));
 }

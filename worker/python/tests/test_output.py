@@ -72,6 +72,7 @@ def test_events_arrive_in_order_and_continue_at_an_offset(runner):
     with pytest.raises(WindlassError) as unknown:
         next(report.handle(uuid.uuid4()).follow())
     assert unknown.value.code == "not_found"
+    assert '"deleted"' in "".join(report.handle(uuid.uuid4()).sse())
 
 
 def test_invalid_value_is_a_gap_and_does_not_fail_the_job(runner, caplog):
@@ -128,7 +129,7 @@ def test_output_is_stored_once_before_the_step_and_the_report(proxied, proxy):
     assert names.index("first") >= 3
 
 
-def test_full_buffer_drops_values_and_keeps_the_last_progress(proxied, proxy, monkeypatch):
+def test_full_buffer_drops_values_and_keeps_the_last_progress(proxied, proxy, monkeypatch, caplog):
     monkeypatch.setattr(output_sender, "BUFFER_BYTES_MAX", 10_000)
     has_emitted = threading.Event()
     proxy.fault = lambda path, _: UNAVAILABLE if path == "/output" and not has_emitted.is_set() else None
@@ -143,6 +144,7 @@ def test_full_buffer_drops_values_and_keeps_the_last_progress(proxied, proxy, mo
     with running_worker(proxied):
         assert DroppedEvent in summary((handle := flood.enqueue()).follow())
     assert 0 < len(handle.output()) < 100
+    assert "has a gap" in caplog.text
     assert handle.status().last_progress.percent == 100
 
 

@@ -71,7 +71,8 @@ impl JobHandle<'_> {
         Ok(follower)
     }
 
-    /// Returns the values that the job has emitted so far, without those that are superseded.
+    /// Returns the values that the job has emitted so far, without those that are superseded. It logs a
+    /// warning if some were dropped.
     ///
     /// # Errors
     /// Returns the errors of [`follow`](JobHandle::follow), and [`Error::Value`] for a value of another type.
@@ -81,6 +82,9 @@ impl JobHandle<'_> {
             && let Some(event) = follower.next().await?
         {
             event.apply_to(&mut events);
+        }
+        if events.iter().any(|event| matches!(event.content, OutputContent::Dropped { .. })) {
+            tracing::warn!(job = %self.id, "the output has a gap; `follow` shows where and why");
         }
         let values = events.iter().filter_map(|event| match &event.content {
             OutputContent::Output { value, .. } => Some(value.parse()),

@@ -37,8 +37,8 @@ impl Queue {
                 continue;
             };
             match verdict {
-                Verdict::Done(_) if lease.reported.is_some() => self.complete_output(&id, fx),
                 Verdict::Snooze { .. } | Verdict::Throttle { .. } => self.forget_wait(&id, fx),
+                _ if lease.reported.is_some() => self.complete_output(&id, &verdict, fx),
                 _ => {}
             }
             self.end_attempt(now, &id, verdict, fx);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{OUTPUT, OnCancel, PROGRESS};
+use crate::job::{LIVE_LOG, OUTPUT, OnCancel, PROGRESS};
 use crate::output::stored::{OutputTip, chunks, of_record, to_record, write_progress};
 use crate::output::{JobProgress, OutputHead, Run};
 use crate::queue::effect::{QueueOutput, Ticket};
@@ -12,7 +12,7 @@ use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::EmitOutput;
 use crate::step::{StoredSteps, names};
 use crate::store::features::Feature;
-use crate::wire::Token;
+use crate::wire::{Token, Verdict};
 
 /// The progress and the output of one run.
 #[derive(Debug, Default)]
@@ -76,14 +76,18 @@ impl Queue {
         lease.reported.get_or_insert_default().progress = Some((progress.percent, progress.message));
     }
 
-    /// Supersedes the values that a run which is about to succeed has not repeated.
+    /// Completes the output of a run that is about to end, if the run has any.
     #[cold]
-    pub(crate) fn complete_output(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        if let Some(lease) = self.lease_of(id).filter(|_| self.head_of(id).is_some()) {
-            self.change_output(&self.records_of(&lease.job, StoredSteps::new()), fx, |head, _| {
-                head.succeed();
-            });
-        }
+    pub(crate) fn complete_output(&mut self, id: &JobId, verdict: &Verdict, fx: &mut EffectsBuilder) {
+        let Some(lease) = self.lease_of(id).filter(|_| self.head_of(id).is_some()) else { return };
+        let has_log = lease.job.server_header(LIVE_LOG) == Some("1");
+        self.change_output(&self.records_of(&lease.job, StoredSteps::new()), fx, |head, run| match verdict {
+            Verdict::Done(_) => head.succeed(),
+            Verdict::Retry { error, .. } | Verdict::Dead { error } if has_log => {
+                head.log(run, format!("[the attempt failed: {}]", error.lines().next().unwrap_or_default()));
+            }
+            _ => {}
+        });
     }
 
     /// Returns the stored head, if the job has one.

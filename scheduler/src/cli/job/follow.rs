@@ -51,6 +51,9 @@ pub(super) async fn run(server: &Server, args: FollowArgs, out: Output) -> Resul
         position.advance(&page);
         for event in page.events {
             if out.json { out.json_value(&event) } else { print(&event, &mut text, out) }?;
+            if event.is_end() && event.offset == 0 {
+                out.hint("the job has no output; `job enqueue --live-log` makes a job add its log lines");
+            }
             match event.content {
                 OutputContent::End { state: Some(JobState::Succeeded) } => return Ok(()),
                 OutputContent::End { state: Some(state) } => {

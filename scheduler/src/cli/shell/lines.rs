@@ -1,7 +1,7 @@
 //! Splits the output of a command into lines.
 
 /// A longer line is split, so that a command without line breaks needs little memory.
-const LINE_BYTES_MAX: usize = 8 * 1024;
+const LINE_BYTES_MAX: usize = 63 * 1024;
 
 /// Passes on each complete line, and the rest when it is dropped.
 pub(super) struct Lines<F: FnMut(&str)> {
@@ -69,9 +69,9 @@ mod tests {
 
     #[test]
     fn long_line_is_split_between_characters() {
-        let text = "行".repeat(10_000);
+        let text = "行".repeat(80_000);
         let lines = lines_of(text.as_bytes(), 1_000);
         assert_eq!((lines.len(), lines.concat()), (4, text));
-        assert_eq!(lines_of(&[0x80; 20_000], 1_000).len(), 3);
+        assert_eq!(lines_of(&[0x80; 150_000], 1_000).len(), 3);
     }
 }

@@ -1,6 +1,6 @@
 // The events of a job that a handle follows.
 
-import { onAbort, shown, stringifyExactly, within } from "../common.js";
+import { hasCode, onAbort, shown, stringifyExactly, within } from "../common.js";
 
 /** Proxies close a connection that is silent for long. */
 const KEEP_ALIVE_MS = 15_000;
@@ -122,7 +122,11 @@ export async function* serverSentEvents(
       if (done) return;
       yield `id: ${value.offset}\ndata: ${stringifyExactly(value)}\n\n`;
     }
-  } finally {
+  } catch (error) {
+    // The response has begun, and the browser would reconnect if it failed.
+    if (!hasCode(error, "not_found")) throw error;
+    yield 'data: {"type":"end","offset":0,"state":"deleted"}\n\n';
+} finally {
     stopListening();
     stop.abort();
   }

@@ -285,7 +285,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
 
   /**
    * Yields the events of {@link follow} as the body of a response with the type `text/event-stream`, with a comment
-   * after every 15 s of silence. The browser must close its `EventSource` at the event `end`.
+   * after every 15 s of silence. The browser must close its `EventSource` at the event `end`. An unknown job gets
+   * the end `deleted`.
    */
   sse(offset?: EventOffset, options: FollowOptions = {}): AsyncGenerator<string, void, undefined> {
     checkKeys("sse()", options, ["signal"]);
@@ -301,7 +302,10 @@ export class JobHandle<Result = unknown, Payload = unknown> {
       const offset = pages.at(-1)?.offset ?? 0;
       pages.push(await this.#onceArrived((backend, queue) => backend.events({ id: this.id, queue, offset })));
     } while (pages.at(-1)?.more);
-    return received("output", currentValues(pages.flatMap(({ events }) => events)), this.#source.rules) as Value[];
+    const events = pages.flatMap((page) => page.events);
+    const gap = events.find((event) => event.type === "dropped");
+    if (gap) process.emitWarning(`the output of job ${this.id} has a gap: ${gap.reason}`, "WindlassWarning");
+    return received("output", currentValues(events), this.#source.rules) as Value[];
   }
 
   /**

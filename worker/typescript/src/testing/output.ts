@@ -9,6 +9,8 @@ interface Part {
   values: { json: string; offset: number }[];
   /** The number of values that this run has emitted or repeated. */
   reached: number;
+  /** The values that this run has repeated ahead of their turn. */
+  early: Part["values"];
 }
 
 type Emitted = { value?: unknown } & Partial<Record<"step" | "loop" | "log" | "discard", string>>;
@@ -30,14 +32,19 @@ export class MemoryOutput {
     if (log !== undefined) return this.#append({ type: "log", text: log });
     if (discard !== undefined) return this.#supersede(discard, 0);
     const name = step ?? loop;
-    const part = this.#parts.get(name) ?? { isStep: step !== undefined, values: [], reached: 0 };
+    const part: Part = this.#parts.get(name) ?? { isStep: step !== undefined, values: [], reached: 0, early: [] };
     this.#parts.set(name, part);
-    if (part.values[part.reached]?.json !== json) {
+    const { early } = part;
+    const earlier = part.values.slice(part.reached);
+    const same = earlier.find((it) => it.json === json && !early.includes(it));
+    if (same) {
+      early.push(same);
+      if (earlier.slice(0, early.length).every((it) => early.includes(it))) part.reached += early.splice(0).length;
+    } else {
       this.#supersede(name);
       this.#append({ type: "output", value }, name);
-      part.values.push({ json, offset: this.offset });
-    }
-    part.reached++;
+      part.reached = part.values.push({ json, offset: this.offset });
+}
   }
 
   setProgress(progress: JobProgress): void {
@@ -50,7 +57,7 @@ export class MemoryOutput {
   startRun(hasSteps: boolean, compensates: boolean): void {
     if (compensates) this.#compensations++;
     for (const [name, part] of this.#parts) {
-      part.reached = 0;
+      part.reached = part.early.length = 0;
       if (part.isStep || !hasSteps) this.#supersede(name);
     }
   }
@@ -65,9 +72,11 @@ export class MemoryOutput {
   #supersede(name: string | undefined, kept?: number): void {
     const part = this.#parts.get(name);
     const [first] = part?.values.splice((part.reached = kept ?? part.reached)) ?? [];
-    // The first run of a compensation does not repeat the handler's work.
-    if (first && (kept === 0 || this.#compensations !== 1))
+    const early = part?.early.splice(0) ?? [];
+// The first run of a compensation does not repeat the handler's work.
+    if (!first || (kept !== 0 && this.#compensations === 1)) return;
       this.#append({ type: "discard", since: first.offset }, name);
+for (const { json } of early) this.add(json);
   }
 
   #append(event: object, step?: string): void {

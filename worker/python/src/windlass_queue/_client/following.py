@@ -81,7 +81,8 @@ class Reader:
     def __init__(self, open: Callable[[int], Feed], offset: int | str | None, may_arrive: bool) -> None:
         if not (text := str(offset or 0).strip()).isdecimal():
             raise ValueError(f"offset must be the offset of an event, or 0 for the start, not {offset!r}")
-        self._open = partial(open, int(text))
+        self._open, self._may_arrive = partial(open, int(text)), may_arrive
+        self._page: Page = {"offset": int(text)}
         self._retries = Retries(lambda it: is_transient(it) or (may_arrive and it.code == "not_found"))
         self._has_ended, self._yielded_at = False, time.monotonic()
 
@@ -97,7 +98,8 @@ class Reader:
                     with waiting_for_result():
                         page = feed.watch(self._page, False).wait(silence)
             except WindlassError as error:
-                time.sleep(self._retries.pause_after(error))
+                if not (page := self._end_after(error, feed is not None or silence < math.inf)):
+                    time.sleep(self._retries.pause_after(error))
             if (events := self._accept(page, silence)) is not None:
                 yield events
 
@@ -112,9 +114,15 @@ class Reader:
                     with waiting_for_result():
                         page = await feed.watch(self._page, True).await_(silence)
             except WindlassError as error:
-                await asyncio.sleep(self._retries.pause_after(error))
+                if not (page := self._end_after(error, feed is not None or silence < math.inf)):
+                    await asyncio.sleep(self._retries.pause_after(error))
             if (events := self._accept(page, silence)) is not None:
                 yield events
+
+    def _end_after(self, error: WindlassError, needs_end: bool) -> Page | None:
+        if error.code != "not_found" or self._may_arrive or not needs_end:
+            return None
+        return {"events": [{"type": "end", "offset": self._page["offset"], "state": "deleted"}]}
 
     def _accept(self, page: Page | None, silence: float) -> list[Any] | None:
         events = []

@@ -15,6 +15,7 @@ from .._core import (
     OutgoingJob,
     async_form,
     in_thread,
+    log,
     refuse_tx,
     refuse_unknown,
     warn_if_blocking_worker,
@@ -25,7 +26,7 @@ from .._transactions import note_change
 from .._transport import PAUSE_MAX, UNREADABLE_RESULT, Retries
 from .._values import check_name, check_series_name, encode_signal
 from .backend import Backend
-from .events import DiscardEvent, Event, OutputEvent, typed
+from .events import DiscardEvent, DroppedEvent, Event, OutputEvent, typed
 from .following import KEEP_ALIVE, Reader, as_sse
 from .polling import Polling, View, gone
 
@@ -214,7 +215,10 @@ class Handle(CeleryHints, Generic[R_co]):
         return (event async for events in self._reader(offset).aread() for event in typed(events))
 
     def sse(self, offset: int | str | None = 0) -> Iterator[str]:
-        """Like `follow`, but yields the body of a `text/event-stream` response, with a comment after 15 s of silence."""
+        """Like `follow`, but yields the body of a `text/event-stream` response, with a comment after 15 s of silence.
+
+        The response has already begun when it is read, so an unknown job gets the end `deleted` instead of an error.
+        """
         return (text for events in self._reader(offset).read(KEEP_ALIVE) for text in as_sse(events))
 
     def asse(self, offset: int | str | None = 0) -> AsyncIterator[str]:
@@ -227,7 +231,7 @@ class Handle(CeleryHints, Generic[R_co]):
     def output(self) -> list[Any]:
         """Returns the values that the job has emitted so far as plain JSON, without the superseded ones.
 
-        It does not wait for the job. Only `follow` shows whether values were dropped.
+        It does not wait for the job. It logs a warning if values were dropped, and `follow` shows where.
         """
         kept: list[OutputEvent] = []
         offset, has_more = 0, True
@@ -239,6 +243,8 @@ class Handle(CeleryHints, Generic[R_co]):
                     kept.append(event)
                 elif isinstance(event, DiscardEvent):
                     kept = [it for it in kept if it.step != event.step or it.offset < event.since]
+                elif isinstance(event, DroppedEvent):
+                    log.warning("the output of job %s has a gap: %s", self.id, event.reason)
         return [event.value for event in kept]
 
     aoutput = async_form(output)

@@ -1,5 +1,7 @@
 """Encodes the output and progress of a handler. A wrong value is logged, and never fails the job."""
 
+import pydantic
+
 from .._core import RunningJob, encode_json, safe_text, warn_once
 from .._steps import Scope
 from .._values import codec_for
@@ -32,6 +34,8 @@ def _with_member(others: object, name: bytes, value: bytes) -> bytes:
 
 def _encode(job: RunningJob, value: object, bytes_max: int, warning: str) -> bytes | None:
     try:
+        if isinstance(value, pydantic.BaseModel):
+            value = value.model_dump(mode="json", by_alias=True)  # A browser cannot restore the defaults.
         data = encode_json(value if type(value) is str else codec_for(value, False).encode(value))
         if len(data) <= bytes_max:
             return data

@@ -12,6 +12,8 @@ class FakeOutput:
         self._parts: dict[str | None, list[dict[str, Any]]] = {}
         #: The values of earlier runs that this run has not repeated yet.
         self._earlier: dict[str | None, list[dict[str, Any]]] = {}
+        #: The values that this run has repeated ahead of their turn.
+        self._early: dict[str | None, list[dict[str, Any]]] = {}
         self._steps: set[str] = set()
         self._is_new_run = self._has_steps = False
         self._compensations = 0
@@ -25,7 +27,7 @@ class FakeOutput:
         if self._is_new_run:
             self._is_new_run = False
             self._earlier |= {name: it + self._earlier.get(name, []) for name, it in self._parts.items()}
-            self._parts = {}
+            self._parts, self._early = {}, {}
             for name in [it for it in self._earlier if it in self._steps or not self._has_steps]:
                 self._end_replay(name)
 
@@ -46,9 +48,12 @@ class FakeOutput:
             self._add_value(name or event.get("loop"), event["value"])
 
     def _add_value(self, name: str | None, value: Any) -> None:
-        part, earlier = self._parts.setdefault(name, []), self._earlier.get(name)
-        if earlier and earlier[0]["value"] == value:
-            part.append(earlier.pop(0))
+        part, earlier = self._parts.setdefault(name, []), self._earlier.get(name, [])
+        early = self._early.setdefault(name, [])
+        if same := next((it for it in earlier if it["value"] == value and it not in early), None):
+            early.append(same)
+            if all(it in early for it in earlier[: len(early)]):
+                part.extend(earlier.pop(0) for _ in self._early.pop(name))
         else:
             self._end_replay(name)
             part.append(self._append("output", name, value=value))
@@ -60,10 +65,11 @@ class FakeOutput:
         self._parts.pop(name, None)
 
     def _end_replay(self, name: str | None) -> None:
-        earlier = self._earlier.pop(name, [])
+        earlier, early = self._earlier.pop(name, []), self._early.pop(name, [])
         # The first run of a compensation does not repeat the handler's work.
         if self._compensations != 1:
             self._discard(earlier)
+            self._parts.get(name, []).extend(self._append("output", name, value=it["value"]) for it in early)
 
     def _discard(self, values: list[dict[str, Any]]) -> None:
         if values:
