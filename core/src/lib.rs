@@ -40,6 +40,7 @@
 //! - Nothing here reads a clock or iterates over a randomly ordered map.
 
 pub mod access;
+pub mod alert;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod attempt_log;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -35,6 +35,7 @@ mod log;
 mod options;
 mod plan;
 mod record;
+mod runs;
 mod turn;
 mod workflow;
 mod zone;
@@ -51,6 +52,7 @@ pub use log::{FIRINGS_MAX, FiringLog, Run};
 pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, HEADER_OPTIONS, Overlap, ScheduleOptions};
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
+pub use runs::{RUNS_MAX, RunState, ScheduleRun};
 pub use turn::{Decision, Fire, ScheduleState, Turn};
 pub use zone::local_time;
 

@@ -167,8 +167,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Prefixes of keys that are composed at run time.
-    const BUILT: [&str; 15] = [
+    const BUILT: [&str; 16] = [
         "firings.",
+        "runs.",
         "state.",
         "outcome.",
         "status.",

@@ -61,6 +61,8 @@ use windlass_core::time::{Timestamp, millis};
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
 pub use gateway::{ConnectFuture, Directory, Gateway, Hangup, Location, LocationFuture, Owner, OwnerStream};
+#[doc(hidden)]
+pub use pages::overview::alert_address;
 pub use problem::{no_response, refusal};
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
 pub use standby_page::{standby_page, wants_page};
@@ -354,6 +356,14 @@ impl Dashboard {
         T: TryFrom<Response, Error = Response>,
     {
         T::try_from(self.call(request).await?).map_err(|other| api::unexpected(&other))
+    }
+
+    pub(crate) async fn invoke<C: windlass_core::requests::calls::Callable>(
+        &self,
+        call: C,
+    ) -> Result<C::Output, ApiError> {
+        let response = self.call(call.into_request()).await?;
+        response.output().ok_or_else(|| api::unexpected(&response))
     }
 
     /// The same dashboard with the rights of `caller`.

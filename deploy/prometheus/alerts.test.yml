@@ -279,3 +279,21 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, queue: mail, kind: digest }
             exp_annotations: { summary: "40% of the attempts of digest in queue mail fail; run windlass failure list" }
+
+  - name: targets that vanish one after the other
+    interval: 15s
+    input_series:
+      - { series: 'up{job="windlass", instance="a"}', values: "1x20 stale" }
+      - { series: 'up{job="windlass", instance="b"}', values: "1x60 stale" }
+    alert_rule_test:
+      - { eval_time: 14m, alertname: WindlassGone, exp_alerts: [] }
+      - eval_time: 14m
+        alertname: WindlassSpareMissing
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "Only one Windlass node is up; another failure will stop the service" }
+      - eval_time: 18m
+        alertname: WindlassGone
+        exp_alerts:
+          - exp_labels: { severity: critical, job: windlass }
+            exp_annotations: { summary: "Prometheus finds no Windlass node" }

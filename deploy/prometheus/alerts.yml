@@ -16,6 +16,14 @@ groups:
         annotations:
           summary: "Windlass at {{ $labels.instance }} is down or cannot reach the owner"
 
+      - alert: WindlassGone
+        # A deleted or unscheduled pod has no series.
+        expr: absent(up{job="windlass"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus finds no Windlass node"
+
       - alert: WindlassNamespaceDown
         # Only /metrics/owned has this metric.
         expr: max by (windlass_namespace) (windlass_namespace_up{job="windlass"}) == 0
@@ -247,7 +255,7 @@ groups:
           summary: "Shard {{ $labels.shard }} has changed its owner about {{ $value | humanize }} times in half an hour{{ with $labels.windlass_namespace }} (namespace {{ . }}){{ end }}"
 
       - alert: WindlassSpareMissing
-        expr: count(up{job="windlass"}) > 1 and count(up{job="windlass"} == 1) < 2
+        expr: max_over_time(count(up{job="windlass"})[6h:1m]) > 1 and count(up{job="windlass"} == 1) < 2
         for: 5m
         labels: { severity: critical }
         annotations:

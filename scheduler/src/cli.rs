@@ -61,7 +61,7 @@ use windlass_core::shown::shown;
 pub use error::{CliError, Exit};
 #[doc(hidden)]
 #[doc(hidden)]
-pub use import::fuzz_definitions;
+pub use import::{fuzz_crontab, fuzz_definitions};
 pub use job::payloads_of_rows;
 use output::Output;
 
@@ -127,7 +127,7 @@ enum CliCommand {
     /// List, create and delete exchanges, and bind or unbind queues
     #[command(visible_alias = "exchanges")]
     Exchange(exchange::ExchangeArgs),
-    /// Create namespaces, queues, exchanges and bindings from the definitions of another broker
+    /// Take over a crontab, or the definitions of RabbitMQ
     Import(import::ImportArgs),
     /// List workers, or run a worker that executes shell commands
     #[command(visible_alias = "workers")]

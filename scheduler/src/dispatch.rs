@@ -26,6 +26,7 @@ mod overview;
 mod ownership;
 mod request_limits;
 mod restore;
+mod schedule_runs;
 mod series;
 mod settings;
 mod steps;
@@ -34,7 +35,6 @@ mod test_clock;
 mod updates;
 mod usage;
 mod wait_many;
-mod workflow_alerts;
 mod workflows;
 
 use std::future::Future;
@@ -50,6 +50,7 @@ use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkReques
 use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
 
+pub(crate) use alerts::sender::start as start_alerts;
 pub use bulk::BulkOperations;
 pub use history::History;
 pub use request_limits::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT, RequestLimits};

@@ -27,6 +27,7 @@
 
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod access;
+mod alerts;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod amqp;
 mod background;

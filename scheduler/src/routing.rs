@@ -48,7 +48,9 @@ use windlass_core::requests::ApiError;
 pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
 };
-use windlass_core::routing::{Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits};
+use windlass_core::routing::{
+    Destination, Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits,
+};
 use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
 use workflow_inbox::WorkflowInbox;
@@ -290,6 +292,27 @@ impl Router {
     /// Returns the queue's [delay](QueueSettings::delay_ms).
     pub(crate) fn delay_ms_of(&self, name: &QueueName) -> Option<u64> {
         self.state().table.queue(name)?.settings.delay_ms()
+    }
+
+    /// Returns the queues at which dead letters end. What a delay queue forwards is work instead.
+    pub(crate) fn dead_letter_queues(&self) -> std::collections::BTreeSet<QueueName> {
+        let table = &self.state().table;
+        let targets = table.queues().filter(|(_, queue)| queue.settings.delay_ms().is_none()).filter_map(
+            |(name, queue)| {
+                let target = queue.settings.dead_letter.as_ref()?;
+                let bound =
+                    table.bindings_to(Destination::Queue(name.clone())).map(|it| it.routing_key.as_str());
+                let keys = target
+                    .routing_key
+                    .as_deref()
+                    .map_or_else(|| bound.chain([name.as_str()]).collect(), |key| vec![key]);
+                table.route_any(&target.exchange, &keys, MessageFacts::NONE).ok()
+            },
+        );
+        targets
+            .flatten()
+            .filter(|name| table.queue(name).is_none_or(|it| it.settings.dead_letter.is_none()))
+            .collect()
     }
 
     /// Returns the names of the [temporary](Router::is_temporary) queues.

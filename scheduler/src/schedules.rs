@@ -2,7 +2,8 @@
 //! job.
 //!
 //! ```text
-//!   core::schedule::Plan ──next──► one timer ──due──► Queue: Enqueue(job, alongside: record) ──durable──► record in memory
+//!   core::schedule::Plan ──next──► one timer ──due──► Queue: Enqueue(job, alongside: record) ──durable──►
+//! record in memory
 //! ```
 //!
 //! A schedule may publish a message instead of enqueuing a job. The message is then stored for its
@@ -26,6 +27,7 @@ mod change;
 mod clock_test;
 mod entry;
 mod persistence;
+pub(crate) mod runs;
 mod zones;
 
 pub(crate) use change::no_schedule;
@@ -34,6 +36,7 @@ pub(crate) use zones::Zones;
 use actix::Addr;
 use tokio::sync::oneshot;
 use windlass_core::access::Grant;
+use windlass_core::alert::KeyedAlert;
 use windlass_core::job::BadRecord;
 use windlass_core::requests::{ApiError, Request, Response};
 use windlass_core::schedule::ScheduleSpec;
@@ -95,6 +98,7 @@ pub(crate) fn may_see(grant: &Grant, spec: &ScheduleSpec, now: Timestamp) -> boo
 #[derive(Clone)]
 pub struct ScheduleHandle {
     addr: Addr<ScheduleActor>,
+    pub(crate) runs: std::sync::Arc<runs::Runs>,
 }
 
 /// Loads the schedules and starts their actor on the current arbiter. Queues and exchanges must be recovered
@@ -115,7 +119,7 @@ pub fn start(
     tracing::debug!(%zones, "schedules are loaded");
     let persistence = Box::new(NodePersistence { router, writer, _line: line });
     let actor = ScheduleActor::load(&*store, persistence, clock, rng, zones.database)?;
-    Ok(ScheduleHandle { addr: start_actor(actor, MAILBOX_MESSAGES_MAX) })
+    Ok(ScheduleHandle { runs: actor.runs.clone(), addr: start_actor(actor, MAILBOX_MESSAGES_MAX) })
 }
 
 /// Starts the actor with the compiled-in time zone rules, so that tests do not depend on the machine.
@@ -128,7 +132,7 @@ fn start_with(
 ) -> Result<ScheduleHandle, ScheduleLoadError> {
     let zones = Zones::compiled().database;
     let actor = ScheduleActor::load(store, Box::new(persistence), clock, rng, zones)?;
-    Ok(ScheduleHandle { addr: start_actor(actor, MAILBOX_MESSAGES_MAX) })
+    Ok(ScheduleHandle { runs: actor.runs.clone(), addr: start_actor(actor, MAILBOX_MESSAGES_MAX) })
 }
 
 impl ScheduleHandle {
@@ -149,8 +153,13 @@ impl ScheduleHandle {
     /// Returns up to `named_max` warnings about schedules whose queues the caller may access, and the total
     /// number of such warnings.
     pub async fn oddities(&self, grant: &Grant, named_max: usize) -> (Vec<String>, usize) {
-        // If the actor is busy or stopping, the list of warnings is simply empty.
-        self.addr.send(GetWarnings { grant: grant.clone(), named_max }).await.unwrap_or_default()
+        let all = self.warnings(grant).await;
+        (all.iter().take(named_max).map(|alert| alert.text.clone()).collect(), all.len())
+    }
+
+    /// Returns an alert for each schedule that does not fire as planned, unless the actor has stopped.
+    pub(crate) async fn warnings(&self, grant: &Grant) -> Vec<KeyedAlert> {
+        self.addr.send(GetWarnings { grant: grant.clone() }).await.unwrap_or_default()
     }
 
     /// Fires the schedules that are due, waits until their jobs are enqueued, and returns the next firing

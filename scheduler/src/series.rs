@@ -6,14 +6,14 @@
 mod stored;
 mod totals;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
 use windlass_core::limits;
-use windlass_core::requests::{Annotation, ApiError, ErrorCode, SeriesQuery, SeriesView};
+use windlass_core::requests::{Annotation, ApiError, ErrorCode, FailureId, SeriesQuery, SeriesView};
 use windlass_core::series::{HOUR_MS, MINUTE_MS, QueueStats, Row, SeriesBuilder, Tier};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_dashboard::AttemptTotals;
@@ -30,6 +30,8 @@ const IDLE_WRITE_MS: u64 = 15 * MINUTE_MS;
 const UNWRITTEN_MAX: usize = 60;
 /// The time after which a query leaves out the stored rows, so that the dashboard works during an outage.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// The maximum number of failures whose exact time is known.
+const FAILURE_TIMES_MAX: usize = 4_096;
 /// The shortest default range, in milliseconds.
 const DEFAULT_RANGE_MS_MIN: u64 = 2 * MINUTE_MS;
 
@@ -56,6 +58,8 @@ struct State {
     /// When users have added annotations within the last hour.
     annotated_at: VecDeque<Mono>,
     totals: Totals,
+    /// When each failure last occurred in each queue. The rows have only the start of their interval.
+    failed_at: BTreeMap<(FailureId, QueueName), Timestamp>,
 }
 
 impl State {
@@ -107,10 +111,19 @@ impl Series {
         state.open.1.seconds += 1;
         for (queue, stats) in queues {
             state.totals.add(queue.as_ref(), &stats);
+            state.failed_at.extend(
+                stats.causes.keys().filter_map(|cause| Some(((cause.id(), queue.clone()?), now.wall))),
+            );
             match queue {
                 Some(queue) => state.open.1.queues.entry(queue).or_default().add(&stats),
                 None => state.open.1.other.add_unnamed(&stats),
             }
+        }
+        if state.failed_at.len() > FAILURE_TIMES_MAX {
+            let mut times = Vec::from_iter(state.failed_at.values().copied());
+            let middle = times.len() - FAILURE_TIMES_MAX / 2;
+            let oldest = *times.select_nth_unstable(middle).1;
+            state.failed_at.retain(|_, at| *at > oldest);
         }
         let waited_ms = now.mono.0.saturating_sub(state.written_at.get_or_insert(now.mono).0);
         let is_due = waited_ms >= IDLE_WRITE_MS
@@ -120,6 +133,12 @@ impl Series {
             return true;
         }
         false
+    }
+
+    /// Returns the second in which a failure last occurred in one of these queues, since the server's start.
+    pub(crate) fn failed_at(&self, id: FailureId, queues: &[QueueName]) -> Option<Timestamp> {
+        let state = lock(&self.state);
+        queues.iter().filter_map(|queue| state.failed_at.get(&(id, queue.clone())).copied()).max()
     }
 
     /// Adds an annotation for something that the server or an operator has done.

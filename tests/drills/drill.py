@@ -20,6 +20,8 @@ class Drill:
     def __init__(self, stack: contextlib.ExitStack, binary: Path, directory: Path, needs: set[str], seed: int) -> None:
         self.random = random.Random(seed)
         self.retention_ms = 3_600_000
+        #: Whether an incident that needs a person lasts until its alert has arrived.
+        self.awaits_alerts = False
         self.servers = Servers(stack, binary, directory, needs)
         nodes = self.servers.nodes
         self.proxies = [Proxy(node.http) for node in nodes] if "proxy" in needs else []
@@ -74,6 +76,22 @@ class Drill:
         if findings:
             raise Violation("\n".join(findings))
         return len(jobs)
+
+    def await_alert(self) -> None:
+        if self.awaits_alerts:
+            until("an alert arrives", lambda: self.servers.receiver.messages)
+
+    def check_alerts(self, needs_person: bool) -> None:
+        """Repairs what is left, and expects one message at the beginning and one at the end, or none at all."""
+        receiver = self.servers.receiver
+        if needs_person:
+            self.await_alert()
+        self.servers.request("PUT", "/namespaces/default", {"max_bytes": None})
+        for language in LANGUAGES:
+            self.servers.request("POST", f"/queues/{language}/dead/delete")
+        until("every alert has ended", lambda: receiver.keys("began") == receiver.keys("ended"))
+        if len(receiver.messages) != 2 * needs_person:
+            raise Violation("\n".join(["unexpected messages:", *(it["text"] for it in receiver.messages)]))
 
     def read_ledger(self) -> tuple[dict[str, list[tuple[str, int]]], set[int]]:
         """Returns the effects of each job with their processes, and the processes that crashed or were killed."""

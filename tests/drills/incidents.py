@@ -21,6 +21,8 @@ class Incident:
     need: str | None = None
     #: Whether it is left out of pairs, because its commands need the processes that other incidents stop.
     is_alone: bool = False
+    #: Whether somebody must be told of it.
+    needs_person: bool = False
 
 
 def crash(drill: Drill) -> None:
@@ -48,6 +50,7 @@ def suspend_owner(drill: Drill) -> None:
 def stop_database(drill: Drill) -> None:
     drill.servers.postgres.kill()
     time.sleep(DURATION)
+    drill.await_alert()
     drill.servers.postgres.start()
 
 
@@ -97,6 +100,7 @@ def break_proxy(drill: Drill) -> None:
 
 def reach_quota(drill: Drill) -> None:
     """The quota stays reached. The schedules wait, and all accepted work must finish."""
+    drill.servers.request("PUT", "/queues/ballast/alerts", {"off": True})
     drill.servers.request("POST", "/jobs", {"queue": "ballast", "kind": "none", "payload": "x" * 2_000_000})
     drill.servers.request("PUT", "/namespaces/default", {"max_bytes": 1 << 20})
 
@@ -107,22 +111,23 @@ def fill_disk(drill: Drill) -> None:
         while file.write(bytes(1 << 20)):
             pass
     time.sleep(DURATION)
+    drill.await_alert()
     ballast.unlink()
 
 
 # In a pair, the earlier one of this table begins first. Those that enqueue come before those that refuse jobs.
 INCIDENTS = {
-    "crashing-job": Incident(crash),
+    "crashing-job": Incident(crash, needs_person=True),
     "blocking-job": Incident(block),
-    "quota": Incident(reach_quota),
+    "quota": Incident(reach_quota, needs_person=True),
     "deployment": Incident(lambda drill: drill.workers.deploy()),
-    "killed-worker": Incident(lambda drill: drill.workers.kill()),
+    "killed-worker": Incident(lambda drill: drill.workers.kill(), needs_person=True),
     "proxy-errors": Incident(break_proxy, "proxy"),
     "killed-node": Incident(kill_owner, "cluster"),
     "suspended-node": Incident(suspend_owner, "cluster"),
-    "database-outage": Incident(stop_database, "cluster"),
+    "database-outage": Incident(stop_database, "cluster", needs_person=True),
     "last-node-lost": Incident(lose_last_node, "cluster", is_alone=True),
     "backup-in-outage": Incident(back_up_during_outage, "cluster", is_alone=True),
     "restore": Incident(restore_namespace, "cluster", is_alone=True),
-    "full-disk": Incident(fill_disk, "small disk"),
+    "full-disk": Incident(fill_disk, "small disk", needs_person=True),
 }

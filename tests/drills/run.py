@@ -17,7 +17,7 @@ from servers import Violation
 from workers import ROOT
 
 
-def run(names: tuple[str, ...], binary: Path, seed: int) -> bool:
+def run(names: tuple[str, ...], binary: Path, seed: int, alerts: bool) -> bool:
     title, needs = " + ".join(names), {need for name in names if (need := INCIDENTS[name].need)}
     if {"cluster", "small disk"} <= needs:
         return True  # With PostgreSQL, a full disk is a database outage.
@@ -29,6 +29,7 @@ def run(names: tuple[str, ...], binary: Path, seed: int) -> bool:
     try:
         with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
             drill = Drill(stack, binary, directory, needs, seed)
+            drill.awaits_alerts = alerts
             drill.open_shop()
             happening = []
             for name in names:
@@ -37,6 +38,8 @@ def run(names: tuple[str, ...], binary: Path, seed: int) -> bool:
             for incident in happening:
                 incident.result()
             jobs = drill.check()
+            if alerts:
+                drill.check_alerts(any(INCIDENTS[name].needs_person for name in names))
     except Violation as violation:
         print(f"{title}: FAILED with seed {seed}; see {directory}\n{violation}", flush=True)
         return False
@@ -49,6 +52,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("incidents", nargs="*", help=f"by default all: {', '.join(INCIDENTS)}")
     parser.add_argument("--pairs", action="store_true", help="run each pair of the incidents together")
+    parser.add_argument("--alerts", action="store_true", help="check the messages of single incidents, which takes minutes")
     parser.add_argument("--binary", type=Path, default=ROOT / "target/ci/windlass-under-test", help="the server")
     parser.add_argument("--seed", type=int, default=int(os.environ.get("WINDLASS_SEED", "1")))
     arguments = parser.parse_args()
@@ -57,7 +61,7 @@ def main() -> int:
     chosen = [name for name in INCIDENTS if name in (arguments.incidents or INCIDENTS)]
     chosen = [name for name in chosen if not (arguments.pairs and INCIDENTS[name].is_alone)]
     drills = itertools.combinations(chosen, 2 if arguments.pairs else 1)
-    results = [run(names, arguments.binary.resolve(), arguments.seed) for names in drills]
+    results = [run(names, arguments.binary.resolve(), arguments.seed, arguments.alerts) for names in drills]
     return 0 if all(results) else 1
 
 

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
+from receiver import Receiver
+
 T = TypeVar("T")
 
 #: The longest wait for any condition, in seconds. Only a failing drill reaches it.
@@ -113,6 +115,8 @@ class Servers:
     def __init__(self, stack: contextlib.ExitStack, binary: Path, directory: Path, needs: set[str]) -> None:
         self.nodes: list[Node] = []
         self._binary = binary
+        self.receiver = Receiver()
+        stack.callback(self.receiver.shutdown)
         self.disk = directory / "disk"
         self.disk.mkdir()
         if "small disk" in needs:
@@ -128,7 +132,7 @@ class Servers:
             stores = [["--store", self.postgres.url]] * 3
         for number, flags in enumerate(stores, 1):
             seed = ["--seed", f"127.0.0.1:{self.nodes[0].gossip}"] if self.nodes else []
-            self.nodes.append(Node(binary, directory, f"n{number}", flags + seed))
+            self.nodes.append(Node(binary, directory, f"n{number}", [*flags, *seed, "--alert-url", self.receiver.url]))
             stack.callback(self.nodes[-1].kill)
 
     def request(self, method: str, path: str, body: Any = None) -> Any:

@@ -1,6 +1,7 @@
 //! Tests of features as users see them: the command line, the dashboard, job delivery, schedules,
 //! workflows, streams and the deployment files.
 
+mod alerts;
 mod browser;
 mod cli;
 mod deletions;
@@ -8,6 +9,7 @@ mod delivery;
 mod deploy;
 mod output;
 mod proxy;
+mod schedule_runs;
 mod schedules;
 mod streams;
 mod workflows;

@@ -313,4 +313,12 @@ operations! {
     EmitOutput "job.output.emit" Work (EmitOutput -> Accepted, Repeat) "Add to the output of a running job.";
     FollowJobs "job.follow" Look (FollowJobs -> OutputPages, Repeat) [Waits]
         "Read the output and the progress of jobs.";
+    GetAlerts "alert.status" Read (GetAlerts -> AlertStatus, Repeat) "Get the alerts and their rules.";
+    SilenceAlert "alert.silence" Steer (SilenceAlert -> Accepted, Repeat) [AllQueues] "Silence an alert.";
+    SetQueueAlerts "queue.alerts.set" Steer (SetQueueAlerts -> Accepted, Repeat)
+        "Set the rules for the alerts of a queue.";
+    TestAlerts "alert.test" Steer (TestAlerts -> Accepted, Once) [AllQueues] "Test the URL for alerts.";
+    ListRuns "schedule.runs" Read (ListRuns -> RunList, Repeat) "List the last runs of a schedule.";
+    ListLastRuns "schedule.runs.last" Read (ListLastRuns -> LastRuns, Repeat)
+        "Get the last outcome of every schedule.";
 }

@@ -11,6 +11,7 @@ use super::pattern::pattern;
 use crate::id::{InvalidName, QueueName};
 use crate::job::{AttemptOutcome, JobState};
 use crate::requests::JobView;
+use crate::schedule::HEADER_SCHEDULE;
 
 /// The cause of failed attempts. Errors that differ only in ids, numbers, addresses or paths have the same
 /// cause.
@@ -29,10 +30,18 @@ impl Cause {
         Cause { kind: kind.to_owned(), error: pattern(error) }
     }
 
+    /// All commands have the same kind, so those of a schedule are told apart by its name.
+    pub(crate) fn in_schedule(mut self, schedule: Option<&str>) -> Cause {
+        if let Some(name) = schedule.filter(|_| self.kind == "shell") {
+            self.error = format!("schedule {name}: {}", self.error);
+        }
+        self
+    }
+
     /// Returns the cause of a job's [last error](JobView::last_error), or `None` if the job has never failed.
     #[must_use]
     pub fn of(job: &JobView) -> Option<Cause> {
-        job.last_error().map(|error| Cause::new(&job.kind, error))
+        job.last_error().map(|error| Cause::new(&job.kind, error).in_schedule(job.header(HEADER_SCHEDULE)))
     }
 
     /// Returns the id that identifies this cause in filters and URLs.

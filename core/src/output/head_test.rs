@@ -187,5 +187,12 @@ fn stored_head_and_chunk_keep_their_layout() {
     job.send(vec![value("b", None), Emitted { log: Some("d".to_owned()), ..Emitted::default() }]);
     let (name, chunk) = crate::output::stored::chunks(&job.events, job.head.end()).remove(0);
     let [head, chunk] = [to_record(&job.head), chunk].map(|it| format!("{:x}", it.value.unwrap().data));
-    assert_eq!([name, head, chunk], ["", "", ""]);
+    assert_eq!(
+        [name, head, chunk],
+        [
+            "\u{4}0000000000000004",
+            "01053a11010101020000010002fc67e75eed01fc1a8180f5020001000103226222",
+            "01000500032261220000032262220000032263220101730201017303010164"
+        ]
+    );
 }

@@ -46,6 +46,8 @@ pub enum Origin {
     Node,
     /// Like `Transfer`, from a publisher that has no earlier message waiting. It passes blocked messages.
     Progress,
+    /// A small job of a schedule on a low disk. It may be the one that frees space.
+    Firing,
 }
 
 /// The rules for the jobs of one [`Origin`].
@@ -69,9 +71,12 @@ impl Origin {
         let (room, is_direct, drops_head) = match self {
             Origin::Request => (Room::Ample, true, false),
             Origin::Message => (Room::Ample, false, true),
-            Origin::Stream | Origin::Transfer | Origin::Progress | Origin::DeadLetter | Origin::Event => {
-                (Room::Low, false, true)
-            }
+            Origin::Stream
+            | Origin::Transfer
+            | Origin::Progress
+            | Origin::DeadLetter
+            | Origin::Event
+            | Origin::Firing => (Room::Low, false, true),
             // The coordinator starts no node without room. A round that has begun must not wait, because
             // the next round may cancel a workflow and free space.
             Origin::Node => (Room::Exhausted, false, true),

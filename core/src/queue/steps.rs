@@ -75,12 +75,7 @@ impl Queue {
             StepAction::AwaitRoom { bytes } => {
                 self.delay_without_room(now, id, bytes, fx).unwrap_or(Reply::Done(1))
             }
-            StepAction::Attach(token) => {
-                let job = self.show(self.leased(id, token)?, JobState::Running);
-                self.mark_running(&id, fx);
-                let stop = self.yield_to_cancellation(now, id, fx);
-                stop.or_else(|| self.delay_without_room(now, id, 0, fx)).unwrap_or(Reply::Job(Box::new(job)))
-            }
+            StepAction::Attach(token) => self.attach(now, id, token, fx)?,
             StepAction::WakeOnCancel(token) => {
                 self.check_can_compensate(id, token)?;
                 self.wake_on_cancel(now, id, fx)
@@ -104,6 +99,19 @@ impl Queue {
         };
         fx.reply(reply, answer);
         Ok(())
+    }
+
+    fn attach(
+        &mut self,
+        now: Now,
+        id: JobId,
+        token: Token,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        let job = self.show(self.leased(id, token)?, JobState::Running);
+        self.mark_running(&id, fx);
+        let stop = self.yield_to_cancellation(now, id, fx);
+        Ok(stop.or_else(|| self.delay_without_room(now, id, 0, fx)).unwrap_or(Reply::Job(Box::new(job))))
     }
 
     /// Checks the lease of a step or wait, and stores the signals that the job's node has got while it was

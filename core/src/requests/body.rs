@@ -23,7 +23,7 @@ use super::json::Millis;
 use super::{TOPIC_EXCHANGE, json};
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, LIVE_LOG, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
-use crate::schedule::{CatchUp, Overlap, ScheduleSpec, When};
+use crate::schedule::{CatchUp, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
 use crate::{limits, text};
@@ -197,10 +197,10 @@ with_common_fields! {
         #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, minimum = 1, maximum = 1_000))]
         catch_up_max: Option<i64>,
         /// What to do while the last job has not ended: `allow` (the default) fires anyway, `skip` drops the
-        /// time, `queue` fires when the job has ended, and `cancel` cancels the job first.
-        #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
-        #[cfg_attr(feature = "openapi", schema(pattern = "^(allow|skip|queue|cancel)$"))]
-        overlap: Option<Overlap>,
+        /// time, `retry` also starts a job that waits for its next attempt, `queue` fires when the job has
+        /// ended, and `cancel` cancels the job first.
+        #[cfg_attr(feature = "openapi", schema(pattern = "^(allow|skip|retry|queue|cancel)$"))]
+        overlap: Option<String>,
         /// Delays the jobs by less than this many milliseconds. The delay depends only on the name.
         spread_ms: Option<Millis>,
         /// No earlier time is due. An interval is counted from this time.

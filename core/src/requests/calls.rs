@@ -1,17 +1,21 @@
 //! Defines the arguments and results of calls. A call is an operation that has the same JSON on the native
 //! port and over HTTP, so its types can gain members.
 
+mod alerts;
 mod encoding;
 mod output;
 mod runs;
+mod schedules;
 mod steps;
 
 use std::collections::BTreeMap;
 
 pub use super::SignalSent;
+pub use alerts::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
 pub use encoding::{CallOutput, UnknownCall};
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use runs::{AnnounceStop, ExplainDelay, GetTime, ServerTime};
+pub use schedules::{LastRuns, ListLastRuns, ListRuns, RunList};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub use steps::{

@@ -23,9 +23,9 @@ named_enum! {
         Wait = "wait",
         /// A queue refuses jobs because of its length limits, or the quota or the disk is nearly used up.
         Full = "full",
-        /// A new failure has dead jobs.
+        /// Jobs have died recently, or a queue holds dead letters.
         Failure = "failure",
-        /// A schedule does not fire as planned.
+        /// A schedule does not fire as planned, or its last run has failed.
         Schedule = "schedule",
         /// A message has reached no queue in the last ten minutes.
         Unrouted = "unrouted",

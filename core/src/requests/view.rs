@@ -488,7 +488,7 @@ impl ScheduleView {
     fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
         let options = self.spec.options();
         if options.overlap != Overlap::Allow {
-            map.serialize_entry("overlap", &options.overlap)?;
+            map.serialize_entry("overlap", options.overlap_name())?;
         }
         let numbers = [
             ("catch_up_max", options.catch_up_max.map(u64::from)),

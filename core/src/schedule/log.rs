@@ -107,7 +107,8 @@ impl FiringLog {
     #[must_use]
     pub fn removal(name: &str) -> Vec<Write> {
         let lines = (0..FIRINGS_MAX).map(|slot| keys::firing_key(name, slot));
-        lines.chain([keys::firing_note_key(name)]).map(|key| Write::Delete { key }).collect()
+        let runs = (0..super::RUNS_MAX).map(|slot| keys::run_key(name, slot));
+        lines.chain(runs).chain([keys::firing_note_key(name)]).map(|key| Write::Delete { key }).collect()
     }
 
     /// Returns the range of keys whose values [`list`](FiringLog::list) needs. The end is exclusive.

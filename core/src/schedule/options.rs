@@ -58,6 +58,29 @@ pub struct ScheduleOptions {
     /// Whether the job's payload is a workflow to start. See [`ScheduleSpec::set_workflow_json`].
     #[serde(skip_serializing_if = "is_default")]
     pub workflow: bool,
+    /// With [`Overlap::Skip`], a skipped time starts the last job if that waits for its next attempt. This is
+    /// `overlap: retry` in JSON.
+    #[serde(skip_serializing_if = "is_default")]
+    pub starts_retry: bool,
+}
+
+impl ScheduleOptions {
+    /// Returns the overlap as users write it.
+    #[must_use]
+    pub fn overlap_name(&self) -> &'static str {
+        if self.starts_retry { "retry" } else { self.overlap.name() }
+    }
+
+    /// Sets the overlap by its [name](ScheduleOptions::overlap_name).
+    ///
+    /// # Errors
+    /// Returns a message if the name is unknown.
+    pub fn set_overlap(&mut self, name: &str) -> Result<(), &'static str> {
+        let overlap = Overlap::named(if name == "retry" { "skip" } else { name });
+        self.overlap = overlap.ok_or("overlap must be allow, skip, retry, queue or cancel")?;
+        self.starts_retry = name == "retry";
+        Ok(())
+    }
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -124,6 +147,7 @@ impl ScheduleSpec {
         })?;
         // An older client can switch to `skip` without knowing the header.
         options.catch_up_max.take_if(|_| self.catch_up == CatchUp::Skip);
+        options.starts_retry &= options.overlap == Overlap::Skip;
         Ok(options)
     }
 
@@ -136,11 +160,13 @@ impl ScheduleSpec {
     /// Checks the ranges of the options, and their combination with the job.
     pub(super) fn validate_options(&self) -> Result<(), BadSchedule> {
         let options = self.read_options()?;
-        let overlap = options.overlap.name();
+        let overlap = options.overlap_name();
         let problem = if options.catch_up_max.is_some_and(|max| !(1..=CATCH_UP_MAX).contains(&max)) {
             format!("catch_up_max must be from 1 to {CATCH_UP_MAX}")
         } else if options.spread_ms > limits::DELAY_MS_MAX / 2 {
             "the spread must be at most five years".to_owned()
+        } else if options.workflow && options.starts_retry {
+            "overlap retry applies to a job; use skip for a workflow".to_owned()
         } else if options.workflow && (self.job.destination().is_some() || self.job.unique_option().is_some())
         {
             "a schedule with a workflow cannot publish a message or have a unique key".to_owned()

@@ -87,6 +87,9 @@ impl ScheduleRecord {
             // Older versions would enqueue the schedule's jobs without their unique key.
             writes.push(keys::new_settings_marker());
         }
+        writes.extend(
+            self.spec.options().starts_retry.then(|| crate::store::features::Feature::RetryOverlap.marker()),
+        );
         if self.spec.needs_new_version() {
             let key = keys::region_range(keys::region::SCHEDULE_OPTIONS).0;
             writes.push(Write::Put { key, value: Bytes::new() });

@@ -31,10 +31,12 @@ pub enum Feature {
     KeptExpiry,
     /// A job has emitted output.
     Output,
+    /// A schedule has the overlap `retry`.
+    RetryOverlap,
 }
 
 impl Feature {
-    const ALL: [Feature; 9] = [
+    const ALL: [Feature; 10] = [
         Feature::DefaultRetention,
         Feature::Compensation,
         Feature::SignalRecords,
@@ -44,6 +46,7 @@ impl Feature {
         Feature::ClosedSeries,
         Feature::KeptExpiry,
         Feature::Output,
+        Feature::RetryOverlap,
     ];
 
     /// Returns the stored name, which must never change.
@@ -59,6 +62,7 @@ impl Feature {
             Feature::ClosedSeries => "closed-series",
             Feature::KeptExpiry => "kept-expiry",
             Feature::Output => "output",
+            Feature::RetryOverlap => "retry-overlap",
         }
     }
 

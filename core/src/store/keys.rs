@@ -477,6 +477,19 @@ pub fn firing_key(name: &str, slot: u8) -> Bytes {
     [&[region::FIRINGS][..], name.as_bytes(), &[0, slot]].concat().into()
 }
 
+/// Returns the key of a run of a schedule. No name of a schedule is empty, so it is no [`firing_key`].
+#[must_use]
+pub fn run_key(name: &str, slot: u8) -> Bytes {
+    firing_key(&format!("\0{name}"), slot)
+}
+
+/// Returns the range of the runs of one schedule, or of all.
+#[must_use]
+pub fn run_range(name: Option<&str>) -> (Bytes, Bytes) {
+    let key = |slot| name.map_or_else(|| firing_key("", slot), |name| run_key(name, slot));
+    (key(0), key(u8::MAX))
+}
+
 /// Key of a store-wide value.
 #[must_use]
 pub fn meta_key(name: &str) -> Bytes {

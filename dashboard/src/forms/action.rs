@@ -6,7 +6,9 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
 use askama::Template;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
+use windlass_core::requests::calls::{Callable, SilenceAlert};
 use windlass_core::requests::{BulkAct, DeletionCount, JobAct, Request, Response, StepKind};
+use windlass_core::series::DAY_MS;
 
 use super::{Fields, deletion, json_payload, redirect_with_notice, safe_back};
 use crate::api::percent_decode;
@@ -96,6 +98,8 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "dead:delete" => {
             one(Request::DeleteDead { queue: queue()?, kind: kind() }, "job_deleted", Some("delete_dead"))
         }
+        "alert:silence" => one(SilenceAlert::new(name(), DAY_MS).into_request(), "alert_silenced", None),
+        "alert:unsilence" => one(SilenceAlert::new(name(), 0).into_request(), "alert_unsilenced", None),
         "schedule:pause" => one(Request::PauseSchedule { name: name() }, "schedule_paused", None),
         "schedule:resume" => one(Request::ResumeSchedule { name: name() }, "schedule_resumed", None),
         "schedule:trigger" => one(Request::TriggerSchedule { name: name() }, "schedule_triggered", None),

@@ -13,7 +13,7 @@ use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
 use windlass_core::requests::{ApiError, ErrorCode, Request, ScheduleView};
 use windlass_core::schedule::{
-    CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
+    CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, ScheduleOptions, ScheduleSpec, When,
 };
 use windlass_core::time::{Timestamp, millis};
 
@@ -50,7 +50,7 @@ fn fields_of(view: &ScheduleView) -> Fields {
         ("zone", spec.zone.clone()),
         ("catch_up", spec.catch_up_name().to_owned()),
         ("catch_up_max", options.catch_up_max.map(|max| max.to_string()).unwrap_or_default()),
-        ("overlap", options.overlap.name().to_owned()),
+        ("overlap", options.overlap_name().to_owned()),
         ("spread", spread),
         ("workflow", if options.workflow { "yes" } else { "" }.to_owned()),
         ("schedule_from", time(options.from)),
@@ -146,8 +146,7 @@ fn read_options(fields: &Fields, mut options: ScheduleOptions) -> Result<Schedul
     };
     let max = number(fields, "catch_up_max", "the number of missed times")?.unwrap_or(CATCH_UP_DEFAULT);
     options.catch_up_max = (fields.get("catch_up") == "all").then_some(max);
-    options.overlap = Overlap::named(fields.given("overlap").unwrap_or("allow"))
-        .ok_or_else(|| Problem::invalid("overlap must be allow, skip, queue or cancel"))?;
+    options.set_overlap(fields.given("overlap").unwrap_or("allow")).map_err(Problem::invalid)?;
     let spread = fields.given("spread").map(quantity::duration).transpose();
     options.spread_ms = spread.map_err(|advice| invalid("the spread", advice))?.map_or(0, millis);
     (options.from, options.until) = (time("schedule_from", "the start")?, time("schedule_until", "the end")?);

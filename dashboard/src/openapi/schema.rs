@@ -14,9 +14,14 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 11] = [
+const OMITTED: [(&str, &[&str]); 16] = [
+    ("AccessToken", &["web"]),
+    ("AccessTokenMade", &["web"]),
     ("StepSaved", &["cancelled", "expired"]),
-    ("Job", &["message_headers", "payload_base64"]),
+    ("Job", &["message_headers", "payload_base64", "last_progress"]),
+    ("JobProgress", &["data"]),
+    ("OutputEvent", &["value", "step", "text", "since", "reason", "percent", "message", "data", "state"]),
+    ("OutputPage", &["error"]),
     ("Problem", &["retry_after_ms", "queue", "limit", "max", "outage"]),
     ("ReportStatus", &["detail"]),
     ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),
@@ -120,7 +125,8 @@ fn merge_flattened(schema: &mut Value, derived: &Schemas) {
     };
     let (mut properties, mut required) = (Map::new(), Vec::new());
     for part in &parts {
-        let part = referenced_name(part).and_then(|name| derived.get(name)).unwrap_or(part);
+        let mut part = referenced_name(part).and_then(|name| derived.get(name)).unwrap_or(part).clone();
+        merge_flattened(&mut part, derived);
         properties.extend(part["properties"].as_object().cloned().unwrap_or_default());
         required.extend(part["required"].as_array().cloned().unwrap_or_default());
     }

@@ -114,7 +114,7 @@ pub(crate) struct Schedule {
     catch_up: String,
     /// The number of missed times to fire for. Omitted unless `catch_up` is `all`.
     catch_up_max: u32,
-    /// `skip`, `queue` or `cancel`. Omitted for `allow`.
+    /// `skip`, `retry`, `queue` or `cancel`. Omitted for `allow`.
     overlap: String,
     /// The jobs are delayed by less than this. Omitted if they are not delayed.
     spread_ms: u64,

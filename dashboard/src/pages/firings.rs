@@ -1,8 +1,11 @@
-//! Renders `/schedules/{name}/firings`, which shows what a schedule did at each of its times.
+//! Renders `/schedules/{name}/firings`, which shows the last runs of a schedule, and what it did at each
+//! of its times.
 
 use actix_web::HttpRequest;
 use askama::Template;
+use windlass_core::requests::calls::ListRuns;
 use windlass_core::requests::{FiringLine, FiringList, Request, ScheduleView};
+use windlass_core::schedule::{RunState, ScheduleRun};
 
 use crate::api::path;
 use crate::layout::{NavItem, PageLayout};
@@ -16,11 +19,35 @@ pub(crate) struct Page {
     shell: PageLayout,
     schedule: Box<ScheduleView>,
     list: FiringList,
+    runs: Vec<ScheduleRun>,
 }
 
 super::fragments!(Page: "firings" as_list);
 
+const COMMAND_CHARS_MAX: usize = 1_000;
+
+pub(super) fn run_label(shell: &PageLayout, run: &ScheduleRun) -> Html {
+    let class = match run.state {
+        RunState::Waiting => "scheduled",
+        RunState::Failed => "dead",
+        RunState::Unknown => "cancelled",
+        state => state.name(),
+    };
+    ui::label(class, shell.lang.t(&format!("runs.{}", run.state.name())))
+}
+
+/// Returns the command of a shell schedule.
+pub(super) fn command(schedule: &ScheduleView) -> Option<String> {
+    let job = Some(&schedule.spec.job).filter(|job| job.kind == "shell")?;
+    let payload: serde_json::Value = serde_json::from_slice(&job.payload.data).ok()?;
+    Some(crate::format::shortened(payload.as_str().or(payload["command"].as_str())?, COMMAND_CHARS_MAX))
+}
+
 impl Page {
+    fn took(&self, run: &ScheduleRun) -> String {
+        run.took_ms.map(|ms| crate::format::duration(self.shell.lang, ms)).unwrap_or_default()
+    }
+
     fn outcome(&self, line: &FiringLine) -> Html {
         let class = if line.reason.is_none() { "succeeded" } else { "cancelled" };
         ui::label(class, self.shell.lang.t(&format!("firings.{}", line.outcome.name())))
@@ -33,8 +60,9 @@ impl Page {
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: String) -> Result<Page, Problem> {
     let schedule = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
+    let runs = dashboard.invoke(ListRuns::new(name.clone())).await?.runs;
     let list = dashboard.ask(Request::ListFirings { name }).await?;
-    Ok(Page { shell, schedule, list })
+    Ok(Page { shell, schedule, list, runs })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

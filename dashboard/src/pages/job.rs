@@ -196,7 +196,7 @@ impl Page {
     /// only shown with their attempts.
     fn last_error(&self) -> Option<(Html, String)> {
         let error = self.view.last_error().filter(|_| self.view.state != JobState::Succeeded)?;
-        let failure = format!("/failures/{}", Cause::new(&self.view.kind, error).id());
+        let failure = format!("/failures/{}", Cause::of(&self.view)?.id());
         Some((super::job_error::render(self.shell.lang, error), failure))
     }
 

@@ -2,9 +2,9 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{
-    Alert, AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage,
-};
+use windlass_core::alert::KeyedAlert;
+use windlass_core::requests::calls::GetAlerts;
+use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage};
 
 use super::failures::FailureTable;
 use super::queues::{self, QueueRow};
@@ -25,34 +25,69 @@ const ALERTS_SHOWN: usize = 2;
 
 /// An alert with the way to resolve it.
 struct AlertRow {
-    alert: Alert,
+    alert: KeyedAlert,
+    may_silence: bool,
     href: String,
     /// The translation key of the link's label.
     key: &'static str,
 }
 
+/// Returns the path of the page that explains an alert, and the translation key of the link's label.
+fn link_of(alert: &KeyedAlert) -> (String, &'static str) {
+    let subject = alert.key.split_once(':').unwrap_or_default().1;
+    match (&alert.queue, alert.job, alert.failure, alert.known_code()) {
+        (Some(queue), Some(job), ..) => (format::job_address(queue, &job), "overview.open_job"),
+        (_, _, Some(id), _) => (format!("/failures/{id}"), "overview.open_failure"),
+        (Some(queue), ..) => (format::queue_address(queue), "overview.open_queue"),
+        (.., AlertCode::Schedule) if !subject.is_empty() => {
+            (format!("/schedules/{}/firings", format::name_in_path(subject)), "runs.title")
+        }
+        (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
+        (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),
+        (.., AlertCode::Stream) => ("/streams".to_owned(), "nav.streams"),
+        (.., AlertCode::Workflow) => ("/workflows".to_owned(), "nav.workflows"),
+        (.., AlertCode::Server) => ("/cluster".to_owned(), "nav.cluster"),
+        _ => ("/queues".to_owned(), "nav.queues"),
+    }
+}
+
+/// Returns the path of the page that explains an alert.
+#[must_use]
+pub fn alert_address(alert: &KeyedAlert) -> String {
+    link_of(alert).0
+}
+
 impl AlertRow {
-    fn new(shell: &PageLayout, alert: Alert) -> AlertRow {
-        let (href, key) = match (&alert.queue, alert.job, alert.failure, alert.code) {
-            (Some(queue), Some(job), ..) => (format::job_address(queue, &job), "overview.open_job"),
-            (Some(queue), ..) => {
-                (range::carried(shell, &format::queue_address(queue)), "overview.open_queue")
-            }
-            (_, _, Some(id), _) => {
-                (range::carried(shell, &format!("/failures/{id}")), "overview.open_failure")
-            }
-            (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
-            (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),
-            (.., AlertCode::Stream) => ("/streams".to_owned(), "nav.streams"),
-            (.., AlertCode::Workflow) => ("/workflows".to_owned(), "nav.workflows"),
-            (.., AlertCode::Server) => ("/cluster".to_owned(), "nav.cluster"),
-            _ => ("/queues".to_owned(), "nav.queues"),
-        };
-        AlertRow { alert, href, key }
+    fn new(shell: &PageLayout, alert: KeyedAlert, may_silence: bool) -> AlertRow {
+        let (href, key) = link_of(&alert);
+        let has_range = alert.queue.is_some() && alert.job.is_none();
+        AlertRow {
+            href: if has_range { range::carried(shell, &href) } else { href },
+            alert,
+            key,
+            may_silence,
+        }
+    }
+
+    fn silence(&self, shell: &PageLayout) -> Html {
+        if !self.may_silence || self.alert.key.ends_with(':') {
+            return Html(String::new());
+        }
+        let (fields, text) = ([("name", self.alert.key.as_str())], shell.lang.t("overview.silence"));
+        Button {
+            action: "alert:silence",
+            fields: &fields,
+            text,
+            icon: "pause",
+            class: "small",
+            ..Button::default()
+        }
+        .html(shell)
     }
 
     fn resume(&self, shell: &PageLayout) -> Html {
-        let Some(queue) = self.alert.queue.as_ref().filter(|_| self.alert.code == AlertCode::Paused) else {
+        let Some(queue) = self.alert.queue.as_ref().filter(|_| self.alert.known_code() == AlertCode::Paused)
+        else {
             return Html(String::new());
         };
         let (fields, text) = ([("queue", queue.as_str())], shell.lang.t("action.resume"));
@@ -75,6 +110,7 @@ pub(crate) struct Page {
     ranges: Html,
     alerts: Vec<AlertRow>,
     more_alerts: Vec<AlertRow>,
+    silences: std::collections::BTreeMap<String, windlass_core::time::Timestamp>,
     figures: [Figure; 4],
     chart: Html,
     queues: Vec<QueueRow>,
@@ -90,10 +126,10 @@ super::fragments!(Page:
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
-    let (mut all, series, alerts, outboxes) = tokio::try_join!(
+    let (mut all, series, mut status, outboxes) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
         dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::new(query))),
-        dashboard.ask::<Vec<Alert>>(Request::ListAlerts),
+        dashboard.invoke(GetAlerts::default()),
         crate::api::outboxes::visible(dashboard),
     )?;
     let figures = figures(&shell, &all.iter().collect::<Vec<_>>(), None, &series);
@@ -104,10 +140,14 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     queues::take_temporary(dashboard, &mut all);
     all.sort_by_key(|queue| std::cmp::Reverse((queues::urgency(queue), queue.enqueued_total)));
     all.truncate(QUEUES_SHOWN);
-    let mut alerts: Vec<_> = alerts.into_iter().map(|alert| AlertRow::new(&shell, alert)).collect();
+    status.alerts.retain(|alert| alert.silenced_until.is_none());
+    let may_silence = !dashboard.known()?.grant.is_limited();
+    let mut alerts =
+        Vec::from_iter(status.alerts.into_iter().map(|alert| AlertRow::new(&shell, alert, may_silence)));
     let panels = &[(Panel::Throughput, 132), (Panel::Backlog, 58)];
     Ok(Page {
         ranges: range::picker(&shell, series.range_ms),
+        silences: status.rules.silences,
         more_alerts: alerts.split_off(alerts.len().min(ALERTS_SHOWN)),
         alerts,
         figures,
@@ -122,6 +162,19 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
 }
 
 impl Page {
+    fn end_silence(&self, key: &str) -> Html {
+        let (fields, text) = ([("name", key)], self.shell.lang.t("overview.unsilence"));
+        Button {
+            action: "alert:unsilence",
+            fields: &fields,
+            text,
+            icon: "resume",
+            class: "small",
+            ..Button::default()
+        }
+        .html(&self.shell)
+    }
+
     /// Returns the line with the size of the namespace, its quota and the free space.
     fn space(&self) -> String {
         let (lang, size) = (self.shell.lang, format::bytes(self.usage.bytes));

@@ -2,8 +2,9 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
+use windlass_core::requests::calls::ListLastRuns;
 use windlass_core::requests::{Request, ScheduleView};
-use windlass_core::schedule::{HEADER_ERROR, Overlap, When};
+use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
 
 use super::listing::Listing;
@@ -19,6 +20,7 @@ const NEXT_SHOWN: usize = 5;
 /// A row for one schedule.
 struct ScheduleRow {
     view: ScheduleView,
+    last_run: Option<ScheduleRun>,
 }
 
 impl ScheduleRow {
@@ -65,7 +67,7 @@ impl ScheduleRow {
             None => (spec.catch_up_name() == "skip").then(|| text(lang.t("form.catch_up_skip"))),
         };
         let overlap = (options.overlap != Overlap::Allow)
-            .then(|| text(lang.t(&format!("form.overlap_{}", options.overlap.name()))));
+            .then(|| text(lang.t(&format!("form.overlap_{}", options.overlap_name()))));
         let delay = (options.spread_ms > 0).then(|| text(&format::duration(lang, spec.spread_delay_ms())));
         let all = [
             (lang.t("schedules.missed"), catch_up),
@@ -147,7 +149,12 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         "last" => views.sort_by_key(|view| std::cmp::Reverse(view.last_fired)),
         _ => {}
     }
-    let schedules = listing.page_of(views).into_iter().map(|view| ScheduleRow { view }).collect();
+    let mut runs = dashboard.invoke(ListLastRuns::default()).await?.runs;
+    let schedules = listing
+        .page_of(views)
+        .into_iter()
+        .map(|view| ScheduleRow { last_run: runs.remove(&view.spec.name), view })
+        .collect();
     Ok(Page { shell, schedules, listing })
 }
 

@@ -86,6 +86,12 @@ GET    /api/v1/cluster                       voa
 GET    /api/v1/schedules                     voa
 GET    /api/v1/schedules/{name}              voa
 GET    /api/v1/schedules/{name}/firings      voa
+GET    /api/v1/alerts/status                 voa
+POST   /api/v1/alerts/silence                oa
+POST   /api/v1/alerts/test                   oa
+PUT    /api/v1/queues/{queue}/alerts         oa
+GET    /api/v1/schedules/{name}/runs         voa
+GET    /api/v1/schedule-runs                 voa
 GET    /failures                             voa
 GET    /failures/{failure}                   voa
 GET    /api/v1/failures                      voa

@@ -52,6 +52,15 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
                     {"index": 0, "queue": "default", "events": events, "offset": 1, "seen": 0, "more": false}
                 ]})
             }
+            "alert.status" => {
+                let alerts = world
+                    .problems
+                    .iter()
+                    .map(|text| Alert::new(AlertCode::Server, text.clone()).keyed("store"));
+                serde_json::json!({"alerts": Vec::from_iter(alerts), "complete": true, "rules": {"silences": {}, "queues": {}}})
+            }
+            "schedule.runs" => serde_json::json!({"runs": []}),
+            "schedule.runs.last" => serde_json::json!({"runs": {}}),
             "time.get" => serde_json::json!({"now_ms": 1}),
             _ => serde_json::json!({}),
         })),

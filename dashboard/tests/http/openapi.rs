@@ -73,7 +73,16 @@ fn body_of(operation: &str) -> Value {
         "schedule_trigger" => json!({"nominal": "2026-01-01T03:00:00Z"}),
         "find" => json!({"kind": "sync", "unique": {"key": "shop-7"}}),
         "annotate" => json!({"text": "deploy 1.4.2"}),
+        "update" => json!({"priority": 7}),
         "copy" => json!({"changes": {"priority": 7}, "delete": true}),
+        "alert_silence" => json!({"key": "wait", "for_ms": 5}),
+        "queue_alerts" => json!({"off": true}),
+        _ => workflow_body_of(operation),
+    }
+}
+
+fn workflow_body_of(operation: &str) -> Value {
+    match operation {
         "workflow_start" => {
             let ship = json!({"kind": "ship", "after": ["mails", {"node": "mails", "on": "end", "as": "n"}]});
             let parent = json!({"job": ID, "lease": LEASE, "step": "s", "node": "ship"});
@@ -88,7 +97,7 @@ fn body_of(operation: &str) -> Value {
         "failures_reset" => json!({"filter": "kind:k"}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
         "signal" | "series_append" | "node_signal" => json!({"by": "ada"}),
-        "update" => json!({"priority": 7}),
+
         _ => Value::Null,
     }
 }

@@ -1,12 +1,19 @@
-//! `windlass alert`: lists what needs the attention of an operator.
+//! `windlass alert`: lists what needs the attention of an operator, and changes the rules for that.
+
+use std::time::Duration;
 
 use clap::Subcommand;
+use windlass_core::alert::AlertRules;
+use windlass_core::id::QueueName;
+use windlass_core::requests::calls::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
 use windlass_core::requests::{Alert, Request};
 use windlass_core::shown::shown;
+use windlass_core::time::millis;
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
-use super::output::Output;
+use super::output::{self, Output, span};
+use super::value;
 
 /// Arguments of `windlass alert`.
 pub(crate) type AlertArgs = ClientCommand<Verb>;
@@ -15,22 +22,120 @@ pub(crate) type AlertArgs = ClientCommand<Verb>;
 #[command(before_help = "\
 Examples:
   windlass alert list
-  windlass alert list --json | jq -r '.[].code'")]
+  windlass alert list --json | jq -r '.[].code'
+  windlass alert silence no_worker:mail --for 2h
+  windlass alert set reports --max-wait 1h")]
 pub(crate) enum Verb {
-    /// List the current alerts, most urgent first
+    /// List the current alerts that are not silenced, most urgent first
     #[command(visible_alias = "ls")]
-    List,
+    List {
+        /// Exit with 1 if there is an alert
+        #[arg(long)]
+        exit_code: bool,
+    },
+    /// Silence an alert for a time
+    Silence {
+        /// The key that `alert list` shows in brackets, or its beginning up to a colon
+        #[arg(value_parser = value::bare)]
+        key: String,
+        /// Length of the silence; 0s ends it
+        #[arg(long = "for", value_name = "DURATION", value_parser = value::duration)]
+        length: Duration,
+    },
+    /// Replace the rules for the alerts of a queue
+    #[command(group(clap::ArgGroup::new("rule").required(true)))]
+    Set {
+        /// Name of the queue
+        queue: QueueName,
+        /// How long a ready job may wait, also without workers or in a pause
+        #[arg(long, group = "rule", value_name = "DURATION", value_parser = value::duration)]
+        max_wait: Option<Duration>,
+        /// Turn the queue's alerts off
+        #[arg(long, group = "rule")]
+        off: bool,
+        /// Restore the defaults
+        #[arg(long, group = "rule")]
+        default: bool,
+    },
+    /// List the silences and the rules of queues
+    Rules,
+    /// Post a test message to the server's --alert-url
+    Test,
 }
 
 /// Runs `windlass alert`.
 pub(crate) fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
-    let print = |alerts: Vec<Alert>| {
-        if alerts.is_empty() {
-            out.hint("nothing needs attention");
+    block_on(async {
+        let server = Server::connect(&args.client).await?;
+        match args.verb {
+            Verb::List { exit_code } => return list(&server, exit_code, out).await,
+            Verb::Test => {
+                let done = server.invoke(TestAlerts::default()).await?;
+                return if out.json {
+                    out.json_value(&done)
+                } else {
+                    out.line("the receiver has accepted the test")
+                };
+            }
+            Verb::Silence { key, length } => {
+                server.invoke(SilenceAlert::new(key.clone(), millis(length))).await?;
+                if !server
+                    .invoke(GetAlerts::default())
+                    .await?
+                    .alerts
+                    .iter()
+                    .any(|it| it.key.starts_with(&key))
+                {
+                    output::note("no current alert has this key");
+                }
+            }
+            Verb::Set { queue, max_wait, off, .. } => {
+                let mut call = SetQueueAlerts::new(queue);
+                (call.off, call.max_wait_ms) = (off, max_wait.map(millis));
+                server.invoke(call).await?;
+            }
+            Verb::Rules => {}
         }
+        let rules = server.invoke(GetAlerts::default()).await?.rules;
+        if out.json { out.json_value(&rules) } else { print_rules(&rules, out) }
+    })
+}
+
+async fn list(server: &Server, exit_code: bool, out: Output) -> Result<(), CliError> {
+    let all = match server.invoke_if_known(GetAlerts::default()).await? {
+        Some(AlertStatus { alerts, .. }) => alerts,
+        None => {
+            server.get::<Vec<Alert>>(Request::ListAlerts).await?.into_iter().map(|it| it.keyed("")).collect()
+        }
+    };
+    let (alerts, silenced): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.silenced_until.is_none());
+    if out.json {
+        out.json_value(&alerts)?;
+    } else {
         alerts
             .iter()
-            .try_for_each(|alert| out.line(format!("{:<10} {}", alert.code.name(), shown(&alert.text))))
-    };
-    block_on(async { Server::connect(&args.client).await?.show(Request::ListAlerts, out, print).await })
+            .try_for_each(|it| out.line(shown(&format!("{:<10} {} [{}]", it.code, it.text, it.key))))?;
+    }
+    if !silenced.is_empty() {
+        output::note(format!("silenced alerts: {}; see `windlass alert rules`", silenced.len()));
+    } else if alerts.is_empty() {
+        out.hint("nothing needs attention");
+    }
+    if exit_code && !alerts.is_empty() {
+        return Err(CliError::failure(format!("alerts that need attention: {}", alerts.len())));
+    }
+    Ok(())
+}
+
+fn print_rules(rules: &AlertRules, out: Output) -> Result<(), CliError> {
+    if *rules == AlertRules::default() {
+        return out.line("there are no silences, and all queues have the default rules");
+    }
+    let silences =
+        rules.silences.iter().map(|(key, until)| format!("{key} is silenced until {}", until.to_rfc3339()));
+    let queues = rules.queues.iter().map(|(queue, rule)| match rule.max_wait_ms.filter(|_| !rule.off) {
+        Some(ms) => format!("the jobs of queue {queue} may wait for {}", span(ms)),
+        None => format!("the alerts of queue {queue} are off"),
+    });
+    silences.chain(queues).try_for_each(|line| out.line(shown(&line)))
 }

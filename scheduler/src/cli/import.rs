@@ -3,13 +3,17 @@
 //! `definitions` reads the file, `objects` turns it into declarations, and `tokens` suggests
 //! tokens for its users. The server checks each declaration as it would that of an AMQP client.
 
+mod crontab;
+mod crontab_file;
 mod definitions;
 mod objects;
 mod session;
 mod tokens;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use windlass_core::access::Caller;
@@ -17,6 +21,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{Topology, TopologyLimits};
 
+pub use self::crontab_file::fuzz_crontab;
 use self::definitions::Definitions;
 use self::session::Import;
 use super::connect::{ClientCommand, block_on};
@@ -41,6 +46,8 @@ pub(crate) type ImportArgs = ClientCommand<Verb>;
 #[derive(Debug, clap::Subcommand)]
 #[command(before_help = EXAMPLES)]
 pub(crate) enum Verb {
+    /// Create a shell schedule for each line of a crontab
+    Crontab(crontab::CrontabArgs),
     /// Import the virtual hosts, queues, exchanges, bindings and policies of RabbitMQ
     #[command(before_help = EXAMPLES)]
     Rabbitmq {
@@ -81,9 +88,25 @@ struct Counts {
     refused: u64,
 }
 
+/// Reads a file, or stdin for `-`.
+fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    let read = match path.as_os_str() == "-" {
+        true => std::io::stdin().take(bytes_max + 1).read_to_end(&mut bytes),
+        false => File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes)),
+    };
+    if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > bytes_max {
+        return Err(format!("is larger than {} MiB", bytes_max >> 20));
+    }
+    windlass_core::text::utf8(&bytes).map(str::to_owned).map_err(|error| error.to_string())
+}
+
 /// Runs `windlass import`.
 pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
-    let Verb::Rabbitmq { file, dry_run, replace_policies } = args.verb;
+    let (file, dry_run, replace_policies) = match args.verb {
+        Verb::Crontab(crontab) => return block_on(crontab::run(&args.client, crontab, out)),
+        Verb::Rabbitmq { file, dry_run, replace_policies } => (file, dry_run, replace_policies),
+    };
     let definitions =
         Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
     block_on(async move {

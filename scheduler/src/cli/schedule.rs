@@ -1,11 +1,13 @@
 //! `windlass schedule` manages cron and interval schedules.
 
 mod firings;
+mod runs;
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::job::{EXCHANGE, JobOptions, ROUTING_KEY};
+use windlass_core::requests::calls::{LastRuns, ListLastRuns};
 use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
@@ -54,6 +56,8 @@ pub(crate) enum Verb {
     Trigger(TriggerArgs),
     /// List when a schedule fired, and why it skipped a time
     Firings(NameArgs),
+    /// Show the last runs of a schedule with their outcome and output
+    Runs(NameArgs),
     /// Fire a schedule for each of its times in a past range
     Backfill(firings::BackfillArgs),
     /// Delete a schedule; jobs that it has already enqueued are kept
@@ -83,7 +87,7 @@ Examples:
       --kind report
   windlass schedule add weekdays --cron '0 9 * * Mon-Fri' --kind digest \\
       --payload '{\"to\":\"team\"}'
-  windlass schedule add poll --every 5m --kind shell \\
+  windlass schedule add poll --every 5m --kind shell --max-attempts 1 \\
       --payload '\"curl -fsS https://example.org/feed\"'")]
 pub(crate) struct AddArgs {
     /// Name of the schedule
@@ -148,6 +152,8 @@ enum OverlapFlag {
     Allow,
     /// Skip the time
     Skip,
+    /// Like skip, but start the job now if it waits for its next attempt
+    Retry,
     /// Fire when the job has ended, for the latest time that is due
     Queue,
     /// Cancel the job, and fire when it has ended
@@ -203,6 +209,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             Verb::Firings(NameArgs { name }) => {
                 return firings::list(&Server::connect(&args.client).await?, name, out).await;
             }
+            Verb::Runs(NameArgs { name }) => {
+                return runs::list(&Server::connect(&args.client).await?, name, out).await;
+            }
             Verb::Backfill(range) => {
                 return firings::backfill(&Server::connect(&args.client).await?, range, out).await;
             }
@@ -219,7 +228,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
                 entries.iter().try_for_each(|entry| out.enqueued(entry))
             }
             other if out.json => out.json_value(other),
-            Response::Schedules(all) => list(all, out),
+            Response::Schedules(all) => {
+                list(all, &server.invoke_if_known(ListLastRuns::default()).await?.unwrap_or_default(), out)
+            }
             Response::Schedule(schedule) => show(schedule, out),
             Response::Enqueued(entries) => {
                 if entries.iter().any(|entry| entry.duplicate) {
@@ -255,10 +266,11 @@ impl AddArgs {
         let mut options = ScheduleOptions::default();
         options.overlap = match self.overlap {
             None | Some(OverlapFlag::Allow) => Overlap::Allow,
-            Some(OverlapFlag::Skip) => Overlap::Skip,
+            Some(OverlapFlag::Skip | OverlapFlag::Retry) => Overlap::Skip,
             Some(OverlapFlag::Queue) => Overlap::Queue,
             Some(OverlapFlag::Cancel) => Overlap::Cancel,
         };
+        options.starts_retry = matches!(self.overlap, Some(OverlapFlag::Retry));
         (options.catch_up_max, options.spread_ms) = (catch_up_max, self.spread.map_or(0, millis));
         (options.from, options.until) = (self.from, self.until);
         let kind = self.kind.as_ref().or(self.publish.as_ref()).map_or("workflow", String::as_str);
@@ -279,7 +291,9 @@ impl AddArgs {
         spec.set_options(options);
         if let Some(file) = self.workflow {
             let source = if file == "-" { file } else { format!("@{file}") };
-            let json = value::payload(&source, None)?.data;
+            let json = value::json_payload(&source)
+                .map_err(|error| CliError::usage(error.to_string().replacen("--payload", "--workflow", 1)))?
+                .data;
             spec.set_workflow_json(&String::from_utf8_lossy(&json), value::now())
                 .map_err(|error| CliError::usage(error.to_string()))?;
         }
@@ -287,7 +301,7 @@ impl AddArgs {
     }
 }
 
-fn when(spec: &ScheduleSpec) -> String {
+pub(super) fn when(spec: &ScheduleSpec) -> String {
     match &spec.when {
         When::Cron(expression) => format!("{expression} ({})", spec.zone),
         When::EveryMs(ms) => format!("every {}", span(*ms)),
@@ -311,7 +325,7 @@ fn error_of(schedule: &ScheduleView) -> Option<&str> {
     headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
 }
 
-fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
+fn list(all: &[ScheduleView], last_runs: &LastRuns, out: Output) -> Result<(), CliError> {
     if all.is_empty() {
         out.hint("no schedules; create one with `windlass schedule add`");
         return Ok(());
@@ -329,9 +343,10 @@ fn list(all: &[ScheduleView], out: Output) -> Result<(), CliError> {
         let fired = count(schedule.fired_total);
         let [name, when, queue] =
             [&schedule.spec.name, &cell(&when(&schedule.spec)), &cell(&target(&schedule.spec))];
-        vec![name.into(), when.into(), queue.into(), next, last.into(), fired.into()]
+        let outcome = last_runs.runs.get(name).map_or_else(|| "-".into(), runs::summary);
+        vec![name.into(), when.into(), queue.into(), next, last.into(), fired.into(), outcome]
     };
-    out.table(&["SCHEDULE", "WHEN", "TO", "NEXT", "LAST", "FIRED"], all.iter().map(row).collect())
+    out.table(&["SCHEDULE", "WHEN", "TO", "NEXT", "LAST", "FIRED", "OUTCOME"], all.iter().map(row).collect())
 }
 
 /// Returns the lines of `schedule show` that say which times fire. `at` formats a time.
@@ -342,7 +357,7 @@ fn policies(spec: &ScheduleSpec, at: impl Fn(Timestamp) -> String) -> Vec<(&'sta
         (CatchUp::Latest, None) => "the latest missed time".to_owned(),
         (CatchUp::Latest, Some(max)) => format!("up to {max} missed times"),
     };
-    let mut lines = vec![("catches up", catch_up), ("overlap", options.overlap.name().to_owned())];
+    let mut lines = vec![("catches up", catch_up), ("overlap", options.overlap_name().to_owned())];
     if options.spread_ms > 0 {
         let (spread, delay) = (span(options.spread_ms), span(spec.spread_delay_ms()));
         lines.push(("spread", format!("{spread}; the jobs start {delay} after their time")));
@@ -380,7 +395,7 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         lines.push(("workflow", cell(&payload_text(&spec.job.payload))));
     }
     lines.extend(policies(spec, at));
-    lines.extend([("state", state), ("fired", format!("{} times", count(schedule.fired_total)))]);
+    lines.extend([("state", state), ("fired", format!("{} times by its plan", count(schedule.fired_total)))]);
     if let Some(options) = spec.job.options.as_deref() {
         lines.extend(options.max_attempts.map(|most| ("attempts", format!("at most {most}"))));
         lines.extend(options.timeout_ms.map(|ms| ("timeout", span(ms))));

@@ -103,7 +103,7 @@ pub(crate) async fn handle(job: JobCtx) -> Verdict {
         attempt: job.attempt(),
         token: format!("{}-{}", job.token().epoch, job.token().delivery),
         nominal_ms: job.header(HEADER_NOMINAL).map(str::to_owned),
-        live: job.has_live_log().then(|| job.clone()),
+        job: Some(job.clone()),
     };
     run(job.payload(), &context, job.cancelled(), |line| job.log(line)).await
 }
@@ -122,8 +122,8 @@ struct ShellContext {
     pub(crate) token: String,
     /// The planned time, if a schedule has created the job.
     nominal_ms: Option<String>,
-    /// The job, if its output gets the lines that the command prints.
-    live: Option<JobCtx>,
+    /// The job, whose output gets lines that the command prints.
+    job: Option<JobCtx>,
 }
 
 /// Runs the command until it exits or `stop` resolves. Dropping the future kills the process group.
@@ -164,6 +164,8 @@ fn spawn(line: ShellPayload, context: &ShellContext) -> std::io::Result<(Child, 
         .env_remove(TOKEN_ENV)
         .env_remove(TOKEN_FILE_ENV)
         .env_remove(ADMIN_TOKEN_ENV)
+        .env_remove("WINDLASS_ALERT_URL")
+        .env_remove("WINDLASS_PING_URL")
         .env_remove(FAKTORY_PASSWORD_ENV);
     command.arg("-c").arg(text).envs(env);
     command.env("WINDLASS_JOB_ID", &context.id).env("WINDLASS_QUEUE", &context.queue);
@@ -250,15 +252,13 @@ async fn watch(
     stop: impl Future<Output = ()>,
     log: impl Fn(&str),
 ) -> Verdict {
-    let stop_reading = CancellationToken::new();
+    let (stop_reading, live) = (CancellationToken::new(), context.job.clone().filter(JobCtx::has_live_log));
     let stdout = child
         .stdout
         .take()
-        .map(|pipe| task::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone(), context.live.clone())));
-    let stderr = child
-        .stderr
-        .take()
-        .map(|pipe| task::spawn(read(pipe, 0, stop_reading.clone(), context.live.clone())));
+        .map(|pipe| task::spawn(read(pipe, STDOUT_BYTES_MAX, stop_reading.clone(), live.clone())));
+    let stderr =
+        child.stderr.take().map(|pipe| task::spawn(read(pipe, 0, stop_reading.clone(), live.clone())));
     let _readers_end = stop_reading.clone().drop_guard();
     let output = async { (join(stdout).await, join(stderr).await) }.shared();
     let leader = group.leader;
@@ -286,7 +286,7 @@ async fn watch(
             stop_reading.cancel();
             // The worker replaces the error after a timeout, but keeps the log of the attempt.
             let (stdout, stderr) = output.await;
-            for end in [stdout.end, stderr.end].into_iter().filter(|_| context.live.is_none()) {
+            for end in [stdout.end, stderr.end].into_iter().filter(|_| live.is_none()) {
                 String::from_utf8_lossy(&end).lines().for_each(&log);
             }
             return Verdict::retry("the command was stopped");
@@ -304,7 +304,12 @@ async fn watch(
     drop(group);
     let (stdout, stderr) = output.await;
     match status {
-        Ok(status) if status.success() => Verdict::Done(Some(result(stdout))),
+        Ok(status) if status.success() => {
+            if let Some(job) = context.job.as_ref().filter(|job| !job.has_live_log()) {
+                Lines::new(|line| job.emit_log(line)).push(&stderr.end);
+            }
+            Verdict::Done(Some(result(stdout)))
+        }
         Ok(status) => Verdict::retry(failure(status, &stderr.end, &stdout.end)),
         Err(why) => Verdict::retry(format!("could not get the command's exit status: {why}")),
     }
@@ -440,7 +445,7 @@ mod tests {
 
     async fn sh(payload: &str) -> Verdict {
         let context = ShellContext {
-            live: None,
+            job: None,
             id: "id".into(),
             queue: "default".into(),
             attempt: 2,
@@ -563,7 +568,7 @@ mod tests {
         let fifo = dir.path().join("alive");
         let line = format!("mkfifo {0}; {wrapper} sh -c 'exec 3<{0}; sleep 600' & wait", fifo.display());
         let context = ShellContext {
-            live: None,
+            job: None,
             id: "id".into(),
             queue: "q".into(),
             attempt: 1,

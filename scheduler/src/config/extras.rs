@@ -11,6 +11,7 @@ use super::field::{boolean, file, file_text};
 use super::outbox::{OutboxConfig, check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
+use crate::alerts::Webhook;
 use crate::node::CommonSettings;
 use crate::store::DatabaseUrl;
 
@@ -24,6 +25,7 @@ pub(crate) struct ExtraConfig {
     /// Whether the node hands namespaces over to nodes that own fewer.
     pub(crate) rebalance: bool,
     database_file: Option<PathBuf>,
+    alert_url_file: Option<PathBuf>,
 }
 
 impl ExtraConfig {
@@ -44,7 +46,17 @@ impl ExtraConfig {
                 self.rebalance = boolean(text).map_err(|_| "neither on nor off".to_owned())?;
                 if self.rebalance { "on" } else { "off" }.to_owned()
             }
-            "trace_url" if text == "none" => text.to_owned(),
+            "trace_url" | "alert_url" | "ping_url" | "dashboard_url" if text == "none" => text.to_owned(),
+            "alert_url" => format!("{:?}", self.common.alerts.url.insert(Webhook::parse(text)?)),
+            "ping_url" => format!("{:?}", self.common.alerts.ping.insert(Webhook::parse(text)?)),
+            "alert_url_file" => {
+                self.alert_url_file = file(text)?;
+                file_text(&self.alert_url_file)
+            }
+            "dashboard_url" => {
+                Webhook::parse(text)?;
+                self.common.alerts.dashboard.insert(text.trim_end_matches('/').to_owned()).clone()
+            }
             "trace_url" => {
                 let is_url = text.starts_with("http://") || text.starts_with("https://");
                 if !is_url || !text.contains("{trace_id}") {
@@ -66,6 +78,9 @@ impl ExtraConfig {
 
     /// Reads the files, and checks these settings against the others.
     pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
+        if let Some(path) = &self.alert_url_file {
+            self.common.alerts.url = Some(from_file("alert_url_file", path, Webhook::parse)?);
+        }
         if let Some(path) = self.database_file.clone() {
             from_file("database_file", &path, |text| {
                 each_line(text, |line| {

@@ -200,6 +200,18 @@ pub const FIELDS: &[Field] = &[
     extra_setting!(rebalance "rebalance" "on|off" = "on",
         "Whether this node hands namespaces over to nodes that own fewer. Pins and drains apply in either \
          case. Defaults to on"),
+    extra_setting!(alert_url "alert-url" "URL|none" = "none",
+        "URL to which alerts are posted when they begin and end, such as an incoming webhook of Slack or \
+         Mattermost. Defaults to none"),
+    extra_setting!(alert_url_file "alert-url-file" "FILE|none" = "none",
+        "File containing that URL, which keeps it off the command line. Overrides \
+         --alert-url. Defaults to none"),
+    extra_setting!(ping_url "ping-url" "URL|none" = "none",
+        "URL that gets a GET request every minute, so that an outside monitor notices a dead \
+         server. Defaults to none"),
+    extra_setting!(dashboard_url "dashboard-url" "URL|none" = "none",
+        "Address of the dashboard in the links of alerts. Without it, they use the HTTP port and the first \
+         name of --hosts or --advertise. Defaults to none"),
     extra_setting!(trace_url "trace-url" "URL|none" = "none",
         "URL of a trace in your tracing system, with {trace_id} in place of its id. The page of a job links to \
          it. Defaults to none"),

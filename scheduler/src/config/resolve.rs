@@ -120,7 +120,7 @@ pub(crate) fn resolve_with_extras(
             // Do not print values that may contain a secret. Users sometimes pass a secret where a file name
             // is expected.
             let is_secret = value.contains("://")
-                || matches!(field.key, "store" | "outbox" | "database")
+                || matches!(field.key, "store" | "outbox" | "database" | "alert_url" | "ping_url")
                 || field.key.ends_with("_file");
             let shown = if is_secret { "\"…\"".to_owned() } else { format!("{bare:?}") };
             ConfigError(format!(

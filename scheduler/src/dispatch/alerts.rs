@@ -1,5 +1,9 @@
 //! Finds what needs the attention of an operator. Only queues that the caller may see are included.
 
+mod dead_jobs;
+pub(super) mod sender;
+mod workflows;
+
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,14 +11,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use windlass_core::access::{Grant, Need};
+use windlass_core::alert::{KeyedAlert, abridged};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::queue::{Length, Queue};
-use windlass_core::requests::{Alert, AlertCode, ApiError, FailureQuery, JobView, QueueView};
+use windlass_core::requests::calls::AlertStatus;
+use windlass_core::requests::{Alert, AlertCode, ApiError, JobView, QueueView};
 use windlass_core::series::MINUTE_MS;
 use windlass_core::time::Timestamp;
 
 use super::DispatcherParts;
+use crate::mutex::lock;
 use crate::queue::QueueHandle;
 use crate::queue::consumers::connection_of;
 use crate::store::writer::StoreWriter;
@@ -28,36 +35,33 @@ const LONG_DELIVERY_MS: u64 = 30 * MINUTE_MS;
 /// There is an alert if a job without a timeout has run this long.
 const LONG_RUN_MS: u64 = 12 * 60 * MINUTE_MS;
 /// A queue that does not respond in this time must not hold back the alerts, which may say why.
-pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum number of alerts with the same code. Further queues and schedules are only counted.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for all queues and the store together.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of alerts with the same code. Further ones are only counted.
 const NAMED_MAX: usize = 5;
+/// The same in the list with keys.
+const LISTED_MAX: usize = 100;
 
 fn ready(queue: &QueueView) -> u64 {
     queue.counts.get(&JobState::Ready).copied().unwrap_or(0)
 }
 
-fn about(queue: &QueueName, code: AlertCode, text: String) -> Alert {
-    Alert { queue: Some(queue.clone()), ..Alert::new(code, text) }
+fn about(queue: &QueueName, code: AlertCode, text: String) -> KeyedAlert {
+    Alert { queue: Some(queue.clone()), ..Alert::new(code, text) }.keyed(queue.as_str())
 }
 
-/// Returns an alert for each of the first [`NAMED_MAX`] queues, and one more that counts the rest.
-fn for_each<'a>(
-    code: AlertCode,
-    queues: impl Iterator<Item = &'a QueueView>,
-    text: impl Fn(&QueueView) -> String,
-) -> Vec<Alert> {
-    let queues: Vec<_> = queues.collect();
-    let named = queues.iter().take(NAMED_MAX).map(|queue| about(&queue.name, code, text(queue)));
-    named.chain(unnamed(code, queues.len())).collect()
+fn of_server(subject: &str, texts: impl IntoIterator<Item = String>) -> impl Iterator<Item = KeyedAlert> {
+    texts.into_iter().map(move |text| KeyedAlert::new(AlertCode::Server, subject, text))
 }
 
-/// Returns the alert that counts the queues beyond [`NAMED_MAX`], if `count` is that large.
-fn unnamed(code: AlertCode, count: usize) -> Option<Alert> {
-    let more = count.checked_sub(NAMED_MAX).filter(|more| *more > 0)?;
-    Some(Alert::new(code, format!("other queues with the same problem: {more}")))
+/// Returns the form without keys, which has no silenced alerts.
+fn short_list(mut alerts: Vec<KeyedAlert>) -> Vec<Alert> {
+    alerts.retain(|alert| alert.silenced_until.is_none());
+    abridged(&alerts, NAMED_MAX).into_iter().map(Alert::from).collect()
 }
 
-fn long_run(job: &JobView, now: Timestamp) -> Option<Alert> {
+fn long_run(job: &JobView, now: Timestamp) -> Option<KeyedAlert> {
     let run = job.attempts.last()?;
     let (ms, id, queue) = (now.since_ms(run.started_at), job.id, &job.queue);
     let text = if connection_of(&run.worker).is_some() && ms >= LONG_DELIVERY_MS {
@@ -74,7 +78,10 @@ fn long_run(job: &JobView, now: Timestamp) -> Option<Alert> {
     } else {
         return None;
     };
-    Some(Alert { job: Some(id), ..about(queue, AlertCode::Wait, text) })
+    Some(
+        Alert { job: Some(id), ..about(queue, AlertCode::Wait, text).into() }
+            .keyed(format!("{}:running", queue.as_str())),
+    )
 }
 
 fn describe_stop(queue: &QueueName, writer: &StoreWriter) -> String {
@@ -91,64 +98,112 @@ fn describe_stop(queue: &QueueName, writer: &StoreWriter) -> String {
 }
 
 impl DispatcherParts {
-    /// Returns all alerts, most urgent first.
-    pub(super) async fn alerts(&self, grant: &Grant) -> Result<Vec<Alert>, ApiError> {
-        // The other alerts concern only queues with waiting jobs or length limits.
+    /// Returns the alerts, most urgent first, and whether they are complete. It never waits long for the
+    /// store.
+    async fn all_alerts(&self, grant: &Grant) -> (Vec<KeyedAlert>, bool) {
+        let mut alerts = self.server_problems(grant);
+        alerts.extend(self.space_warnings());
+        alerts.extend(self.expiring_tokens(grant));
+        alerts.extend(self.failed_runs(grant));
+        alerts.extend(self.unrouted(grant));
+        alerts.extend(self.unrouted_letters(grant));
+        let is_complete =
+            matches!(timeout(SEARCH_TIMEOUT, self.search(grant, &mut alerts)).await, Ok(Ok(())));
+        if !is_complete {
+            let text = "other alerts may be missing, because a queue or the store has not responded";
+            alerts.extend(of_server("store", [text.to_owned()]));
+        }
+        self.history.alerts.rules().apply(&mut alerts, self.clock.now().wall);
+        alerts.sort_by_cached_key(|alert| (alert.known_code(), alert.silenced_until.is_some()));
+        (alerts, is_complete)
+    }
+
+    pub(super) async fn alerts(&self, grant: &Grant) -> Vec<Alert> {
+        short_list(self.all_alerts(grant).await.0)
+    }
+
+    pub(crate) async fn alert_status(&self, grant: &Grant) -> AlertStatus {
+        let ((alerts, is_complete), mut status) = (self.all_alerts(grant).await, AlertStatus::default());
+        let (rules, now) = (self.history.alerts.rules(), self.clock.now().wall);
+        (status.alerts, status.complete) = (abridged(&alerts, LISTED_MAX), is_complete);
+        // The silence of a code also applies to the alert that counts the others.
+        rules.apply(&mut status.alerts, now);
+        status.rules.clone_from(&rules);
+        status.rules.silences.retain(|_, until| *until > now && !grant.is_limited());
+        status.rules.queues.retain(|name, _| QueueName::new(name).is_ok_and(|name| grant.covers(&name)));
+        status
+    }
+
+    /// Adds the alerts for which actors or the store must be asked.
+    async fn search(&self, grant: &Grant, alerts: &mut Vec<KeyedAlert>) -> Result<(), ApiError> {
         let mut queues = self.visible_queues(grant);
         queues.retain(|queue| {
             queue.figures().ready.load(Ordering::Relaxed) > 0 || queue.limited_length().is_some()
         });
+        for name in queues.iter().filter(|queue| self.is_full(queue)).map(QueueHandle::name) {
+            alerts.push(about(name, AlertCode::Full, format!("queue {name} is full and refuses new jobs")));
+        }
         let queues = self.views_of(queues).await?;
-        let mut alerts = self.problems(grant, &queues).await;
-        let is_full =
-            |queue: &&QueueView| self.registry.find(&queue.name).is_some_and(|it| self.is_full(&it));
-        alerts.extend(for_each(AlertCode::Full, queues.iter().filter(is_full), |queue| {
-            format!("queue {} is full and refuses new jobs", queue.name)
-        }));
+        alerts.extend(self.waiting_work(grant, &queues).await);
         alerts.extend(self.long_runs(grant).await);
-        alerts.extend(self.space_warnings());
-        alerts.extend(self.expiring_tokens(grant));
-        alerts.extend(self.new_failures(grant).await);
-        alerts.extend(self.unrouted(grant));
-        alerts.extend(self.unrouted_letters(grant));
-        alerts.extend(self.workflow_alerts(grant, &queues).await);
-        alerts.sort_by_key(|alert| alert.code);
-        Ok(alerts)
+        self.find_dead_jobs(grant, alerts).await?;
+        self.find_stalled(grant, alerts).await;
+        self.find_blocked(grant, &queues, alerts).await;
+        Ok(())
     }
 
     /// Returns the alerts that [`Overview::problems`](windlass_core::requests::Overview::problems) and the
     /// metric `windlass_problems` include. The others can be part of normal operation, so they must not page
     /// anybody.
     pub(super) async fn problems(&self, grant: &Grant, queues: &[QueueView]) -> Vec<Alert> {
-        let mut alerts = self.server_problems(grant);
-        let mut waiting: Vec<_> = queues
-            .iter()
-            .filter(|queue| ready(queue) > 0 && !self.router.is_temporary(&queue.name))
-            .collect();
+        let mut alerts = [self.server_problems(grant), self.waiting_work(grant, queues).await].concat();
+        alerts.retain(|alert| alert.known_code() != AlertCode::Failure);
+        self.history.alerts.rules().apply(&mut alerts, self.clock.now().wall);
+        short_list(alerts)
+    }
+
+    /// Returns the alerts about ready jobs, schedules and streams that do not advance.
+    async fn waiting_work(&self, grant: &Grant, queues: &[QueueView]) -> Vec<KeyedAlert> {
+        let mut waiting =
+            Vec::from_iter(queues.iter().filter(|it| ready(it) > 0 && !self.router.is_temporary(&it.name)));
         waiting.sort_by_key(|queue| Reverse(ready(queue)));
-        let waiting = || waiting.iter().copied();
-        alerts.extend(for_each(AlertCode::Paused, waiting().filter(|queue| queue.paused), |queue| {
-            format!("queue {} is paused; waiting jobs: {}", queue.name, ready(queue))
-        }));
-        let delays = |queue: &QueueView| queue.only_delays(self.router.delay_ms_of(&queue.name));
-        let unserved = waiting().filter(|queue| !queue.paused && queue.workers == 0 && !delays(queue));
-        alerts.extend(for_each(AlertCode::NoWorker, unserved, |queue| {
-            format!("no worker takes jobs from queue {}; waiting jobs: {}", queue.name, ready(queue))
-        }));
-        let is_old =
-            |queue: &&QueueView| !queue.paused && queue.workers > 0 && queue.oldest_wait_ms >= OLD_WAIT_MS;
-        let old: Vec<_> = waiting().filter(is_old).collect();
-        for queue in old.iter().take(NAMED_MAX) {
-            alerts.push(self.long_wait(queue).await);
+        let (rules, letter_queues) = (self.history.alerts.rules(), self.router.dead_letter_queues());
+        let [mut paused, mut unserved, mut old, mut letters] = [const { Vec::new() }; 4];
+        for queue in waiting {
+            let (name, count, max_wait_ms) = (&queue.name, ready(queue), rules.of(&queue.name).max_wait_ms);
+            if max_wait_ms.is_some_and(|ms| queue.oldest_wait_ms < ms) {
+                continue;
+            }
+            if queue.workers == 0 && letter_queues.contains(name) {
+                letters.push(about(
+                    name,
+                    AlertCode::Failure,
+                    format!("queue {name} holds dead letters: {count}"),
+                ));
+            } else if queue.paused {
+                paused.push(about(
+                    name,
+                    AlertCode::Paused,
+                    format!("queue {name} is paused; waiting jobs: {count}"),
+                ));
+            } else if queue.workers == 0 && !queue.only_delays(self.router.delay_ms_of(name)) {
+                let text = format!("no worker takes jobs from queue {name}; waiting jobs: {count}");
+                unserved.push(about(name, AlertCode::NoWorker, text));
+            } else if queue.workers > 0 && queue.oldest_wait_ms >= max_wait_ms.unwrap_or(OLD_WAIT_MS) {
+                old.push(self.long_wait(queue).await);
+            }
         }
-        alerts.extend(unnamed(AlertCode::Wait, old.len()));
-        let (mut schedules, count) = self.schedules.oddities(grant, NAMED_MAX).await;
-        if count > schedules.len() {
-            schedules.push(format!("other schedules with warnings: {}", count - schedules.len()));
-        }
-        alerts.extend(schedules.into_iter().map(|text| Alert::new(AlertCode::Schedule, text)));
-        alerts.extend(self.stream_problems(grant, NAMED_MAX));
-        alerts
+        [paused, unserved, old, letters, self.schedules.warnings(grant).await, self.stream_problems(grant)]
+            .concat()
+    }
+
+    /// Returns how long the jobs of a queue without workers may wait, for the metrics.
+    pub(super) fn acceptable_delay_ms(&self, name: &QueueName) -> Option<u64> {
+        // Most queues are empty, and the search for dead-letter queues reads the whole routing table.
+        self.registry.find(name).filter(|queue| queue.figures().ready.load(Ordering::Relaxed) > 0)?;
+        let rules = self.history.alerts.rules().of(name);
+        let needs_no_worker = rules.off || self.router.dead_letter_queues().contains(name);
+        needs_no_worker.then_some(u64::MAX).or(rules.max_wait_ms).max(self.router.delay_ms_of(name))
     }
 
     /// Returns whether a queue refuses jobs because of an operator's length limit or a declared one.
@@ -164,7 +219,7 @@ impl DispatcherParts {
             || self.router.settings_of(queue.name()).is_some_and(|settings| settings.refuses(with_one_more))
     }
 
-    async fn long_wait(&self, queue: &QueueView) -> Alert {
+    async fn long_wait(&self, queue: &QueueView) -> KeyedAlert {
         let (name, minutes) = (&queue.name, queue.oldest_wait_ms / MINUTE_MS);
         let blocked = self.blocked_group(name).await;
         let why = match &blocked {
@@ -172,10 +227,11 @@ impl DispatcherParts {
             None => self.why_oldest_waits(name).await.unwrap_or_else(|| "add workers".to_owned()),
         };
         let text = format!("the oldest job of queue {name} has waited for {minutes} minutes; {why}");
-        Alert { job: blocked.map(|(_, dead)| dead), ..about(name, AlertCode::Wait, text) }
+        Alert { job: blocked.map(|(_, dead)| dead), ..about(name, AlertCode::Wait, text).into() }
+            .keyed(name.as_str())
     }
 
-    fn server_problems(&self, grant: &Grant) -> Vec<Alert> {
+    fn server_problems(&self, grant: &Grant) -> Vec<KeyedAlert> {
         let mut texts = self.obstacles();
         let refusal = self.writer.quota().limit().and_then(|_| self.writer.trouble());
         if let Some(text) = texts.iter_mut().find(|text| Some(&**text) == refusal.as_ref())
@@ -184,27 +240,47 @@ impl DispatcherParts {
             *text = format!("{text}; {}", self.advice_on_space());
         }
         texts.extend(self.allowance_problem());
-        texts.extend(self.clock.trouble());
+        let mut alerts =
+            Vec::from_iter(of_server("store", texts).chain(of_server("clock", self.clock.trouble())));
         if !grant.is_limited() {
-            texts.extend(self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)));
-            texts.extend(self.router.outboxes().problems());
-            texts.extend(self.cut_off_nodes().into_iter().take(NAMED_MAX).map(|node| {
+            alerts.extend(of_server(
+                "certificate",
+                self.tls.as_ref().and_then(|tls| tls.identity.trouble(self.clock.now().wall)),
+            ));
+            alerts.extend(of_server("outbox", self.router.outboxes().problems()));
+            let cut_off = self.cut_off_nodes().into_iter().map(|node| {
                 format!("node {node} cannot reach the database, so it cannot take over; check its log")
-            }));
+            });
+            // These share the key, so that an outage of the database is one alert.
+            alerts.extend(of_server("store", cut_off.chain(self.registry.background().problems())));
             let scope = self.access.scope();
-            texts.extend(scope.places.iter().flat_map(|places| places.problems(scope.record.shard)));
-            texts.extend(self.registry.background().problems().into_iter().take(NAMED_MAX));
+            alerts.extend(of_server(
+                "cluster",
+                scope.places.iter().flat_map(|places| places.problems(scope.record.shard)),
+            ));
+            for (setting, error) in
+                lock(&self.history.alerts.errors).iter().filter(|_| scope.name().is_default())
+            {
+                alerts.extend(of_server(
+                    setting,
+                    [format!("the last request to {setting} has failed: {error}")],
+                ));
+            }
         }
-        let queues = self.visible_queues(grant);
-        let stopped = queues.iter().filter(|queue| queue.figures().stopped.load(Ordering::Relaxed));
-        let stopped = stopped
-            .take(NAMED_MAX)
-            .map(|queue| about(queue.name(), AlertCode::Server, describe_stop(queue.name(), &self.writer)));
-        let held = queues.iter().filter(|queue| queue.shortage().is_some()).take(NAMED_MAX);
-        let held = held.filter_map(|queue| {
-            Some(about(queue.name(), AlertCode::Server, self.why_short_of_space(queue.name())?))
-        });
-        texts.into_iter().map(|text| Alert::new(AlertCode::Server, text)).chain(stopped).chain(held).collect()
+        for queue in self.visible_queues(grant) {
+            let stopped = queue
+                .figures()
+                .stopped
+                .load(Ordering::Relaxed)
+                .then(|| describe_stop(queue.name(), &self.writer));
+            for text in stopped
+                .into_iter()
+                .chain(queue.shortage().and_then(|_| self.why_short_of_space(queue.name())))
+            {
+                alerts.push(Alert::from(about(queue.name(), AlertCode::Server, text)).keyed("store"));
+            }
+        }
+        alerts
     }
 
     /// Returns the group of the queue's oldest job and the dead job that blocks it.
@@ -213,31 +289,16 @@ impl DispatcherParts {
         Some((group.group, group.blocked_by?))
     }
 
-    async fn new_failures(&self, grant: &Grant) -> Vec<Alert> {
-        // Do not wait for the scan, because other alerts may be urgent. They also matter most if the scan
-        // fails.
-        let query =
-            FailureQuery { within_ms: Some(20), range_ms: Some(MINUTE_MS), ..FailureQuery::default() };
-        let failures = self.failures(grant, query).await.unwrap_or_default().failures;
-        let new = failures.into_iter().filter(|failure| failure.new && failure.dead > 0).take(NAMED_MAX);
-        new.map(|failure| {
-            let text =
-                format!("new failure of {}: {}; dead jobs: {}", failure.kind, failure.error, failure.dead);
-            Alert { failure: Some(failure.id), ..Alert::new(AlertCode::Failure, text) }
-        })
-        .collect()
-    }
-
     /// Names the jobs that may hang. A long run can be intended, so this is not a problem that pages anybody.
-    async fn long_runs(&self, grant: &Grant) -> Vec<Alert> {
+    async fn long_runs(&self, grant: &Grant) -> Vec<KeyedAlert> {
         let (mut queues, now) = (self.visible_queues(grant), self.clock.now());
         queues.retain(|queue| queue.may_have_running_jobs(now));
         let read = move |queue: &Queue, _| long_run(&queue.longest_running(None, 1).pop()?, now.wall);
         let alerts = join_all(queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(read)))).await;
-        alerts.into_iter().flatten().flatten().flatten().take(NAMED_MAX).collect()
+        alerts.into_iter().flatten().flatten().flatten().collect()
     }
 
-    fn expiring_tokens(&self, grant: &Grant) -> Vec<Alert> {
+    fn expiring_tokens(&self, grant: &Grant) -> Vec<KeyedAlert> {
         if !grant.role.allows(Need::Review) || grant.is_limited() {
             return Vec::new();
         }
@@ -248,12 +309,12 @@ impl DispatcherParts {
                 "the access token {} expires within {hours} h; give its users a new one, and then revoke it",
                 windlass_core::access::plain_name(&token.name)
             );
-            Some(Alert::new(AlertCode::Server, text))
+            Some(KeyedAlert::new(AlertCode::Server, format!("token:{}", token.id), text))
         });
-        alerts.take(NAMED_MAX).collect()
+        alerts.collect()
     }
 
-    fn unrouted_letters(&self, grant: &Grant) -> Vec<Alert> {
+    fn unrouted_letters(&self, grant: &Grant) -> Vec<KeyedAlert> {
         let queues = self.router.queues_with_dead_letters().into_iter();
         let alerts = queues.filter(|(queue, ..)| grant.covers(queue.name())).filter_map(|(queue, target, _)| {
             let (name, count) = (queue.name(), queue.unrouted_letters().load(Ordering::Relaxed));
@@ -263,14 +324,18 @@ impl DispatcherParts {
             );
             (count > 0).then(|| about(name, AlertCode::Unrouted, text))
         });
-        alerts.take(NAMED_MAX).collect()
+        alerts.collect()
     }
 
-    fn unrouted(&self, grant: &Grant) -> Vec<Alert> {
+    fn unrouted(&self, grant: &Grant) -> Vec<KeyedAlert> {
         let now = self.clock.now().wall;
-        // Celery and the queues' own events are published whether or not anybody listens.
+        // Celery publishes whether or not anybody listens. Bindings may select some job events, but somebody
+        // has turned them on in order to get them.
+        let is_bound =
+            |name: &str| self.router.with_table(|table| table.bindings().any(|it| it.exchange == name));
         let is_optional = |name: &str| {
-            crate::amqp::is_celery_control(name) || name == windlass_core::requests::EVENTS_EXCHANGE
+            crate::amqp::is_celery_control(name)
+                || name == windlass_core::requests::EVENTS_EXCHANGE && is_bound(name)
         };
         let traffic = self.router.traffic().list(now);
         let exchanges = traffic
@@ -283,9 +348,9 @@ impl DispatcherParts {
             let text = format!(
                 "exchange '{exchange}' dropped a message for '{key}', because no queue is bound to it"
             );
-            Some(Alert::new(AlertCode::Unrouted, text))
+            Some(KeyedAlert::new(AlertCode::Unrouted, format!("exchange:{exchange}"), text))
         });
-        recent.take(NAMED_MAX).collect()
+        recent.collect()
     }
 }
 

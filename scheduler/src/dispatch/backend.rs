@@ -115,7 +115,7 @@ impl Backend for Dispatcher {
     }
 
     fn delay_ms_of(&self, queue: &QueueName) -> Option<u64> {
-        self.parts.upgrade()?.router.delay_ms_of(queue)
+        self.parts.upgrade()?.acceptable_delay_ms(queue)
     }
 
     fn temporary_queues(&self) -> Vec<QueueName> {

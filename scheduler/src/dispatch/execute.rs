@@ -192,7 +192,7 @@ impl DispatcherParts {
             }
             Request::GetSeries(query) => self.series(grant, *query).await.map(Box::new).map(Response::Series),
             Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
-            Request::ListAlerts => self.alerts(grant).await.map(Response::Alerts),
+            Request::ListAlerts => Ok(Response::Alerts(self.alerts(grant).await)),
             Request::Declare { objects, dry_run } => self.declare(caller, &objects, dry_run).await,
             Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
             Request::StartWorkflow(spec) => {
@@ -297,6 +297,24 @@ impl DispatcherParts {
             }
             Call::EmitOutput(call) => self.emit(call).await.map(Response::of_call),
             Call::FollowJobs(call) => self.follow_jobs(&caller.grant, call).await.map(Response::of_call),
+            Call::GetAlerts(_) => Ok(Response::of_call(self.alert_status(&caller.grant).await)),
+            Call::SilenceAlert(call) => {
+                let now = self.clock.now().wall;
+                self.history
+                    .alerts
+                    .change(&self.writer, |rules| rules.silence(call, now))
+                    .await
+                    .map(Response::of_call)
+            }
+            Call::SetQueueAlerts(call) => self
+                .history
+                .alerts
+                .change(&self.writer, |rules| rules.set_queue(&call))
+                .await
+                .map(Response::of_call),
+            Call::TestAlerts(_) => super::alerts::sender::send_test(self).await.map(Response::of_call),
+            Call::ListRuns(call) => self.list_runs(&caller.grant, call.name).await.map(Response::of_call),
+            Call::ListLastRuns(_) => Ok(Response::of_call(self.last_runs(&caller.grant))),
             Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
             Call::Unknown(call) => Err(call.error),
             _ => Err(wrong_response()),

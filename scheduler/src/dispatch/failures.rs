@@ -69,6 +69,8 @@ impl DispatcherParts {
         }
         range.failures.into_iter().for_each(|seen| add_attempts(&mut failures, seen));
         for (id, failure) in &mut failures {
+            failure.last_at =
+                failure.last_at.max(self.history.series.failed_at(*id, &failure.queues).unwrap_or_default());
             [failure.dead, failure.retrying] =
                 tally.unlisted_counts(*id).unwrap_or([failure.dead, failure.retrying]);
         }

@@ -51,6 +51,7 @@ pub struct History {
     inner: Arc<Mutex<Inner>>,
     /// The long-term history. The wrapper keeps this type `UnwindSafe`, as it is in released versions.
     pub(crate) series: Arc<AssertUnwindSafe<Series>>,
+    pub(crate) alerts: Arc<AssertUnwindSafe<crate::alerts::Alerts>>,
 }
 
 #[derive(Default)]

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::alert::KeyedAlert;
 use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::quantity::{grouped, size_text};
 use windlass_core::requests::{
-    Alert, AlertCode, ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamConsumer,
-    StreamMessage, StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
+    AlertCode, ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamConsumer, StreamMessage,
+    StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
 };
 use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
@@ -155,7 +156,7 @@ impl DispatcherParts {
 
     /// Returns an alert for each of the first `named_max` readers that need an operator, and one if the
     /// streams are too large.
-    pub(super) fn stream_problems(&self, grant: &Grant, named_max: usize) -> Vec<Alert> {
+    pub(super) fn stream_problems(&self, grant: &Grant) -> Vec<KeyedAlert> {
         let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
         for stream in self.router.describe_streams(grant) {
             bytes += stream.bytes;
@@ -187,7 +188,9 @@ impl DispatcherParts {
                     format!("{text}; {}", reader.waits_because())
                 })
             };
-            texts.extend(stream.consumers.iter().filter_map(describe).take(named_max - texts.len()));
+            texts.extend(
+                stream.consumers.iter().filter_map(describe).map(|text| (stream.name.to_string(), text)),
+            );
         }
         if let Some(no) = self.router.starved_stream() {
             // The caller may lack the right to see that stream.
@@ -196,12 +199,18 @@ impl DispatcherParts {
                 found.map_or_else(|| "streams".to_owned(), |(name, _)| format!("stream {name}"))
             });
             let advice = "close the consumers that have stopped reading, or raise --memory";
-            texts.push(format!("readers of {stream} wait for the memory for large messages; {advice}"));
+            texts.push((
+                "(memory)".to_owned(),
+                format!("readers of {stream} wait for the memory for large messages; {advice}"),
+            ));
         }
         if bytes > limits::STREAMS_BYTES_ADVISED {
             let advised = size_text(limits::STREAMS_BYTES_ADVISED);
-            texts.push(format!("the streams hold more than {advised} together; lower their limits"));
+            texts.push((
+                "(size)".to_owned(),
+                format!("the streams hold more than {advised} together; lower their limits"),
+            ));
         }
-        texts.into_iter().map(|text| Alert::new(AlertCode::Stream, text)).collect()
+        texts.into_iter().map(|(subject, text)| KeyedAlert::new(AlertCode::Stream, subject, text)).collect()
     }
 }

@@ -28,6 +28,7 @@ impl DispatcherParts {
         };
         // The delay of a node counts from its start, which must come before the clock moves.
         self.settle_workflows().await?;
+        self.follow_runs().await?;
         let target = self.clock.now().wall.plus_ms(ms);
         // Stop at each firing time. After a single jump, the schedules would treat these firings as missed.
         let mut stops = 0;

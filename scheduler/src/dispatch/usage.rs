@@ -1,10 +1,11 @@
 //! Reports what a namespace stores, and warns before and when it runs out of room.
 
 use windlass_core::access::Grant;
+use windlass_core::alert::KeyedAlert;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::size_text;
 use windlass_core::queue::Shortage;
-use windlass_core::requests::{Alert, AlertCode, Usage};
+use windlass_core::requests::{AlertCode, Usage};
 use windlass_core::store::Room;
 
 use super::DispatcherParts;
@@ -44,7 +45,7 @@ impl DispatcherParts {
     }
 
     /// Returns warnings while there is still room for new jobs, but not much.
-    pub(super) fn space_warnings(&self) -> Vec<Alert> {
+    pub(super) fn space_warnings(&self) -> Vec<KeyedAlert> {
         if self.writer.room() != Room::Ample {
             return Vec::new();
         }
@@ -66,7 +67,7 @@ impl DispatcherParts {
             largest if largest == usage.workflow_bytes => "`windlass workflow delete --finished` frees space",
             _ => "`windlass stream list` shows the sizes of the streams",
         };
-        let alert = |text| Alert::new(AlertCode::Full, format!("{text}; {list}"));
+        let alert = |text| KeyedAlert::new(AlertCode::Full, "(space)", format!("{text}; {list}"));
         quota.into_iter().chain(disk).map(alert).collect()
     }
 

@@ -21,6 +21,7 @@ use super::ports::presence;
 use super::table::RESPONSE_TIMEOUT;
 use super::{NodeConfig, StartError, quota};
 use crate::access::{Access, Audit, ConfiguredTokens};
+use crate::alerts::{AlertSettings, Alerts};
 use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
@@ -64,6 +65,7 @@ pub(super) struct Setup {
     pub(super) outboxes: Outboxes,
     /// Whether failed Celery tasks are stored as dead jobs.
     pub(super) celery_failures: bool,
+    pub(super) alerts: AlertSettings,
     pub(super) shares: ConnectionShares,
     pub(super) tls: Option<Tls>,
     pub(super) joined: JoinedCluster,
@@ -150,6 +152,7 @@ impl LocalNode {
             scope: Scope::default(),
             outboxes: Outboxes::default(),
             celery_failures: false,
+            alerts: AlertSettings::default(),
             shares,
             tls: None,
             joined,
@@ -162,7 +165,7 @@ impl LocalNode {
     /// Starts all components except the listeners. Also returns the parts that the native listener needs.
     pub(super) async fn compose(
         config: &NodeConfig,
-        Setup { node, scope, outboxes, celery_failures, shares, tls, joined }: Setup,
+        Setup { node, scope, outboxes, celery_failures, alerts, shares, tls, joined }: Setup,
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
@@ -188,7 +191,7 @@ impl LocalNode {
             faktory: faktory_state(config, shares, &registry),
             polls: polls(config, &registry, &workers, &guards.0, &phases),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
-            history: history(&router, &clock),
+            history: history(&router, &clock, Alerts::load(alerts, &writer).map_err(unreadable_alerts)?),
             started_at: clock.now().wall,
             registry,
             router,
@@ -210,6 +213,8 @@ impl LocalNode {
         if scope.places.is_some() {
             quota::enforce_size(&parts, scope);
         }
+        parts.keep_following_runs();
+        crate::dispatch::start_alerts(&parts).map_err(unreadable_alerts)?;
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
@@ -292,6 +297,7 @@ impl LocalNode {
         }
         // Commit the changes that arrived while the connections were closing.
         flush(&self.api.registry).await;
+        let _ = timeout(SERIES_TIMEOUT, self.api.follow_runs()).await;
         if self.api.history.series.has_unwritten_work() {
             let (registry, now) = (self.api.registry.clone(), self.api.clock.now().wall);
             let _ = timeout(SERIES_TIMEOUT, self.api.history.clone().write_series(registry, now)).await;
@@ -317,8 +323,13 @@ fn start_outboxes(outboxes: &Outboxes, parts: &DispatcherParts) -> Result<Outbox
     started.map_err(|e| StartError::Failed(format!("the outboxes cannot be started: {e}")))
 }
 
-fn history(router: &Router, clock: &Clock) -> History {
-    let (history, registry, router) = (History::default(), router.registry().clone(), router.clone());
+fn unreadable_alerts(error: impl std::fmt::Display) -> StartError {
+    StartError::Failed(format!("the state of the alerts cannot be read: {error}"))
+}
+
+fn history(router: &Router, clock: &Clock, alerts: Alerts) -> History {
+    let (mut history, registry, router) = (History::default(), router.registry().clone(), router.clone());
+    history.alerts = Arc::new(std::panic::AssertUnwindSafe(alerts));
     history.follow_with(registry, clock.clone(), move |queue| router.is_temporary(queue));
     history
 }

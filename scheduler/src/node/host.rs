@@ -23,6 +23,7 @@ pub(super) struct Host {
     pub(super) config: NodeConfig,
     pub(super) outboxes: Outboxes,
     pub(super) celery_failures: bool,
+    pub(super) alerts: crate::alerts::AlertSettings,
     pub(super) reserve_management: bool,
     pub(super) shares: ConnectionShares,
     pub(super) ports: Ports,
@@ -65,8 +66,14 @@ impl Host {
         if let Some(url) = common.trace_url {
             gateway.link_traces(url);
         }
+        let mut alerts = common.alerts;
+        let host = config.hosts.first().or(config.advertise.as_ref()).map(String::as_str);
+        let own =
+            ports.addrs.http.map(|addr| super::compose::advertised_addr(addr, host)).unwrap_or_default();
+        alerts.dashboard.get_or_insert(format!("{}://{own}", if tls { "https" } else { "http" }));
         Host {
             gateway,
+            alerts,
             native_limit: Arc::new(ConnectionLimit::new(shares.native)),
             amqp_limit: Arc::new(ConnectionLimit::new(shares.amqp)),
             api: Arc::default(),

@@ -30,6 +30,7 @@ pub(crate) struct NodeExtras {
 /// The settings that apply to every namespace of a node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CommonSettings {
+    pub(crate) alerts: crate::alerts::AlertSettings,
     /// The URL of a trace, with `{trace_id}` in place of its id.
     pub(crate) trace_url: Option<String>,
     /// Whether failed Celery tasks are stored as dead jobs.

@@ -234,6 +234,7 @@ fn thread_parts(
         node: host.table.node.clone(),
         outboxes: host.outboxes.of(&record.name),
         celery_failures: host.celery_failures,
+        alerts: host.alerts.clone(),
         shares: host.shares,
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),

@@ -3,6 +3,7 @@
 mod firing;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{
@@ -12,7 +13,8 @@ use futures_util::FutureExt;
 use jiff::tz::TimeZoneDatabase;
 use tokio::sync::oneshot;
 use windlass_core::access::Grant;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
+use windlass_core::alert::KeyedAlert;
+use windlass_core::requests::{AlertCode, ApiError, ErrorCode, Request, Response};
 use windlass_core::schedule::{
     Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
     encode_schedule,
@@ -24,6 +26,7 @@ use windlass_core::workflow::WorkflowStart;
 use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, no_schedule};
 use super::entry::ScheduleEntry;
 use super::persistence::Persistence;
+use super::runs::Runs;
 use super::{SCHEDULES_BYTES_MAX, SCHEDULES_MAX, ScheduleLoadError, WAITING_PER_SCHEDULE_MAX};
 use crate::clock::Clock;
 use crate::fault::{self, Point};
@@ -53,12 +56,11 @@ pub(super) struct FireDue {
     pub(super) reply: oneshot::Sender<Option<Timestamp>>,
 }
 
-/// Requests up to `named_max` warnings about schedules, and their total number.
+/// Requests the warnings about schedules.
 #[derive(Message)]
-#[rtype(result = "(Vec<String>, usize)")]
+#[rtype(result = "Vec<KeyedAlert>")]
 pub(super) struct GetWarnings {
     pub(super) grant: Grant,
-    pub(super) named_max: usize,
 }
 
 /// How often the actor checks whether the system clock was set back. A forward jump needs no such check,
@@ -72,6 +74,7 @@ type Wanted = (Option<Timestamp>, Option<Mono>);
 /// All schedules of the node.
 pub(super) struct ScheduleActor {
     entries: BTreeMap<String, ScheduleEntry>,
+    pub(super) runs: Arc<Runs>,
     /// Due times of all schedules that may fire, earliest first.
     due: BTreeSet<(Timestamp, String)>,
     /// The schedules whose firing has failed or waits for the last job, ordered by the time of their retry.
@@ -104,6 +107,7 @@ impl ScheduleActor {
         let now = clock.now().wall;
         let mut actor = ScheduleActor {
             entries: BTreeMap::new(),
+            runs: Arc::new(Runs::load(store)?),
             due: BTreeSet::new(),
             retries: BTreeSet::new(),
             timer: None,
@@ -144,6 +148,7 @@ impl ScheduleActor {
     /// Replaces the in-memory state of a schedule with its newly committed record, and computes its next
     /// firing time.
     fn take(&mut self, name: &str, state: ScheduleState) {
+        self.runs.observe(&state, self.clock.now().wall);
         let entry = self.entries.entry(name.to_owned()).or_default();
         if let Err(error) = entry.set(state, &self.zones) {
             tracing::error!(schedule = name, %error, "the schedule does not fire, because this version of Windlass cannot parse it");
@@ -221,7 +226,10 @@ impl ScheduleActor {
                 let now = self.clock.now().wall;
                 let enqueued = match spec.options().workflow.then(|| firing.workflow_with_options(spec, now))
                 {
-                    None => self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes),
+                    None => {
+                        let is_alone = self.runs.newest_state(name).is_none_or(|state| !state.is_open());
+                        self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes, is_alone)
+                    }
                     Some(Ok((workflow, options))) => {
                         let mut start = WorkflowStart::new(workflow, options);
                         start.alongside = writes;
@@ -290,7 +298,10 @@ impl ScheduleActor {
         entry.succeeded(skipped_because);
         match next {
             Some(state) => self.take(name, state),
-            None => (entry.record, entry.plan, entry.log) = (None, None, FiringLog::default()),
+            None => {
+                self.runs.forget(name);
+                (entry.record, entry.plan, entry.log) = (None, None, FiringLog::default());
+            }
         }
     }
 
@@ -444,10 +455,11 @@ impl Handler<GetWarnings> for ScheduleActor {
         self.turn(ctx);
         let now = self.clock.now().wall;
         let node = &*self.persistence;
-        let mut warnings = self.entries.values().filter_map(|entry| entry.warning(&asked.grant, now, node));
-        let named: Vec<String> = warnings.by_ref().take(asked.named_max).collect();
-        let count = named.len() + warnings.count();
-        actix::MessageResult((named, count))
+        let warnings = self.entries.iter().filter_map(|(name, entry)| {
+            let text = entry.warning(&asked.grant, now, node, self.runs.newest_state(name))?;
+            Some(KeyedAlert::new(AlertCode::Schedule, name, text))
+        });
+        actix::MessageResult(warnings.collect())
     }
 }
 

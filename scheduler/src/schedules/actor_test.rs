@@ -106,6 +106,7 @@ impl Persistence for World {
         _queue: QueueName,
         job: JobSpec,
         alongside: Vec<Write>,
+        _: bool,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
         let id = job.id.expect("the job of a firing has an id");
         let ledger = self.ledger.clone();
@@ -130,8 +131,12 @@ impl Persistence for World {
     }
 
     /// No worker runs the jobs of these tests.
-    fn has_ended(&self, _: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
-        Box::pin(ready(Ok(cancel)))
+    fn has_ended(
+        &self,
+        _: Run,
+        act: Option<crate::queue::Act>,
+    ) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
+        Box::pin(ready(Ok(act.is_some())))
     }
 
     fn read_firings(&self, name: &str) -> LocalBoxFuture<'static, Result<Vec<Bytes>, ApiError>> {

@@ -6,7 +6,8 @@ use jiff::tz::TimeZoneDatabase;
 use windlass_core::access::Grant;
 use windlass_core::requests::ScheduleView;
 use windlass_core::schedule::{
-    BadSchedule, FiringLog, HEADER_ERROR, LATE_MS_MAX, Plan, ScheduleRecord, ScheduleState, encode_schedule,
+    BadSchedule, FiringLog, HEADER_ERROR, LATE_MS_MAX, Plan, RunState, ScheduleRecord, ScheduleState,
+    encode_schedule,
 };
 use windlass_core::time::{Mono, Now, Timestamp};
 
@@ -122,7 +123,13 @@ impl ScheduleEntry {
     }
 
     /// Returns a warning about this schedule, if there is one and `grant` covers its queue.
-    pub(super) fn warning(&self, grant: &Grant, now: Timestamp, node: &dyn Persistence) -> Option<String> {
+    pub(super) fn warning(
+        &self,
+        grant: &Grant,
+        now: Timestamp,
+        node: &dyn Persistence,
+        last_run: Option<RunState>,
+    ) -> Option<String> {
         let record = self.record.as_ref().filter(|record| record.paused_at.is_none())?;
         if !super::may_see(grant, &record.spec, now) {
             return None;
@@ -142,7 +149,10 @@ impl ScheduleEntry {
         if let Some(obstacle) = self.obstacle(now, node) {
             return Some(format!("schedule {name} cannot fire: {obstacle}"));
         }
-        if let Some((since, cause)) = self.log.blockage(record, now) {
+        // With the overlap `retry`, the skipped times have started the job, unless it hangs.
+        let may_be_blocked = !record.spec.options().starts_retry
+            || matches!(last_run, Some(RunState::Waiting | RunState::Running));
+        if let Some((since, cause)) = self.log.blockage(record, now).filter(|_| may_be_blocked) {
             let cause = cause.map_or_else(|| "an earlier job".to_owned(), |run| run.to_string());
             return Some(format!(
                 "schedule {name} has not fired since {} because of {cause}",

@@ -4,26 +4,33 @@
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
+use windlass_core::job::{JobSpec, JobState};
+use windlass_core::queue::{NewJobs, Origin};
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, WorkflowState};
 use windlass_core::schedule::{FiringLog, Run};
-use windlass_core::store::{CommitError, Space, Write};
+use windlass_core::store::{CommitError, Room, Space, Write};
 use windlass_core::workflow::WorkflowStart;
 
 use crate::panic_guard::PanicGuard;
-use crate::queue::{Act, QueueHandle, unreadable, unwritten};
+use crate::queue::{Act, Op, QueueHandle, unreadable, unwritten};
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
 use crate::workflows::Workflows;
 
+/// The largest payload with which a schedule fires on a low disk.
+const RESERVE_PAYLOAD_BYTES_MAX: usize = 16 * 1024;
+
 /// What the schedule actor needs from the rest of the node. A write resolves when it is durable.
 pub(super) trait Persistence: 'static {
     /// Enqueues one job, or publishes it if it has a destination, with additional writes in the same commit.
+    /// `is_alone` says that the schedule's last run has ended, so that the job may use the reserve of a low
+    /// disk.
     fn enqueue(
         &self,
         queue: QueueName,
         job: JobSpec,
         alongside: Vec<Write>,
+        is_alone: bool,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>>;
 
     /// Starts a workflow. The answer has the workflow's id.
@@ -36,9 +43,9 @@ pub(super) trait Persistence: 'static {
     /// allowed even when disk space is low.
     fn commit(&self, writes: Vec<Write>, settles: bool) -> LocalBoxFuture<'static, Result<(), ApiError>>;
 
-    /// Returns whether a job or workflow has ended, after cancelling it if `cancel` is set. One that is dead
-    /// or unknown has ended.
-    fn has_ended(&self, run: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>>;
+    /// Returns whether a job or workflow has ended, after cancelling it or starting its retry. One that is
+    /// dead or unknown has ended.
+    fn has_ended(&self, run: Run, act: Option<Act>) -> LocalBoxFuture<'static, Result<bool, ApiError>>;
 
     /// Reads the stored lines of a schedule's list of firings.
     fn read_firings(&self, name: &str) -> LocalBoxFuture<'static, Result<Vec<Bytes>, ApiError>>;
@@ -62,11 +69,20 @@ impl Persistence for NodePersistence {
         queue: QueueName,
         job: JobSpec,
         alongside: Vec<Write>,
+        is_alone: bool,
     ) -> LocalBoxFuture<'static, Result<Vec<Enqueued>, ApiError>> {
         let router = self.router.clone();
+        let is_low = self.writer.store().room() == Room::Low && self.writer.room() == Room::Low;
+        let uses_reserve = is_low && is_alone && job.payload.data.len() <= RESERVE_PAYLOAD_BYTES_MAX;
         Box::pin(async move {
             let Some(id) = job.id.filter(|_| job.destination().is_some()) else {
-                return router.registry().enqueue(&queue, vec![job], alongside).await;
+                if !uses_reserve {
+                    return router.registry().enqueue(&queue, vec![job], alongside).await;
+                }
+                let queue =
+                    router.registry().open(&[queue]).await?.pop().ok_or_else(crate::queue::stopping)?;
+                let new = NewJobs { jobs: vec![job], alongside, ..NewJobs::default() };
+                return queue.ask(|then| Op::Admit(Origin::Firing, new, then)).await;
             };
             router.publish_job(&job, alongside).await?;
             Ok(vec![Enqueued { id, duplicate: false }])
@@ -95,19 +111,22 @@ impl Persistence for NodePersistence {
         Box::pin(async move { written.await.map_err(unwritten) })
     }
 
-    fn has_ended(&self, run: Run, cancel: bool) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
+    fn has_ended(&self, run: Run, act: Option<Act>) -> LocalBoxFuture<'static, Result<bool, ApiError>> {
         let router = self.router.clone();
         Box::pin(async move {
             match run {
                 Run::Job { queue, id } => match router.registry().find(&queue) {
-                    Some(queue) => job_has_ended(&queue, id, cancel).await,
+                    Some(queue) => job_has_ended(&queue, id, act).await,
                     None => Ok(true),
                 },
-                Run::Workflow(name) => match workflow_has_ended(&Workflows::of(&router), &name, cancel).await
-                {
-                    Err(error) if error.code == ErrorCode::NotFound => Ok(true),
-                    other => other,
-                },
+                Run::Workflow(name) => {
+                    match workflow_has_ended(&Workflows::of(&router), &name, matches!(act, Some(Act::Cancel)))
+                        .await
+                    {
+                        Err(error) if error.code == ErrorCode::NotFound => Ok(true),
+                        other => other,
+                    }
+                }
             }
         })
     }
@@ -149,16 +168,15 @@ async fn workflow_has_ended(workflows: &Workflows, name: &str, cancel: bool) -> 
     }
 }
 
-async fn job_has_ended(queue: &QueueHandle, id: JobId, cancel: bool) -> Result<bool, ApiError> {
-    let has_ended = queue.job(id).await?.is_none_or(|job| job.state.is_final());
-    if has_ended || !cancel {
-        return Ok(has_ended);
-    }
-    match queue.ask_job(Act::Cancel.command(id)).await {
+async fn job_has_ended(queue: &QueueHandle, id: JobId, act: Option<Act>) -> Result<bool, ApiError> {
+    let Some(job) = queue.job(id).await?.filter(|job| !job.state.is_final()) else { return Ok(true) };
+    let cancels = matches!(act, Some(Act::Cancel));
+    let Some(act) = act.filter(|_| cancels || job.state == JobState::Retrying) else { return Ok(false) };
+    match queue.ask_job(act.command(id)).await {
         // A running job ends only when its worker has stopped it.
         Ok(job) => Ok(job.is_none_or(|job| job.state.is_final())),
-        // The job has ended since the lookup.
-        Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => Ok(true),
+        // Since the lookup, the job has ended or its retry has begun.
+        Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::NotFound) => Ok(cancels),
         Err(error) => Err(error),
     }
 }

@@ -42,6 +42,7 @@ pub const NODE: &[Target] = &[
     Target { name: "value_pointer", run: fuzzing::value_pointer, memory_factor: Some(8) },
     Target { name: "database_url", run: database_url, memory_factor: Some(256) },
     Target { name: "database_list", run: database_list, memory_factor: Some(2_048) },
+    Target { name: "crontab_file", run: cli::fuzz_crontab, memory_factor: None },
     Target { name: "rabbitmq_definitions", run: cli::fuzz_definitions, memory_factor: None },
     Target { name: "http_values", run: windlass_dashboard::fuzz::http_values, memory_factor: Some(64) },
     Target { name: "page_text", run: windlass_dashboard::fuzz::page_text, memory_factor: Some(256) },

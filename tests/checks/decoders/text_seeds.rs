@@ -88,6 +88,10 @@ const TEXTS: &[(&str, &[&str])] = &[
             "fsync, full_page_writes",
         ],
     ),
+    (
+        "crontab_file",
+        &["# a\nSHELL = '/bin/bash'\r\n*/5 1 * * mon root date +\\%F\n@daily cat%a%b\n@reboot x\n"],
+    ),
     ("database_list", &["# shops\nshop postgres://a@db/shop\n\neu/mail \"postgres://a@db/mail\"\n"]),
     (
         "rabbitmq_definitions",

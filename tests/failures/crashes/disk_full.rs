@@ -71,10 +71,16 @@ async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> 
     while ledger.counts().1 < 32 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+    let api = windlass_tests::api::Api::new(server.http);
+    api.ok("PUT /schedules/clean", &serde_json::json!({"cron": "@yearly", "kind": "clean", "queue": "tidy"}));
     let filler = mount.join("filler");
     fill(&filler)?;
     let refused = refusal(&client).await?;
     ensure!(refused == ErrorCode::StoreFull, "expected StoreFull, got {refused:?}");
+    // A schedule may have one job in the reserve.
+    api.post("/schedules/clean/trigger");
+    api.refused("POST /schedules/clean/trigger", &serde_json::json!({}), "store_full");
+    api.take_from("tidy", "clean").ack(serde_json::Value::Null);
     // The running jobs finish, and the server accepts their acknowledgements.
     gate.add_permits(32);
     ledger.settled(Duration::from_secs(10)).await?;

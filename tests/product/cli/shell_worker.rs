@@ -221,3 +221,32 @@ fn follow_prints_the_lines_of_a_command_with_live_log() {
     assert!(code == 1 && text.starts_with("oops\n[the attempt failed: "), "{text}");
     assert_eq!(follow(r#""echo a""#, &[]), (0, String::new()));
 }
+
+#[test]
+fn imported_crontab_runs_and_can_be_imported_again() {
+    let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("jobs");
+    let import = |text: &str, flags: &[&str]| {
+        std::fs::write(&file, text).unwrap();
+        let output = server.run(
+            &[&["import", "crontab", file.to_str().unwrap(), "--zone", "UTC", "--json"], flags].concat(),
+        );
+        let report: serde_json::Value = serde_json::from_str(&output.out).unwrap_or_default();
+        (output.code, report["schedules"].clone())
+    };
+    let text = "\u{feff}HOME=/\r\n0 3 1 1 * app echo 5\\%; echo late >&2\r\n@yearly root true\r\n";
+    assert_eq!(import(text, &[]).0, 2);
+    import(text, &["--user", "app", "--dry-run"]);
+    for (text, outcome) in [(text, "created"), (text, "unchanged"), (&text.replace("0 3", "0 4"), "changed")]
+    {
+        let (code, rows) = import(text, &["--user", "app"]);
+        assert_eq!((code, rows[0]["outcome"].as_str(), rows[1].is_null()), (0, Some(outcome), true));
+    }
+    let (code, rows) = import("61 * * * * app true", &["--user", "app", "--prune"]);
+    assert_eq!((code, rows[0]["outcome"].as_str()), (1, Some("stale")));
+    let id = server.run(&["schedule", "trigger", rows[0]["schedule"].as_str().unwrap()]).ok().out;
+    assert_eq!(server.run(&["alert", "list", "--exit-code"]).code, 1);
+    let _worker = server.worker(&[]);
+    assert_eq!(server.run(&["job", "follow", id.trim()]).ok().out, "late\n");
+    assert_eq!(import("@yearly app true", &["--user", "app", "--prune"]).1[1]["outcome"], "deleted");
+}

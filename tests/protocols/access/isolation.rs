@@ -30,7 +30,7 @@ use crate::access::support::{connect, job_id, limited, make, queue, spec};
 const OWN: &str = "own";
 const OTHER: &str = "payroll";
 const CANARIES: [&str; 6] = [OTHER, "salary", "4929", "spy", "vip-board", "payday"];
-const OWN_FAILURE_ALERT: &str = "new failure of k: broken; dead jobs: 1";
+
 const HIDDEN_ERROR: &str = "salary is late";
 /// The worker ids for the two queues.
 const OWN_WORKER: &str = "00000000-0000-4000-8000-000000000001";
@@ -224,8 +224,6 @@ fn without_rates(value: &mut Value) {
             map.values_mut().for_each(without_rates);
         }
         Value::Array(all) => {
-            // Alerts do not wait for the count of failed jobs, so the caller's own failure may come and go.
-            all.retain(|alert| alert["code"] != "failure" || alert["text"] != OWN_FAILURE_ALERT);
             all.iter_mut().for_each(without_rates);
         }
         _ => {}

@@ -6,8 +6,9 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::{
-    AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetTime, OpenWait,
-    Recipient, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
+    AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetTime,
+    ListLastRuns, ListRuns, OpenWait, Recipient, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
+    SetQueueAlerts, SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -264,6 +265,12 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (EmitOutput::new(lease.clone(), None, Vec::new()).into_request(), "wa"),
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into_request(), "pwvoa"),
         (GetTime::default().into_request(), "pwvoa"),
+        (GetAlerts::default().into_request(), "voa"),
+        (SilenceAlert::new("wait".to_owned(), 0).into_request(), "oa"),
+        (SetQueueAlerts::new(lease.queue.clone()).into_request(), "oa"),
+        (TestAlerts::default().into_request(), "oa"),
+        (ListRuns::new(name()).into_request(), "voa"),
+        (ListLastRuns::default().into_request(), "voa"),
         (ExplainDelay::new(lease.clone(), name()).into_request(), "wa"),
         (
             Request::SaveAndForget {

@@ -364,7 +364,14 @@ impl Schedule {
     /// Sets what happens if a time is due while the last job has not ended. Defaults to [`Overlap::Allow`].
     /// The server refuses the other policies together with a topic or a unique key.
     pub fn overlap(mut self, overlap: Overlap) -> Schedule {
-        self.options.overlap = overlap;
+        (self.options.overlap, self.options.starts_retry) = (overlap, false);
+        self
+    }
+
+    /// Like [`Overlap::Skip`], but a due time starts the last job if that waits for its next attempt. It
+    /// needs server 0.1.3.
+    pub fn overlap_retry(mut self) -> Schedule {
+        (self.options.overlap, self.options.starts_retry) = (Overlap::Skip, true);
         self
     }
 

@@ -49,7 +49,7 @@ for (const [name, start] of Object.entries(HELPERS)) {
       );
       for (const offset of ["x", -1, 1.5, {}]) assert.throws(() => handle.sse(offset), TypeError);
       await assert.rejects(all(main.byId(randomUUID()).follow()), { code: "not_found" });
-assert.match((await all(main.byId(randomUUID()).sse())).join(), /"end".*"deleted"/);
+      assert.match((await all(main.byId(randomUUID()).sse())).join(), /"end".*"deleted"/);
 
       const status = await handle.status();
       assert.deepEqual(status.lastProgress, { percent: 50, message: "half", data: { page: 4 } });

@@ -22,6 +22,8 @@ struct JobEvent<'a> {
     /// The number of attempts used.
     attempt: u32,
     reason: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schedule: Option<&'a str>,
 }
 
 impl Queue {
@@ -46,7 +48,8 @@ impl Queue {
         }
         let (queue, view) = (&self.name, self.show(job, state));
         let (attempt, reason) = (view.attempt, &*view.reason);
-        let event = JobEvent { id: job.id, queue, kind: &job.kind, state, attempt, reason };
+        let schedule = view.header(crate::schedule::HEADER_SCHEDULE);
+        let event = JobEvent { id: job.id, queue, kind: &job.kind, state, attempt, reason, schedule };
         // Serialising plain data cannot fail.
         let payload = Payload::json(serde_json::to_vec(&event).unwrap_or_default());
         let mut routing_key = format!("job.{state}.{}", queue.as_str());

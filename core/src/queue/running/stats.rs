@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::failure::Cause;
 use crate::job::{AttemptOutcome, AttemptRecord, Job};
 use crate::queue::machine::Queue;
+use crate::schedule::HEADER_SCHEDULE;
 use crate::series::{CAUSES_MAX, KINDS_MAX, KindStats, OTHER, QueueStats};
 use crate::time::Timestamp;
 
@@ -29,7 +30,7 @@ impl AttemptStats {
             None => self.add_kind(&job.kind).record(attempt.outcome, wait_ms, run_ms),
         }
         if matches!(attempt.outcome, AttemptOutcome::Failed | AttemptOutcome::Lost) {
-            self.record_cause(Cause::new(&job.kind, &attempt.error));
+            self.record_cause(job, &attempt.error);
         }
     }
 
@@ -43,7 +44,8 @@ impl AttemptStats {
     }
 
     #[cold]
-    fn record_cause(&mut self, cause: Cause) {
+    fn record_cause(&mut self, job: &Job, error: &str) {
+        let cause = Cause::new(&job.kind, error).in_schedule(job.server_header(HEADER_SCHEDULE));
         if self.causes.len() < CAUSES_MAX || self.causes.contains_key(&cause) {
             *self.causes.entry(cause).or_default() += 1;
         }

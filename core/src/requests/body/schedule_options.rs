@@ -48,7 +48,7 @@ impl ScheduleBody<'_> {
         } else if self.catch_up_max.is_some() {
             return Err(BodyError::invalid("catch_up_max applies only if catch_up is \"all\""));
         }
-        options.overlap = self.overlap.unwrap_or(options.overlap);
+        self.overlap.map_or(Ok(()), |name| options.set_overlap(&name)).map_err(BodyError::invalid)?;
         options.spread_ms = self.spread_ms.map_or(options.spread_ms, |ms| ms.0);
         options.from = self.from.map(|at| at.read("from")).transpose()?.or(options.from);
         options.until = self.until.map(|at| at.read("until")).transpose()?.or(options.until);

@@ -2,13 +2,10 @@
 //! some.
 
 use std::collections::BTreeSet;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::Value;
-use windlass_core::text;
 
 pub(super) use crate::amqp::policies::Arguments;
 use crate::amqp::policies::{Policy, PolicyLists, arguments};
@@ -177,15 +174,7 @@ impl Parameter {
 impl Definitions {
     /// Reads a file, or stdin for `-`. The error is a description of the problem.
     pub(super) fn read(path: &Path) -> Result<Definitions, String> {
-        let mut bytes = Vec::new();
-        let read = match path.as_os_str() == "-" {
-            true => std::io::stdin().take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes),
-            false => File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)),
-        };
-        if read.map_err(|error| format!("cannot be read: {error}"))? as u64 > FILE_BYTES_MAX {
-            return Err(format!("is larger than {} MiB", FILE_BYTES_MAX >> 20));
-        }
-        Definitions::parse(text::utf8(&bytes).map_err(|error| error.to_string())?)
+        Definitions::parse(&super::read_text(path, FILE_BYTES_MAX)?)
     }
 
     pub(super) fn parse(text: &str) -> Result<Definitions, String> {

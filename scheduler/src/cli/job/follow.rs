@@ -77,7 +77,7 @@ fn print(event: &OutputEvent, text: &mut OutputText, out: Output) -> Result<(), 
     stdout.flush()?;
     match &event.content {
         OutputContent::Discard { step: Some(step), .. } => {
-            output::note(format!("[the output of step {step:?} is superseded]"))
+            output::note(format!("[the output of step {step:?} is superseded]"));
         }
         OutputContent::Discard { .. } => output::note("[a new run supersedes earlier output]"),
         OutputContent::Progress(progress) if !text.is_within_line => {

@@ -25,6 +25,9 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
             None if job.run_at > now && !job.has_no_deadline(now) => relative(job.run_at, now),
             None => relative(job.enqueued_at, now),
         };
+        let schedule =
+            job.header(windlass_core::schedule::HEADER_SCHEDULE).map(|name| format!("schedule {name}"));
+        let reason = schedule.as_deref().into_iter().chain([headline(why(job))]).filter(|it| !it.is_empty());
         vec![
             job.id.to_string().into(),
             TableCell::coloured(state_colour(job.state), job.state.name()),
@@ -32,7 +35,7 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
             cell(&job.kind).into(),
             format!("{}/{}", job.attempt, job.max_attempts).into(),
             when.into(),
-            cell(headline(why(job))).into(),
+            cell(&Vec::from_iter(reason).join(": ")).into(),
         ]
     };
     out.table(&["ID", "STATE", "QUEUE", "KIND", "ATTEMPT", "WHEN", "REASON"], jobs.iter().map(row).collect())

@@ -8,7 +8,7 @@ use windlass_core::time::{Now, Timestamp};
 
 use super::ScheduleActor;
 use crate::fault::{self, Point};
-use crate::queue::stopping;
+use crate::queue::{Act, stopping};
 use crate::schedules::change::{Change, ChangeReply};
 
 type ActorContext = Context<ScheduleActor>;
@@ -37,8 +37,11 @@ impl ScheduleActor {
             return self.begin(name, change, ctx);
         }
         let Some(run) = turn.run_to_check() else { return self.decide(name, false, now, ctx) };
-        let cancel = turn.record.spec.options().overlap == Overlap::Cancel;
-        self.check(name, run, cancel, ctx, move |actor, name, ended, ctx| match ended {
+        let options = turn.record.spec.options();
+        let act = (options.overlap == Overlap::Cancel)
+            .then_some(Act::Cancel)
+            .or(options.starts_retry.then_some(Act::Retry));
+        self.check(name, run, act, ctx, move |actor, name, ended, ctx| match ended {
             // Decide for the time of the question, so that the answer applies to the same firing.
             Ok(has_ended) => actor.decide(name, !has_ended, now, ctx),
             Err(error) => actor.refuse(name, None, error, now),
@@ -69,14 +72,14 @@ impl ScheduleActor {
         &mut self,
         name: &str,
         run: Run,
-        cancel: bool,
+        act: Option<Act>,
         ctx: &mut ActorContext,
         then: impl FnOnce(&mut ScheduleActor, &str, Result<bool, ApiError>, &mut ActorContext) + 'static,
     ) {
         let Some(entry) = self.entries.get_mut(name) else { return };
         entry.is_checking = true;
         self.changes_in_progress += 1;
-        let (name, answer) = (name.to_owned(), self.persistence.has_ended(run, cancel));
+        let (name, answer) = (name.to_owned(), self.persistence.has_ended(run, act));
         ctx.spawn(answer.into_actor(self).map(move |ended, actor, ctx| {
             actor.changes_in_progress -= 1;
             if let Some(entry) = actor.entries.get_mut(&name) {
@@ -116,9 +119,9 @@ impl ScheduleActor {
         };
         let text = format!(
             "schedule {name} has overlap {}, and its {run} has not ended; wait for it or cancel it",
-            overlap.name()
+            record.spec.options().overlap_name()
         );
-        self.check(name, run, false, ctx, move |actor, name, ended, ctx| match ended {
+        self.check(name, run, None, ctx, move |actor, name, ended, ctx| match ended {
             Ok(true) if actor.stopping.is_empty() => {
                 actor.begin(name, Change::firing(fire, Some(reply)), ctx);
             }

@@ -55,7 +55,21 @@ pub(super) fn http(world: &mut World) -> Result<()> {
     let failures = json!({"filter": filter(world)});
     http::send(world, &Call::new("POST /api/v1/step-failures/reset", &[]).json(&failures))?;
     let wait = json!({"jobs": [{"id": job.id}], "timeout_ms": 0});
+    http::send(world, &Call::new("POST /api/v1/jobs/follow", &[]).json(&wait))?;
+    change_alerts(world, &job.queue)?;
     http::send(world, &Call::new("POST /api/v1/jobs/wait", &[]).json(&wait)).map(drop)
+}
+
+fn change_alerts(world: &mut World, queue: &str) -> Result<()> {
+    let (key, ms) = (format!("wait:{queue}"), world.dice.pick(&[0, 60_000, u64::MAX]));
+    let calls = [
+        Call::new("POST /api/v1/alerts/silence", &[]).json(&json!({"key": key, "for_ms": ms})),
+        Call::new("PUT /api/v1/queues/{queue}/alerts", &[queue]).json(&json!({"max_wait_ms": ms})),
+        Call::new("POST /api/v1/alerts/test", &[]),
+        Call::new("POST /do", &[]).form(&json!({"do": "alert:silence", "name": key})),
+        Call::new("POST /do", &[]).form(&json!({"do": "alert:unsilence", "name": key})),
+    ];
+    calls.iter().try_for_each(|call| http::send(world, call).map(drop))
 }
 
 fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {

@@ -128,6 +128,10 @@ fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
 }
 
 fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
+    let mut output = json!({"lease": run.text, "events": [{"value": world.dice.odd_name()}, {"log": "a"}]});
+    http::send(world, &Call::new("POST /api/v1/jobs/{id}/output", &[&run.id]).json(&output))?;
+    output["id"] = json!(run.id);
+    http::send(world, &Call::new("POST /api/v1/output", &[]).json(&json!({"jobs": [output]})))?;
     let (signals, name) = (vec![name(world, &SIGNALS), "notes#1".to_owned()], name(world, &["first"]));
     let timeout_ms = world.dice.maybe(0.7, &[0, 200, HOUR_MS]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])

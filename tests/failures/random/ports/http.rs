@@ -92,9 +92,9 @@ pub(crate) fn send(world: &mut World, call: &Call) -> Result<Outcome> {
     let label = format!("{method} {} ({} bytes) {start}", call.target, call.body.len());
     world.note_outcome(&token, &label, &outcome);
     // A request counts as covered if it was accepted. Requests about nodes always count, because a server
-    // without a standby refuses them all.
+    // without a standby refuses them all. So does the test of alerts, which has no URL.
     if outcome.as_ref().is_ok_and(Outcome::is_accepted)
-        || ["node:", "/nodes/", "/maintenance/"].iter().any(|part| call.name().contains(part))
+        || ["node:", "/nodes/", "/maintenance/", "/alerts/test"].iter().any(|part| call.name().contains(part))
     {
         world.covered.extend([call.route.clone(), call.name()]);
     }

@@ -113,12 +113,19 @@ def high_priorities():
 
 
 def dead_letters():
+    declare("mail.XQ")
+    declare("mail", dead_letter_exchange="", dead_letter_routing_key="mail.XQ")
+    channel.basic_publish("", "mail", b"x")
+    channel.basic_reject(take("mail")[0].delivery_tag, requeue=False)
+    until(lambda: "queue mail.XQ holds dead letters" in str(api("/alerts")))
+    assert "mail.XQ" not in str(api("/overview")["problems"])
     declare("letters")
     declare("brief", message_ttl=5_000, dead_letter_exchange="", dead_letter_routing_key="letters")
     channel.basic_publish("", "brief", b"x")
     assert "queue brief" not in str(api("/alerts"))
     with urllib.request.urlopen(f"http://127.0.0.1:{sys.argv[2]}/metrics") as metrics:
-        assert b'windlass_jobs_unserved{queue="brief"} 0' in metrics.read()
+        lines = metrics.read().decode().splitlines()
+    assert all(f'windlass_jobs_unserved{{queue="{queue}"}} 0' in lines for queue in ["brief", "mail.XQ"])
     tag = take("brief")[0].delivery_tag
     api("/test/advance", {"ms": 5_500})
     channel.basic_nack(tag, requeue=True)

@@ -126,7 +126,7 @@ export async function* serverSentEvents(
     // The response has begun, and the browser would reconnect if it failed.
     if (!hasCode(error, "not_found")) throw error;
     yield 'data: {"type":"end","offset":0,"state":"deleted"}\n\n';
-} finally {
+  } finally {
     stopListening();
     stop.abort();
   }

@@ -44,7 +44,7 @@ export type ScheduleOptions = ({ cron: string; every?: never } | { every: Durati
    * While the last job or workflow has not ended, `"allow"` (the default) fires anyway, `"skip"` drops the time,
    * `"queue"` waits for the job, and `"cancel"` cancels it.
    */
-  overlap?: "allow" | "skip" | "queue" | "cancel";
+  overlap?: "allow" | "skip" | "retry" | "queue" | "cancel";
   /** Delays the jobs by less than this. The delay depends only on the schedule's name. */
   spread?: Duration;
   /** No earlier time is due. An interval is counted from this time. */

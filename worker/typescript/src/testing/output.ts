@@ -44,7 +44,7 @@ export class MemoryOutput {
       this.#supersede(name);
       this.#append({ type: "output", value }, name);
       part.reached = part.values.push({ json, offset: this.offset });
-}
+    }
   }
 
   setProgress(progress: JobProgress): void {
@@ -73,10 +73,10 @@ export class MemoryOutput {
     const part = this.#parts.get(name);
     const [first] = part?.values.splice((part.reached = kept ?? part.reached)) ?? [];
     const early = part?.early.splice(0) ?? [];
-// The first run of a compensation does not repeat the handler's work.
+    // The first run of a compensation does not repeat the handler's work.
     if (!first || (kept !== 0 && this.#compensations === 1)) return;
-      this.#append({ type: "discard", since: first.offset }, name);
-for (const { json } of early) this.add(json);
+    this.#append({ type: "discard", since: first.offset }, name);
+    for (const { json } of early) this.add(json);
   }
 
   #append(event: object, step?: string): void {

@@ -145,9 +145,11 @@ impl Sample {
             return Ok(self.rows.swap_remove(0));
         }
         let (line, next) = (header.line, self.rows.get(index + 1));
-        if let Some(above) = self.rows[..index].last().filter(|above| may_name_index(above, header)) {
+        if let Some(above) = self.rows[..index].last()
+            && (may_name_index(above, header) || may_lack_last_name(above, header, next))
+        {
             return Err(format!(
-                "line {0} may be a title, or a header whose first column has no name; pass --header-line {0} or \
+                "line {0} may be a title, or a header with an unnamed column; pass --header-line {0} or \
                  --header-line {line} to name the header",
                 above.line
             ));
@@ -207,6 +209,15 @@ fn may_name_index(row: &Record, below: &Record) -> bool {
     let levels = row.cells.iter().take_while(|cell| cell.is_empty()).count();
     let filled = below.cells.iter().take_while(|cell| !cell.is_empty()).count();
     levels > 0 && filled == levels + 1 && below.values().count() == filled && !below.follows_gap
+}
+
+/// Whether a row with one value can be the header of two columns. A title is likely if only the later rows
+/// have numbers or dates.
+fn may_lack_last_name(row: &Record, below: &Record, next: Option<&Record>) -> bool {
+    row.cells.len() == 2
+        && below.cells.len() == 2
+        && !below.follows_gap
+        && !next.is_some_and(|it| it.values().any(is_like_data))
 }
 
 /// Whether a row with one value above `header` is certainly no header itself. Otherwise the table may have

@@ -82,6 +82,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"a,b\r1,2\r3,4,5\r", "line 3 has \"5\" in column 3"),
         (b"a,,b\n1,2,3\n", "line 2 has \"2\" in column 2"),
         (b",country\nde,Germany\nfr,France\n", "--header-line 1 or --header-line 2"),
+        (b"town;\r\nLyon;river\r\nNice;coast\r\n", "--header-line 1 or --header-line 2"),
         (b",country,\nde,Germany,\n", "--header-line 1 or --header-line 2"),
         (b",index,level_0\n0,a,b\n", "line 2 has \"0\" in column 1"),
         (b"id,price\n1,2,50\n", "col.names = NA"),

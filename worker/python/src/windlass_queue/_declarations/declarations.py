@@ -43,7 +43,7 @@ class Timing(TypedDict, total=False):
     zone: str | ZoneInfo | None
     catch_up: Literal["latest", "skip", "all"] | None
     catch_up_max: int | None
-    overlap: Literal["allow", "skip", "queue", "cancel"] | None
+    overlap: Literal["allow", "skip", "retry", "queue", "cancel"] | None
     spread: Duration | None
     from_: datetime | None
     until: datetime | None

@@ -1,27 +1,25 @@
 //! Finds the workflows that will not end without an operator.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 use windlass_core::access::Grant;
+use windlass_core::alert::KeyedAlert;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobState, Membership};
 use windlass_core::queue::Queue;
 use windlass_core::requests::{Alert, AlertCode, GroupView, QueueView, WorkflowNode, WorkflowNodeState};
 use windlass_core::workflow::{Stall, Workflow, read};
 
-use super::DispatcherParts;
-use super::alerts::READ_TIMEOUT;
+use super::READ_TIMEOUT;
+use crate::dispatch::DispatcherParts;
 use crate::queue::QueueHandle;
 
-/// The maximum number of workflows that the alerts of one kind name.
-const NAMED_MAX: usize = 5;
+/// The maximum number of other groups through which a blockage is followed.
+const GROUPS_MAX: usize = 5;
 /// The maximum number of workflows, groups or jobs that are read in one search.
 const READ_MAX: usize = 20;
-/// The other alerts must not wait for a store that is slow or away.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 fn alert(text: String) -> Alert {
     Alert::new(AlertCode::Workflow, text)
@@ -59,40 +57,31 @@ fn describe(workflow: &Workflow, stall: Stall) -> String {
 }
 
 impl DispatcherParts {
-    /// Returns the alerts about workflows. `queues` must include those with ready jobs.
-    pub(super) async fn workflow_alerts(&self, grant: &Grant, queues: &[QueueView]) -> Vec<Alert> {
-        let mut alerts = Vec::new();
-        let search = async {
-            self.find_stalled(grant, &mut alerts).await;
-            self.find_blocked(grant, queues, &mut alerts).await;
-        };
-        if timeout(TIMEOUT, search).await.is_err() {
-            tracing::debug!("the search for stalled workflows has timed out");
-        }
-        alerts
-    }
-
-    async fn find_stalled(&self, grant: &Grant, alerts: &mut Vec<Alert>) {
-        let workflows = self.workflows();
+    pub(super) async fn find_stalled(&self, grant: &Grant, alerts: &mut Vec<KeyedAlert>) {
+        let (workflows, others) = (self.workflows(), alerts.len());
         let (stalled, count) = workflows.census(|census, now| {
             (census.stalled(now).take(READ_MAX).collect::<Vec<_>>(), census.counts(now).stalled)
         });
         for (id, stall) in stalled {
-            if alerts.len() < NAMED_MAX
-                && let Ok(Some(workflow)) = workflows.get(id).await
+            if let Ok(Some(workflow)) = workflows.get(id).await
                 && workflow.is_visible_to(grant)
             {
-                alerts.push(alert(describe(&workflow, stall)));
+                alerts.push(alert(describe(&workflow, stall)).keyed(workflow.name()));
             }
         }
-        let more = count.saturating_sub(alerts.len() as u64);
+        let more = count.saturating_sub((alerts.len() - others) as u64);
         if more > 0 && !grant.is_limited() {
-            alerts.push(alert(format!("other workflows that need an operator: {more}")));
+            alerts.push(alert(format!("other workflows that need an operator: {more}")).keyed(""));
         }
     }
 
     /// Finds ordered groups in which a job of a workflow waits behind a job that waits for that workflow.
-    async fn find_blocked(&self, grant: &Grant, queues: &[QueueView], alerts: &mut Vec<Alert>) {
+    pub(super) async fn find_blocked(
+        &self,
+        grant: &Grant,
+        queues: &[QueueView],
+        alerts: &mut Vec<KeyedAlert>,
+    ) {
         let blockers = |queue: &Queue, _| {
             let groups =
                 queue.groups().groups.into_iter().filter(|group| group.limits.in_order && group.running == 0);
@@ -116,7 +105,9 @@ impl DispatcherParts {
         }
         for (queue, id) in found.into_iter().take(READ_MAX) {
             if let Some(text) = self.why_blocked(grant, queue, id).await {
-                alerts.push(Alert { queue: Some(queue.name().clone()), job: Some(id), ..alert(text) });
+                alerts.push(
+                    Alert { queue: Some(queue.name().clone()), job: Some(id), ..alert(text) }.keyed(id),
+                );
             }
         }
     }
@@ -144,7 +135,7 @@ impl DispatcherParts {
                     ));
                 }
                 // The first job of that group may in turn wait for a child in this one.
-                if other_groups.len() < NAMED_MAX && other_groups.insert(behind.to_owned()) {
+                if other_groups.len() < GROUPS_MAX && other_groups.insert(behind.to_owned()) {
                     awaited.extend(self.awaited_by_group(queue, behind.to_owned()).await);
                 }
             }

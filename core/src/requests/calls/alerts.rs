@@ -1,0 +1,116 @@
+//! Defines the calls for [alerts](crate::alert).
+
+use serde::{Deserialize, Serialize};
+
+use super::Arguments;
+use crate::access::Target;
+use crate::alert::{AlertRules, KeyedAlert};
+use crate::id::QueueName;
+
+/// Gets the alerts with their keys, and the rules for them.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct GetAlerts {}
+
+impl Arguments for GetAlerts {
+    fn target(&self) -> Target<'_> {
+        Target::Nothing
+    }
+}
+
+/// The current alerts.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AlertStatus {
+    /// The alerts, most urgent first, including the silenced ones. Beyond 100 with one code, they are
+    /// counted.
+    pub alerts: Vec<KeyedAlert>,
+    /// False if alerts may be missing, because a queue or the store has not responded.
+    pub complete: bool,
+    /// The rules. A token that is limited to queues sees only those of its queues.
+    pub rules: AlertRules,
+}
+
+/// Silences alerts for a time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SilenceAlert {
+    /// The key of an alert, or its beginning up to a colon for several alerts.
+    pub key: String,
+    /// The length of the silence, up to a year. 0 ends it.
+    pub for_ms: u64,
+}
+
+impl SilenceAlert {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(key: String, for_ms: u64) -> SilenceAlert {
+        SilenceAlert { key, for_ms }
+    }
+}
+
+impl Arguments for SilenceAlert {
+    fn target(&self) -> Target<'_> {
+        Target::Nothing
+    }
+
+    fn details(&self) -> String {
+        format!("{:.400} for {} ms", self.key, self.for_ms)
+    }
+}
+
+/// Replaces the rules for the alerts of a queue, which need not exist yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct SetQueueAlerts {
+    /// The queue.
+    #[cfg_attr(feature = "openapi", schema(ignore))]
+    pub queue: QueueName,
+    /// Whether its alerts are turned off. Defaults to `false`.
+    #[serde(default)]
+    pub off: bool,
+    /// How long a ready job may wait. Defaults to five minutes, and to 0 without workers or in a pause.
+    pub max_wait_ms: Option<u64>,
+}
+
+impl SetQueueAlerts {
+    /// Creates the call that restores the defaults.
+    #[must_use]
+    pub fn new(queue: QueueName) -> SetQueueAlerts {
+        SetQueueAlerts { queue, off: false, max_wait_ms: None }
+    }
+}
+
+impl Arguments for SetQueueAlerts {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.queue)
+    }
+
+    fn details(&self) -> String {
+        if self.off {
+            "off".to_owned()
+        } else {
+            self.max_wait_ms.map(|ms| format!("wait {ms} ms")).unwrap_or_default()
+        }
+    }
+}
+
+/// Posts a test message to the server's `alert_url`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct TestAlerts {}
+
+impl Arguments for TestAlerts {
+    fn target(&self) -> Target<'_> {
+        Target::Nothing
+    }
+}

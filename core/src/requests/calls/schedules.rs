@@ -1,0 +1,64 @@
+//! Defines the call that lists the runs of schedules.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Arguments;
+use crate::access::Target;
+use crate::schedule::ScheduleRun;
+
+/// Lists the last runs of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ListRuns {
+    /// The name of the schedule.
+    pub name: String,
+}
+
+impl ListRuns {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(name: String) -> ListRuns {
+        ListRuns { name }
+    }
+}
+
+impl Arguments for ListRuns {
+    fn target(&self) -> Target<'_> {
+        Target::Schedule(&self.name)
+    }
+}
+
+/// The last runs of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct RunList {
+    /// Up to ten runs, newest first.
+    pub runs: Vec<ScheduleRun>,
+}
+
+/// Gets the last outcome of every schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ListLastRuns {}
+
+impl Arguments for ListLastRuns {
+    fn target(&self) -> Target<'_> {
+        Target::Nothing
+    }
+}
+
+/// The last outcome of every schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct LastRuns {
+    /// For each schedule with runs, the newest that has succeeded or failed, or else the newest.
+    pub runs: BTreeMap<String, ScheduleRun>,
+}

@@ -1,0 +1,158 @@
+//! The last runs of a schedule, and how they have ended.
+
+use serde::{Deserialize, Serialize};
+
+use super::Run;
+use crate::attempt_log::without_log;
+use crate::id::{JobId, QueueName};
+use crate::job::{AttemptOutcome, JobState, clip};
+use crate::names::named_enum;
+use crate::requests::{JobView, WorkflowState, WorkflowSummary};
+use crate::time::Timestamp;
+
+/// The number of runs that a schedule keeps.
+pub const RUNS_MAX: u8 = 10;
+const ERROR_BYTES_MAX: usize = 300;
+const OUTPUT_BYTES_MAX: usize = 4 * 1024;
+
+named_enum! {
+    /// What has become of a run.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+    #[non_exhaustive]
+    pub enum RunState {
+        /// It waits for a worker, a time or a signal.
+        Waiting = "waiting",
+        /// It is running.
+        Running = "running",
+        /// Its last attempt has failed, and it gets another.
+        Retrying = "retrying",
+        /// It has succeeded.
+        Succeeded = "succeeded",
+        /// It is dead or has expired.
+        Failed = "failed",
+        /// It was cancelled.
+        Cancelled = "cancelled",
+        /// It was deleted before its end was seen.
+        #[serde(other)]
+        Unknown = "unknown",
+    }
+}
+
+impl RunState {
+    /// Returns whether the run goes on by itself.
+    #[must_use]
+    pub fn is_open(self) -> bool {
+        matches!(self, RunState::Waiting | RunState::Running | RunState::Retrying)
+    }
+}
+
+/// The job or workflow that a schedule has started at one time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ScheduleRun {
+    /// When the schedule fired.
+    pub fired_at: Timestamp,
+    /// The queue of the job, or those of the workflow.
+    pub queues: Vec<QueueName>,
+    /// The job.
+    pub job: Option<JobId>,
+    /// The name of the workflow.
+    pub workflow: Option<String>,
+    /// `waiting`, `running`, `retrying`, `succeeded`, `failed`, `cancelled` or `unknown`.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
+    pub state: RunState,
+    /// The duration of the last attempt that has ended, or of the workflow.
+    pub took_ms: Option<u64>,
+    /// The number of attempts that the job has used.
+    pub attempts: u32,
+    /// A line of the error, unless the run has succeeded since.
+    pub error: Option<String>,
+    /// The last 4 KiB of the output and the result, or of the error. It is empty in the list of all
+    /// schedules.
+    pub output: String,
+}
+
+impl ScheduleRun {
+    /// Creates a run that has just been started.
+    #[must_use]
+    pub fn new(run: Run, queues: Vec<QueueName>, fired_at: Timestamp) -> ScheduleRun {
+        let (job, workflow, queues) = match run {
+            Run::Job { queue, id } => (Some(id), None, vec![queue]),
+            Run::Workflow(name) => (None, Some(name), queues),
+        };
+        let (state, output) = (RunState::Waiting, String::new());
+        ScheduleRun {
+            fired_at,
+            queues,
+            job,
+            workflow,
+            state,
+            took_ms: None,
+            attempts: 0,
+            error: None,
+            output,
+        }
+    }
+
+    /// Returns whether the run shows if its schedule works.
+    #[must_use]
+    pub fn has_outcome(&self) -> bool {
+        self.state == RunState::Succeeded || self.error.is_some()
+    }
+
+    /// Takes over the state of the job.
+    pub fn follow_job(&mut self, job: &JobView) {
+        let last = job.attempts.iter().rfind(|attempt| attempt.ended_at.is_some());
+        let failed = last.filter(|it| it.outcome == Some(AttemptOutcome::Failed));
+        self.state = match job.state {
+            JobState::Succeeded => RunState::Succeeded,
+            JobState::Dead | JobState::Expired => RunState::Failed,
+            JobState::Cancelled => RunState::Cancelled,
+            JobState::Running => RunState::Running,
+            _ if failed.is_some() => RunState::Retrying,
+            _ => RunState::Waiting,
+        };
+        self.attempts = self.attempts.max(job.attempt);
+        self.took_ms = last.and_then(|it| Some(it.ended_at?.since_ms(it.started_at))).or(self.took_ms);
+        self.set_error(
+            failed.map(|it| &*it.error).or((self.state == RunState::Failed).then_some(&job.reason)),
+        );
+    }
+
+    /// Takes over the state of the workflow.
+    pub fn follow_workflow(&mut self, workflow: &WorkflowSummary) {
+        self.state = match workflow.state {
+            WorkflowState::Running => RunState::Running,
+            WorkflowState::Succeeded => RunState::Succeeded,
+            WorkflowState::Dead => RunState::Failed,
+            WorkflowState::Cancelled => RunState::Cancelled,
+        };
+        self.took_ms = workflow.ended_at.map(|at| at.since_ms(workflow.started_at));
+        self.set_error((self.state == RunState::Failed).then_some(&workflow.reason));
+    }
+
+    fn set_error(&mut self, error: Option<&str>) {
+        let line =
+            error.map(|it| clip(crate::failure::headline(without_log(it)).to_owned(), ERROR_BYTES_MAX));
+        self.error = line.or(self.error.take()).filter(|_| self.state != RunState::Succeeded);
+    }
+
+    /// Sets the output from the job's error, or from its result and the text that it has `emitted`.
+    pub fn set_output(&mut self, job: &JobView, emitted: &str) {
+        let result = job.result.as_ref().filter(|it| it.content_type.is_empty()).map(|it| {
+            serde_json::from_slice(&it.data)
+                .unwrap_or_else(|_| Some(String::from_utf8_lossy(&it.data).into_owned()))
+        });
+        let text = match job.last_error().filter(|_| self.error.is_some()) {
+            Some(error) => error.to_owned(),
+            // The log of a command already has its stdout.
+            None if job.header(crate::job::LIVE_LOG).is_some() && !emitted.is_empty() => emitted.to_owned(),
+            None => format!("{}\n{emitted}", result.flatten().unwrap_or_default().trim_end()),
+        };
+        let text = text.trim_matches('\n');
+        let end =
+            (text.len().saturating_sub(OUTPUT_BYTES_MAX)..).find_map(|at| text.get(at..)).unwrap_or_default();
+        self.output = if end.len() < text.len() { format!("…{end}") } else { end.to_owned() };
+    }
+}

@@ -1,0 +1,308 @@
+//! `windlass import crontab` creates a shell schedule for each line of a crontab.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+use windlass_core::id::QueueName;
+use windlass_core::job::{JobSpec, Payload};
+use windlass_core::requests::{Request, ScheduleView};
+use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::shown::{shell_word, shown};
+
+use super::crontab_file::{Entry, REBOOT, parse, word};
+use crate::cli::connect::{ClientArgs, Server};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, cell};
+use crate::cli::{shell, value};
+use crate::schedules::Zones;
+
+/// The header with the name of the import that has created a schedule.
+const SOURCE: &str = "crontab";
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
+const NAME_PART_CHARS_MAX: usize = 32;
+/// Programs that only start another, and the extension of the file that `flock` takes.
+const WRAPPERS: [&str; 9] = ["bash", "chronic", "env", "flock", "ionice", "lock", "nice", "sh", "timeout"];
+/// The words of the shell with which a command can begin.
+const BUILT_IN: [&str; 12] =
+    ["cd", "command", "eval", "exec", "export", "for", "if", "set", "source", "time", "ulimit", "umask"];
+
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  crontab -l | windlass import crontab - --dry-run
+  windlass import crontab /etc/cron.d/shop --user shop --queue shop")]
+pub(crate) struct CrontabArgs {
+    /// The crontab, or - to read stdin
+    file: PathBuf,
+    /// Take the lines of this user, from a file with a user column
+    #[arg(long, value_parser = value::name)]
+    user: Option<String>,
+    /// The file has no user column, although it seems to have one
+    #[arg(long, conflicts_with = "user")]
+    no_user: bool,
+    /// Queue of the jobs
+    #[arg(long, short, default_value = "default")]
+    queue: QueueName,
+    /// Time zone of the lines without CRON_TZ [default: that of this machine]
+    #[arg(long, value_parser = value::bare)]
+    zone: Option<String>,
+    /// Name of this crontab, for --prune [default: the name of the file]
+    #[arg(long, value_parser = value::name)]
+    source: Option<String>,
+    /// Delete the schedules of earlier imports whose lines are no longer in this crontab
+    #[arg(long)]
+    prune: bool,
+    /// Print what would happen, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Serialize)]
+struct Row {
+    line: Option<usize>,
+    schedule: String,
+    /// `created`, `changed`, `unchanged`, `deleted` or `stale`.
+    outcome: &'static str,
+    when: String,
+}
+
+#[derive(Default, Serialize)]
+struct Report {
+    dry_run: bool,
+    schedules: Vec<Row>,
+    refused: Vec<String>,
+    notes: BTreeSet<String>,
+}
+
+pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> Result<(), CliError> {
+    let mut report = Report { dry_run: args.dry_run, ..Report::default() };
+    let file = value::bare_path(args.file.clone());
+    let specs = super::read_text(&file, FILE_BYTES_MAX).and_then(|text| args.schedules(&text, &mut report));
+    let specs = specs.map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
+    let server = Server::connect(client).await?;
+    let stored: Vec<ScheduleView> = server.get(Request::ListSchedules).await?;
+    let mut stored = BTreeMap::from_iter(stored.into_iter().map(|it| (it.spec.name.clone(), it.spec)));
+    let zones = Zones::of_system().database;
+    for (line, mut spec) in specs {
+        let old = stored.remove(&spec.name);
+        if let Some(old) = &old {
+            // Options that an operator has set since the first import stay.
+            (spec.catch_up, spec.job) =
+                (old.catch_up, JobSpec { payload: spec.job.payload, ..old.job.clone() });
+        }
+        if let Some(twin) = stored
+            .values()
+            .find(|it| old.is_none() && it.queue != spec.queue && it.job.payload == spec.job.payload)
+        {
+            report.notes.insert(format!(
+                "line {line}: schedule {} runs the same command in queue {}",
+                twin.name, twin.queue
+            ));
+        }
+        if let Err(error) = spec.validate_in(value::now(), &zones) {
+            report.refused.push(format!("line {line}: {error}"));
+            continue;
+        }
+        report.add(
+            Some(line),
+            &spec,
+            old.map_or("created", |old| if old == spec { "unchanged" } else { "changed" }),
+        );
+        if !args.dry_run {
+            server
+                .call(Request::PutSchedule(spec))
+                .await
+                .map_err(|error| error.about(format!("line {line}")))?;
+        }
+    }
+    let source = args.source();
+    let is_stale = |it: &ScheduleSpec| {
+        it.queue == args.queue && it.job.options.as_ref().is_some_and(|it| it.headers.contains(&source))
+    };
+    // A refused line may be one of the stale schedules, with a typing error.
+    let prunes = args.prune && report.refused.iter().all(|why| why.ends_with(REBOOT));
+    for spec in stored.into_values().filter(is_stale) {
+        report.add(None, &spec, if prunes { "deleted" } else { "stale" });
+        if !prunes {
+            let text = "stale schedules are no longer in the file, but still fire; --prune deletes them if no line is refused";
+            report.notes.insert(text.to_owned());
+        } else if !args.dry_run {
+            server.call(Request::DeleteSchedule { name: spec.name }).await?;
+        }
+    }
+    report.print(&args.queue, out)
+}
+
+impl CrontabArgs {
+    fn source(&self) -> (String, String) {
+        let file = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let user = self.user.as_ref().map(|user| format!(" {user}")).unwrap_or_default();
+        (SOURCE.to_owned(), format!("{}{user}", self.source.as_deref().unwrap_or(&file)))
+    }
+
+    fn schedules(&self, text: &str, report: &mut Report) -> Result<Vec<(usize, ScheduleSpec)>, String> {
+        let mut entries = Vec::new();
+        for (line, entry) in parse(text) {
+            entries.extend(
+                entry.map(|it| (line, it)).map_err(|why| report.refused.push(format!("line {line}: {why}"))),
+            );
+        }
+        if let Some(wanted) = &self.user {
+            entries.retain_mut(|(line, entry)| match word(&entry.command) {
+                (user, command) if user == wanted && !command.is_empty() => {
+                    entry.command = command.to_owned();
+                    true
+                }
+                (user, _) => {
+                    report.notes.insert(format!(
+                        "line {line} is left out: it has no command of {wanted}, and its user is {}",
+                        cell(user)
+                    ));
+                    false
+                }
+            });
+        } else if !self.no_user && self.may_have_users(&entries) {
+            return Err("seems to have a user column; pass --user with the user of the worker, or --no-user"
+                .to_owned());
+        }
+        if entries.is_empty() && report.refused.is_empty() {
+            return Err(format!(
+                "has no commands{}; `windlass schedule delete` removes a schedule",
+                if self.user.is_some() { " of this user in a user column" } else { "" }
+            ));
+        }
+        let mut repetitions = BTreeMap::new();
+        let specs = entries.into_iter().map(|(line, entry)| {
+            report.note_differences(line, &entry);
+            let repetition = repetitions.entry(entry.command.clone()).and_modify(|it| *it += 1).or_insert(0);
+            Ok((line, self.spec(&entry, *repetition)?))
+        });
+        specs.collect()
+    }
+
+    fn may_have_users(&self, entries: &[(usize, Entry)]) -> bool {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let is_command = |name: &str| {
+            BUILT_IN.contains(&name) || std::env::split_paths(&path).any(|dir| dir.join(name).exists())
+        };
+        let is_name = |name: &str| name.chars().all(|it| it.is_alphanumeric() || "-_".contains(it));
+        let words = || entries.iter().map(|(_, entry)| word(&entry.command));
+        self.file.parent().is_some_and(|dir| dir.ends_with("cron.d"))
+            || words().any(|(first, _)| first == "root")
+            || words().all(|(first, rest)| is_name(first) && !rest.is_empty() && !rest.starts_with('-'))
+                && words().any(|(first, _)| !is_command(first))
+    }
+
+    fn spec(&self, entry: &Entry, repetition: u32) -> Result<ScheduleSpec, String> {
+        let zone = entry.env.get("CRON_TZ").filter(|it| !it.is_empty()).or(self.zone.as_ref()).cloned();
+        let zone =
+            zone.or_else(system_zone).ok_or("the time zone of this machine is unknown; pass --zone")?;
+        let payload = json!({"command": entry.script(), "env": *entry.env, "wait_for_background": true});
+        let mut job = JobSpec::new(shell::KIND, Payload::json(payload.to_string()));
+        job.options_mut().max_attempts = Some(1);
+        job.options_mut().headers.push(self.source());
+        // The name does not depend on the times or the line number, so that an edit replaces the schedule.
+        let hash = Sha256::digest(json!([self.queue, self.user, entry.command, repetition]).to_string());
+        let name = hash[..4]
+            .iter()
+            .fold(format!("{}-", program(&entry.command)), |name, byte| format!("{name}{byte:02x}"));
+        Ok(ScheduleSpec {
+            name,
+            when: When::Cron(entry.times.clone()),
+            zone,
+            catch_up: CatchUp::Skip,
+            queue: self.queue.clone(),
+            job,
+        })
+    }
+}
+
+/// Returns the first words of a command without their directories, for the name of its schedule.
+fn program(command: &str) -> String {
+    let mut parts =
+        command.split(['>', '%', '#']).next().unwrap_or_default().split([';', '&', '|']).map(str::trim);
+    let main = parts.find(|it| !["", "cd", "test", "[", ".", "source", "sleep"].contains(&word(it).0));
+    let is_wrapper = |word: &&str| {
+        WRAPPERS.contains(&word.rsplit(['/', '.']).next().unwrap_or_default())
+            || word.starts_with(|it: char| it == '-' || it.is_ascii_digit())
+    };
+    // Options and URLs may have secrets.
+    let words = main
+        .unwrap_or_default()
+        .split_whitespace()
+        .filter(|it| !it.contains(['=', ':']))
+        .skip_while(is_wrapper)
+        .take_while(|it| !it.starts_with('-'));
+    let stems = words.filter_map(|it| Path::new(it).file_stem()?.to_str()).take(3);
+    let plain =
+        stems.flat_map(|it| it.split(|it: char| !it.is_ascii_alphanumeric())).filter(|it| !it.is_empty());
+    let name = Vec::from_iter(plain).join("-");
+    if name.is_empty() { "cron".to_owned() } else { format!("{name:.NAME_PART_CHARS_MAX$}") }
+}
+
+fn system_zone() -> Option<String> {
+    let file = Path::new("/etc/localtime");
+    let linked = || Some(file.read_link().ok()?.to_str()?.split_once("zoneinfo/")?.1.to_owned());
+    let named = || Some(std::fs::read_to_string("/etc/timezone").ok()?.trim().to_owned());
+    if file.exists() { linked().or_else(named) } else { Some("UTC".to_owned()) }
+}
+
+impl Report {
+    fn add(&mut self, line: Option<usize>, spec: &ScheduleSpec, outcome: &'static str) {
+        self.schedules.push(Row {
+            line,
+            schedule: spec.name.clone(),
+            outcome,
+            when: crate::cli::schedule::when(spec),
+        });
+    }
+
+    fn note_differences(&mut self, line: usize, entry: &Entry) {
+        for (name, text) in [
+            ("MAILTO", "sends no mail; start the server with --alert-url to hear of failures"),
+            ("RANDOM_DELAY", "delays nothing; a schedule has the option --spread for that"),
+            ("TZ", "applies to the commands; CRON_TZ or --zone sets the zone of their times"),
+        ] {
+            self.notes
+                .extend(entry.env.get(name).filter(|it| !it.is_empty()).map(|_| format!("{name} {text}")));
+        }
+        if entry.command_and_input().1.is_some() {
+            self.notes.insert(format!(
+                "line {line}: as in cron, the text after % is the command's input; \\% is a percent sign"
+            ));
+        }
+    }
+
+    fn print(&self, queue: &QueueName, out: Output) -> Result<(), CliError> {
+        if out.json {
+            out.json_value(self)?;
+        } else {
+            let row = |it: &Row| {
+                let line = it.line.map_or_else(|| "-".to_owned(), |line| line.to_string());
+                vec![line.into(), (&it.schedule).into(), cell(&it.when).into(), it.outcome.into()]
+            };
+            out.table(&["LINE", "SCHEDULE", "WHEN", "OUTCOME"], self.schedules.iter().map(row).collect())?;
+            self.notes.iter().try_for_each(|text| out.line(format!("note: {}", shown(text))))?;
+            self.refused.iter().try_for_each(|text| out.line(format!("not imported: {}", shown(text))))?;
+            out.line(match self.dry_run {
+                true => "\nThis was a dry run, so nothing has changed.".to_owned(),
+                false => format!("\nRun `windlass worker run --shell --queues {}`, and remove the imported lines from cron.", shell_word(queue.as_str())),
+            })?;
+        }
+        self.refused.first().map_or(Ok(()), |first| {
+            Err(CliError::failure(format!("lines that were not imported: {}; {first}", self.refused.len())))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn name_has_the_program_without_wrappers_and_options() {
+        let commands = ["cd /srv && nice -n 10 flock -n /run/a.lock ./report.sh daily -p secret >log", "字"];
+        assert_eq!(commands.map(super::program), ["report-daily", "cron"]);
+    }
+}

@@ -1,0 +1,149 @@
+//! Follows the runs of schedules to their end. They are looked up from outside, so that other jobs pay
+//! nothing for it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use windlass_core::access::Grant;
+use windlass_core::alert::KeyedAlert;
+use windlass_core::job::OUTPUT;
+use windlass_core::output::OutputText;
+use windlass_core::requests::calls::{FollowedJob, LastRuns, RunList};
+use windlass_core::requests::{AlertCode, ApiError, ErrorCode, JobView, Request};
+use windlass_core::schedule::{RunState, ScheduleRun};
+use windlass_core::store::Write;
+
+use super::DispatcherParts;
+use crate::background::Next;
+use crate::queue::{unreadable, unwritten};
+use crate::schedules::runs::{StoredRun, read_runs};
+
+/// The shortest pause between two rounds of lookups.
+const PAUSE: Duration = Duration::from_secs(1);
+/// A pause lasts this many times as long as the round before it, up to [`PAUSE_MAX`].
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BATCH_RUNS_MAX: usize = 100;
+const OUTPUT_EVENTS_MAX: u64 = 100;
+
+fn may_see(grant: &Grant, run: &ScheduleRun) -> bool {
+    run.queues.iter().all(|queue| grant.covers(queue))
+}
+
+impl DispatcherParts {
+    /// Starts the task that follows the runs.
+    pub(crate) fn keep_following_runs(self: &Arc<Self>) {
+        let parts = Arc::downgrade(self);
+        self.registry.background().repeat("record the runs of schedules", async move || {
+            let Some(parts) = parts.upgrade() else { return Ok(Next::Never) };
+            let (runs, start) = (Arc::clone(&parts.schedules.runs), Instant::now());
+            let is_idle = parts.follow_runs().await? == 0;
+            let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE, PAUSE_MAX);
+            Ok(Next::after(async move {
+                if is_idle {
+                    runs.added.notified().await;
+                }
+                sleep(pause).await;
+            }))
+        });
+    }
+
+    /// Looks up the runs that can still change, stores the changes, and returns the number of these runs.
+    pub(crate) async fn follow_runs(&self) -> Result<usize, ApiError> {
+        let _following = self.schedules.runs.following.lock().await;
+        let (runs, mut failure) = (self.schedules.runs.unsettled(), None);
+        for batch in runs.chunks(BATCH_RUNS_MAX) {
+            let mut writes = Vec::new();
+            for stored in batch {
+                match self.follow_run(stored).await {
+                    Ok(write) => writes.extend(write),
+                    Err(error) => failure = Some(error),
+                }
+            }
+            if !writes.is_empty() {
+                self.writer.write(writes, true).await.map_err(unwritten)?;
+            }
+        }
+        failure.map_or(Ok(runs.len()), Err)
+    }
+
+    async fn follow_run(&self, old: &StoredRun) -> Result<Option<Write>, ApiError> {
+        let mut new = old.clone();
+        match self.look_up(&mut new.run).await {
+            Err(error) if error.code == ErrorCode::NotFound => {
+                new.is_gone = true;
+                new.run.state = if old.run.error.is_some() { RunState::Failed } else { RunState::Unknown };
+            }
+            Err(error) => return Err(error),
+            Ok(_) if new.run == old.run && !old.is_unsaved => return Ok(None),
+            Ok(Some(job)) => new.run.set_output(&job, &self.emitted_text(&job).await?),
+            Ok(None) => {}
+        }
+        let write = self.schedules.runs.update(new.clone());
+        // The stored record keeps the output of a dead job that has been deleted.
+        Ok(write.filter(|_| !new.is_gone || old.run.error.is_none()))
+    }
+
+    async fn look_up(&self, run: &mut ScheduleRun) -> Result<Option<JobView>, ApiError> {
+        let (Some(id), Some(queue)) = (run.job, run.queues.first()) else {
+            let workflow = self.workflows().find(run.workflow.as_deref().unwrap_or_default()).await?;
+            run.follow_workflow(&workflow.summary());
+            return Ok(None);
+        };
+        let job = self.queue(queue)?.job(id).await?;
+        let job = job.ok_or_else(|| ApiError::new(ErrorCode::NotFound, "the job was deleted"))?;
+        run.follow_job(&job);
+        Ok(Some(*job))
+    }
+
+    async fn emitted_text(&self, job: &JobView) -> Result<String, ApiError> {
+        if job.header(OUTPUT).is_none() || !job.state.is_final() {
+            return Ok(String::new());
+        }
+        let (mut position, mut text) =
+            (FollowedJob::new(job.id, Some(job.queue.clone()), 0), OutputText::default());
+        position.last = Some(OUTPUT_EVENTS_MAX);
+        let page = self.follow_jobs(&Grant::ALL, position.into()).await?.single()?.unwrap_or_default();
+        let mut events = Vec::new();
+        page.events.into_iter().for_each(|event| event.apply_to(&mut events));
+        Ok(events.iter().map(|event| text.of(&event.content)).collect())
+    }
+
+    pub(super) async fn list_runs(&self, grant: &Grant, name: String) -> Result<RunList, ApiError> {
+        self.schedules.call(Request::GetSchedule { name: name.clone() }).await?;
+        let mut runs = self.schedules.runs.of(&name);
+        let reading = self.writer.read(move |store| {
+            read_runs(store, Some(&name), |stored| {
+                if let Some(kept) =
+                    runs.iter_mut().find(|it| it.run.job.is_some() && it.run.job == stored.run.job)
+                {
+                    kept.run.output = stored.run.output;
+                }
+            })?;
+            Ok(runs)
+        });
+        let mut list = RunList::default();
+        list.runs.extend(reading.await.map_err(unreadable)?.into_iter().rev().map(|it| it.run));
+        list.runs.retain(|run| may_see(grant, run));
+        Ok(list)
+    }
+
+    pub(super) fn last_runs(&self, grant: &Grant) -> LastRuns {
+        let mut last = LastRuns::default();
+        last.runs = self.schedules.runs.last(|run, _| may_see(grant, run));
+        last
+    }
+
+    pub(super) fn failed_runs(&self, grant: &Grant) -> impl Iterator<Item = KeyedAlert> {
+        let failed = self
+            .schedules
+            .runs
+            .last(|run, is_paused| run.error.is_some() && !is_paused && may_see(grant, run));
+        failed.into_iter().map(|(name, run)| {
+            let text =
+                format!("the last run of schedule {name} has failed: {}", run.error.unwrap_or_default());
+            KeyedAlert::new(AlertCode::Schedule, name, text)
+        })
+    }
+}

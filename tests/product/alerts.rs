@@ -1,0 +1,165 @@
+//! Tests alerts and their messages on a complete server, with a receiver on loopback.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use windlass_tests::api::{TIMEOUT, text};
+
+use crate::workflows::Site;
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+
+/// A request that has no response yet.
+struct Posted {
+    head: String,
+    body: Value,
+    stream: TcpStream,
+}
+
+impl Posted {
+    fn read(stream: TcpStream) -> Option<Posted> {
+        let (mut reader, mut head) = (BufReader::new(&stream), String::new());
+        while reader.read_line(&mut head).ok()? > 2 {}
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let body = serde_json::from_reader(reader.take(length.unwrap_or(0))).unwrap_or_default();
+        Some(Posted { head, body, stream })
+    }
+
+    /// Responds, and returns the state and the code of each alert.
+    fn respond(mut self, status: u16) -> Vec<String> {
+        self.stream
+            .write_all(format!("HTTP/1.1 {status} X\r\ncontent-length: 2\r\n\r\nok").as_bytes())
+            .expect("the server waits");
+        let alerts = self.body["alerts"].as_array().into_iter().flatten();
+        alerts.map(|alert| format!("{} {}", text(&alert["state"]), text(&alert["code"]))).collect()
+    }
+}
+
+fn with_receiver(flag: &str) -> (Site, mpsc::Receiver<Posted>) {
+    let (listener, (sender, requests)) =
+        (TcpListener::bind("127.0.0.1:0").expect("a port"), mpsc::sync_channel(16));
+    let url = format!("http://{}/secret?a=1", listener.local_addr().expect("an address"));
+    std::thread::spawn(move || {
+        listener.incoming().flatten().filter_map(Posted::read).all(|it| sender.send(it).is_ok())
+    });
+    (Site::with(&["--test", flag, &url]), requests)
+}
+
+/// Lets time pass until a message arrives.
+fn next(site: &Site, requests: &mpsc::Receiver<Posted>) -> Posted {
+    let message = (0..600).find_map(|_| {
+        site.advance(MINUTE_MS / 3);
+        requests.recv_timeout(Duration::from_millis(100)).ok()
+    });
+    message.expect("a message")
+}
+
+pub(crate) fn keys(site: &Site) -> Value {
+    let status = site.until("/alerts/status", |status| status["complete"] == true);
+    status["alerts"].as_array().expect("a list").iter().map(|alert| alert["key"].clone()).collect()
+}
+
+fn kill_jobs(site: &Site, count: usize, kind: &str) {
+    site.ok("POST /jobs/batch", &json!({"jobs": vec![json!({"kind": kind, "max_attempts": 1}); count]}));
+    let mut left = count;
+    while left > 0 {
+        let jobs = site.fetch(json!({"count": 100}));
+        let reports =
+            jobs.iter().map(|it| it.with_lease(json!({"id": it.job["id"], "fail": {"error": "broken"}})));
+        site.ok("POST /reports", &json!({"reports": Value::from_iter(reports)}));
+        left -= jobs.len();
+    }
+}
+
+#[test]
+fn dead_jobs_give_one_message_and_one_end_across_a_refusal() {
+    let (site, requests) = with_receiver("--alert-url");
+    kill_jobs(&site, 1_000, "k");
+    let hanging = next(&site, &requests);
+    site.running_job("other", json!({})).ack(Value::Null);
+    assert!(hanging.head.starts_with("POST /secret?a=1 "), "{}", hanging.head);
+    assert!(text(&hanging.body["text"]).contains("jobs: 1000` <http://127.0.0.1:"), "{}", hanging.body);
+    hanging.respond(500);
+    let alerts = site.until("/alerts", |alerts| alerts[0]["code"] == "server").to_string();
+    assert!(alerts.contains("alert_url") && !alerts.contains("secret"), "{alerts}");
+    assert_eq!(next(&site, &requests).respond(200), ["began failure"]);
+    site.until("/alerts", |alerts| alerts[0]["code"] == "failure");
+    site.post("/queues/default/dead/delete");
+    assert_eq!(next(&site, &requests).respond(200), ["ended failure"]);
+}
+
+#[test]
+fn healthy_week_gives_no_message() {
+    let (site, requests) = with_receiver("--alert-url");
+    site.ok("PUT /schedules/s", &json!({"cron": "0 */6 * * *", "kind": "k"}));
+    for _ in 0..28 {
+        let due = site.get("/schedules/s")["next"][0].as_u64().unwrap();
+        site.advance(due.saturating_sub(site.get("/time")["now_ms"].as_u64().unwrap()));
+        site.take("k").ack(Value::Null);
+        site.running_job("mail", json!({})).report("fail", json!({"error": "busy", "retry_in_ms": 0}));
+        site.take("mail").ack(Value::Null);
+    }
+    site.ok("POST /jobs", &json!({"kind": "k", "queue": "unserved"}));
+    assert_eq!(next(&site, &requests).body["alerts"][0]["key"], "no_worker:unserved");
+}
+
+#[test]
+fn server_pings_and_reports_the_result_of_a_test() {
+    let (site, requests) = with_receiver("--ping-url");
+    assert!(requests.recv_timeout(TIMEOUT).unwrap().head.starts_with("GET /secret"));
+    assert!(site.refused("POST /alerts/test", &json!({}), "conflict").contains("--alert-url"));
+    let (site, requests) = with_receiver("--alert-url");
+    std::thread::spawn(move || [404, 200].map(|status| requests.recv().unwrap().respond(status)));
+    assert!(site.refused("POST /alerts/test", &json!({}), "conflict").contains("404"));
+    site.post("/alerts/test");
+}
+
+#[test]
+fn flood_of_dead_jobs_hides_no_earlier_failure() {
+    let site = Site::new();
+    kill_jobs(&site, 1, "first");
+    assert_eq!(keys(&site).as_array().unwrap().len(), 1);
+    kill_jobs(&site, 300, "second");
+    assert_eq!(keys(&site), json!(["failure:default:first", "failure:default:second"]));
+    site.advance(26 * HOUR_MS);
+    assert_eq!(keys(&site), json!([]));
+}
+
+#[test]
+fn rules_survive_a_restart() {
+    let mut site = Site::with(&[]);
+    site.ok("PUT /queues/off/alerts", &json!({"off": true}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    assert_eq!(site.get("/alerts/status")["rules"]["queues"]["off"]["off"], true);
+}
+
+#[test]
+fn rules_apply_for_their_time() {
+    let site = Site::new();
+    for queue in ["off", "silent", "slow"] {
+        site.ok("POST /jobs", &json!({"kind": "k", "queue": queue}));
+    }
+    site.ok("PUT /queues/off/alerts", &json!({"off": true}));
+    site.ok("PUT /queues/slow/alerts", &json!({"max_wait_ms": HOUR_MS}));
+    site.ok("POST /alerts/silence", &json!({"key": "no_worker:silent", "for_ms": HOUR_MS}));
+    site.refused("POST /alerts/silence", &json!({"key": "silent", "for_ms": 1}), "invalid");
+    assert_eq!([site.get("/alerts"), site.get("/overview")["problems"].take()], [json!([]), json!([])]);
+    site.advance(2 * HOUR_MS);
+    site.until("/alerts", |alerts| alerts[1].is_object());
+    assert_eq!(keys(&site), json!(["no_worker:silent", "no_worker:slow"]));
+}
+
+#[test]
+fn failure_without_dead_jobs_has_its_true_time() {
+    let site = Site::new();
+    let before = site.get("/time")["now_ms"].as_u64();
+    site.running_job("k", json!({})).report("fail", json!({"error": "busy", "retry_in_ms": 0}));
+    site.take("k").ack(Value::Null);
+    let list = site.until("/failures?range_ms=86400000", |list| list["failures"][0].is_object());
+    assert!(list["failures"][0]["last_at"].as_u64() >= before, "{list}");
+}

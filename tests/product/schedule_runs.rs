@@ -1,0 +1,59 @@
+//! Tests what a schedule knows about its runs.
+
+use serde_json::{Value, json};
+
+use crate::alerts::keys;
+use crate::workflows::Site;
+
+const HOUR_MS: u64 = 3_600_000;
+
+fn until_newest(site: &Site, state: &str) -> Value {
+    site.until("/schedules/s/runs", |list| list["runs"][0]["state"] == state)["runs"].take()
+}
+
+#[test]
+fn failed_run_has_an_alert_until_one_succeeds_and_both_survive_a_restart() {
+    let mut site = Site::with(&[]);
+    site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "shell"}));
+    site.post("/schedules/s/trigger");
+    site.take("shell").die("exit status 1\n\nno disk");
+    until_newest(&site, "failed");
+    assert_eq!(keys(&site), json!(["schedule:s"]));
+    site.until("/failures", |list| list["failures"][0]["error"] == "schedule s: exit status 1");
+    site.post("/schedules/s/trigger");
+    site.take("shell").ack(json!("done\n"));
+    site.server.stop().unwrap();
+    site.server.restart().unwrap();
+    let runs = until_newest(&site, "succeeded");
+    assert_eq!([&runs[0]["output"], &runs[1]["output"]], ["done", "exit status 1\n\nno disk"]);
+    assert_eq!((runs[0]["took_ms"].is_u64(), keys(&site)), (true, json!([])));
+}
+
+#[test]
+fn waiting_runs_do_not_push_out_the_last_outcome() {
+    let site = Site::new();
+    site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "workflow": {"nodes": {"a": {"kind": "k"}}}}));
+    site.advance(HOUR_MS);
+    site.take("k").die("broken");
+    until_newest(&site, "failed");
+    site.advance(20 * HOUR_MS);
+    assert_eq!(until_newest(&site, "running").as_array().unwrap().len(), 10);
+    assert_eq!(site.get("/schedule-runs")["runs"]["s"]["state"], "failed");
+    site.ok("DELETE /schedules/s", &Value::Null);
+    assert_eq!(site.get("/schedule-runs")["runs"], json!({}));
+}
+
+#[test]
+fn due_time_starts_the_waiting_retry_only_with_the_overlap_retry() {
+    for (overlap, state) in [("retry", "ready"), ("skip", "retrying")] {
+        let site = Site::new();
+        let stored =
+            site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "k", "overlap": overlap}));
+        site.advance(HOUR_MS);
+        let job = site.take("k");
+        job.report("fail", json!({"error": "away", "retry_in_ms": 9 * HOUR_MS}));
+        site.advance(HOUR_MS);
+        assert_eq!([&stored["overlap"], &job.view()["state"]], [overlap, state]);
+        assert_eq!(site.get("/schedules/s")["fired_total"], 1);
+    }
+}
