@@ -23,8 +23,8 @@ use crate::schedules::Zones;
 const SOURCE: &str = "crontab";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 const NAME_PART_CHARS_MAX: usize = 32;
-/// Programs that only start another, and the extension of the file that `flock` takes.
-const WRAPPERS: [&str; 9] = ["bash", "chronic", "env", "flock", "ionice", "lock", "nice", "sh", "timeout"];
+/// Programs that only start another.
+const WRAPPERS: [&str; 8] = ["bash", "chronic", "env", "flock", "ionice", "nice", "sh", "timeout"];
 /// The words of the shell with which a command can begin.
 const BUILT_IN: [&str; 12] =
     ["cd", "command", "eval", "exec", "export", "for", "if", "set", "source", "time", "ulimit", "umask"];
@@ -226,7 +226,8 @@ fn program(command: &str) -> String {
         command.split(['>', '%', '#']).next().unwrap_or_default().split([';', '&', '|']).map(str::trim);
     let main = parts.find(|it| !["", "cd", "test", "[", ".", "source", "sleep"].contains(&word(it).0));
     let is_wrapper = |word: &&str| {
-        WRAPPERS.contains(&word.rsplit(['/', '.']).next().unwrap_or_default())
+        WRAPPERS.contains(&word.rsplit('/').next().unwrap_or_default())
+            || Path::new(word).extension().is_some_and(|it| it == "lock")
             || word.starts_with(|it: char| it == '-' || it.is_ascii_digit())
     };
     // Options and URLs may have secrets.
