@@ -29,9 +29,9 @@ const SILENCE_MS_MAX: u64 = 366 * DAY_MS;
 pub struct KeyedAlert {
     /// The code and the subject, such as `no_worker:mail`. Alerts with one cause may share it.
     pub key: String,
-    /// What the alert is about. Later versions may add codes.
+    /// The category of the alert. Later versions may add codes.
     pub code: String,
-    /// What is wrong, as an English sentence.
+    /// A description of the problem, in English.
     pub text: String,
     /// The queue that it concerns.
     pub queue: Option<QueueName>,
@@ -106,7 +106,7 @@ pub struct QueueAlerts {
     pub max_wait_ms: Option<u64>,
 }
 
-/// What the operators of a namespace have decided about its alerts.
+/// The silences and the queue rules of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]

@@ -43,7 +43,7 @@ pub(crate) struct Deaths {
     pub(crate) causes: BTreeMap<String, (Timestamp, Cause)>,
 }
 
-/// What a namespace remembers about its alerts.
+/// The alert settings, rules and cached state of a namespace.
 #[derive(Default)]
 pub(crate) struct Alerts {
     pub(crate) settings: AlertSettings,

@@ -52,7 +52,7 @@ pub struct Notice {
     pub ended: Vec<KeyedAlert>,
 }
 
-/// What the receiver has been told. It is stored, so that a restart or a fail-over repeats nothing.
+/// The state of the sent alerts. It is stored, so that a restart or a fail-over repeats nothing.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Notifier {
     keys: BTreeMap<String, Tracked>,

@@ -16,7 +16,7 @@ const ERROR_BYTES_MAX: usize = 300;
 const OUTPUT_BYTES_MAX: usize = 4 * 1024;
 
 named_enum! {
-    /// What has become of a run.
+    /// The state of a run.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
     #[non_exhaustive]
     pub enum RunState {
