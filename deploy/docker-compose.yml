@@ -82,7 +82,7 @@ services:
     volumes:
       - postgres:/var/lib/postgresql/data
     healthcheck:
-      test: ["CMD", "pg_isready", "--quiet", "--username", "windlass", "--dbname", "windlass"]
+      test: ["CMD", "pg_isready", "--quiet", "--host", "127.0.0.1", "--username", "windlass", "--dbname", "windlass"]
       interval: 2s
       timeout: 2s
       retries: 30

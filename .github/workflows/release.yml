@@ -157,6 +157,12 @@ jobs:
           windlass job enqueue shell --payload '"date"' --wait=60s
           sudo apt-get purge --yes windlass
 
+      - uses: anchore/sbom-action/download-syft@v0
+        if: matrix.platform == 'linux-x64'
+      - name: Add the bill of materials
+        if: matrix.platform == 'linux-x64'
+        run: deploy/sbom >"target/dist/windlass-$VERSION.cdx.json"
+
       - name: Keep one copy of the files that all platforms share
         if: matrix.platform != 'linux-x64'
         run: rm target/dist/{windlass_queue-*.whl,"windlass-queue-$VERSION.tgz","windlass-server-$VERSION.tgz"}

@@ -17,6 +17,7 @@
 //! | admin | everything, including access tokens |
 
 mod operation;
+mod proxy;
 mod record;
 pub(crate) mod table;
 mod target;
@@ -120,7 +121,7 @@ pub enum Need {
     Review,
     /// Manage access tokens, make backups, and delete all data.
     Manage,
-    /// Read the messages of streams.
+    /// Read the messages of streams, and the demand for workers.
     Replay,
     /// Store positions in streams, and subscribe queues to them.
     Consume,

@@ -10,6 +10,7 @@ pub(crate) mod remote_sessions;
 
 use std::borrow::Cow;
 use std::future::{Ready, ready};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use actix_web::body::{BoxBody, MessageBody};
@@ -20,7 +21,7 @@ use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use windlass_core::access::{Caller, Denial};
+use windlass_core::access::{Caller, Denial, TokenRole};
 use windlass_core::namespace::{choose, no_namespace};
 use windlass_core::requests::{ApiError, ErrorCode};
 
@@ -129,7 +130,28 @@ async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller
             }
         }
     }
-    check_token(dashboard, token.as_deref(), &address(req)).map(Arc::new)
+    check_token(dashboard, token.as_deref(), &address(req)).and_then(|it| behind_proxy(it, req)).map(Arc::new)
+}
+
+/// Replaces the token of a proxy with the person that it names in its headers.
+fn behind_proxy(mut caller: Caller, req: &HttpRequest) -> Result<Caller, ApiError> {
+    if !matches!(caller.token_role(), TokenRole::Proxy(_)) {
+        return Ok(caller);
+    }
+    // A repeated header becomes invalid, because one of its values may come from the browser.
+    let text = |name| {
+        let values = req.headers().get_all(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        Vec::from_iter(values).join("\n")
+    };
+    // Only the last address is from the proxy itself.
+    if let Some(Ok(client)) =
+        text("x-forwarded-for").rsplit([',', '\n']).next().map(|it| it.trim().parse::<IpAddr>())
+    {
+        caller.from = client.to_string();
+    }
+    caller
+        .acting_for(&text("windlass-user"), &text("windlass-role"))
+        .map_err(|why| ApiError::new(ErrorCode::Denied, why))
 }
 
 /// Authenticates a token for the dashboard's namespace.
@@ -221,7 +243,9 @@ pub(crate) fn address(req: &HttpRequest) -> String {
 
 /// Redirects a browser to the sign-in page, and sends other clients a 401 error.
 fn ask_to_sign_in(req: &HttpRequest, error: ApiError) -> HttpResponse {
-    if *req.method() == Method::GET && pages::wants_html(req) {
+    // Signing in would not help if a proxy has added a token, because that takes precedence.
+    if *req.method() == Method::GET && pages::wants_html(req) && token_of(req).is_none_or(|it| it.is_empty())
+    {
         let query = req.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
         let here = crate::gateway::base64_names::to_link(req.uri().path()) + &query;
         let to = if here == "/" { "/login".to_owned() } else { format!("/login?back={}", encode(&here)) };

@@ -1,5 +1,5 @@
-# Evict one node at a time when machines are drained for maintenance. Each node shuts down gracefully and
-# hands over ownership.
+# Generated from the chart by deploy/helm/manifests.
+# Evict one node at a time when machines are drained. Each hands its namespaces over when it stops.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

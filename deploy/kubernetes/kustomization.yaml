@@ -10,10 +10,15 @@ resources:
   - namespace.yaml
   - config.yaml
   - services.yaml
-  - migrate.yaml
   - windlass.yaml
   - disruption.yaml
   - network.yaml
+# Copies the configuration into the pods, so that a change restarts them.
+replacements:
+  - source: { kind: ConfigMap, name: windlass, fieldPath: "data.[windlass.toml]" }
+    targets:
+      - select: { kind: StatefulSet, name: windlass }
+        fieldPaths: [spec.template.metadata.annotations.windlass/config]
 images:
   # Set this to the registry to which you pushed the image built from deploy/docker/Dockerfile.
   - name: windlass

@@ -1,6 +1,4 @@
-# Gossip is not authenticated, so any sender can make a member appear dead until its next heartbeats arrive.
-# Only nodes and pods with the worker label may therefore reach the gossip port. The other ports require a
-# token and are open to the whole cluster.
+# Generated from the chart by deploy/helm/manifests.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -12,17 +10,17 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports:
-        - { port: native, protocol: TCP }
-        - { port: http, protocol: TCP }
-        - { port: faktory, protocol: TCP }
         - { port: amqp, protocol: TCP }
+        - { port: faktory, protocol: TCP }
+        - { port: http, protocol: TCP }
+        - { port: native, protocol: TCP }
+    # Gossip is not authenticated, so any sender can make a member appear dead until its next heartbeat. A
+    # worker that cannot reach this port is monitored by its heartbeats, which takes a few seconds longer.
     - ports:
         - { port: gossip, protocol: UDP }
       from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: windlass }
-        # Workers gossip from random ports. A worker without this label is monitored by its heartbeats only,
-        # so its crash is detected a few seconds later.
         - namespaceSelector: {}
           podSelector:
             matchLabels: { windlass/gossip: "true" }

@@ -1,6 +1,7 @@
 # This file only documents the Secret. Create it with a command instead, so that no password ends up in a
 # repository:
 #
+#   kubectl apply -f deploy/kubernetes/namespace.yaml
 #   kubectl -n windlass create secret generic windlass \
 #     --from-literal=store="postgres://windlass:PASSWORD@postgres-rw:5432/windlass?sslmode=require" \
 #     --from-literal=admin-token="wl_$(openssl rand -hex 32)" \
@@ -22,6 +23,5 @@ stringData:
   # This token has all permissions. Create separate tokens for applications and people with
   # `windlass token create`.
   admin-token: "wl_REPLACE"
-  # The CA that signed the database's certificate. If there is none, remove this key here and in windlass.yaml
-  # and migrate.yaml.
+  # The CA that signed the database's certificate. If there is none, remove this key here and in windlass.yaml.
   store-ca.pem: "PEM"

@@ -1,9 +1,6 @@
-# Three nodes, so that a second node can fail while the first is being replaced. With one namespace they are
-# an owner and two standbys. Further namespaces are spread over all replicas, including those added later.
-#
-# A StatefulSet is used only for its stable pod names: a node that restarts with the same name resumes its
-# role without waiting, and Kubernetes never runs two pods with the same name at once. There is no volume,
-# because all durable data is in PostgreSQL.
+# Generated from the chart by deploy/helm/manifests.
+# A StatefulSet gives stable names: a node that restarts with the same name resumes its role without waiting,
+# and Kubernetes never runs two pods with the same name at once.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -22,42 +19,60 @@ spec:
   template:
     metadata:
       labels: { app.kubernetes.io/name: windlass }
+      annotations:
+        windlass/config: "307196ad8fd8bbf5cd229594785867da993d7b29a659884145511a67430923c3"
     spec:
       automountServiceAccountToken: false
-      # Service links would add WINDLASS_… environment variables, which a node would read as settings.
       enableServiceLinks: false
+      securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
       # Longer than the slowest shutdown, which takes about 30 s: 5 s for requests, twice 10 s for queues, and
       # twice 3 s for connections.
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile: { type: RuntimeDefault }
       topologySpreadConstraints:
-        # Two nodes on one machine would fail together. If there are fewer machines than nodes, use
-        # ScheduleAnyway.
+        # Two nodes on one machine would fail together.
         - maxSkew: 1
+          minDomains: 3
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: { app.kubernetes.io/name: windlass }
-        # Spread across zones where possible, but prefer two nodes in one zone to a node that cannot be
-        # scheduled.
+        # Prefer two nodes in one zone to a node that cannot be scheduled.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: windlass }
+      initContainers:
+        # Creates or upgrades the tables. If it fails, the update stops, and the other nodes go on.
+        - name: migrate
+          image: windlass:0.1.3
+          args: [store, migrate]
+          env:
+            - { name: WINDLASS_STORE_FILE, value: /etc/windlass/migration/store }
+            - { name: WINDLASS_STORE_CA, value: /etc/windlass/migration/store-ca.pem }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          resources:
+            requests: { cpu: 100m, memory: 64Mi }
+            limits: { memory: 256Mi }
+          volumeMounts:
+            - { name: migration, mountPath: /etc/windlass/migration, readOnly: true }
       containers:
         - name: windlass
-          image: windlass
+          image: windlass:0.1.3
           args:
             - server
             - --name=$(POD_NAME)
-            # Advertise the pod's IP address instead of a DNS name. It is available immediately, and a
-            # restarted pod advertises its new address.
+            # Unlike a DNS name, the pod's address is available immediately.
             - --advertise=$(POD_IP)
             - --store-ca=/etc/windlass/secret/store-ca.pem
           env:
@@ -65,25 +80,24 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            # The image sets these variables, which would override config.yaml. An empty one counts as unset.
+            # The image sets these variables, which would override the ConfigMap. An empty one counts as unset.
             - { name: WINDLASS_HTTP, value: "" }
             - { name: WINDLASS_NATIVE, value: "" }
             - { name: WINDLASS_FAKTORY, value: "" }
             - { name: WINDLASS_GOSSIP, value: "" }
+            # For commands in `kubectl exec`.
+            - { name: WINDLASS_ACCESS_TOKEN_FILE, value: /etc/windlass/secret/admin-token }
           ports:
+            - { name: amqp, containerPort: 5672 }
             - { name: faktory, containerPort: 7419 }
             - { name: http, containerPort: 7420 }
             - { name: native, containerPort: 7421 }
-            - { name: amqp, containerPort: 5672 }
             - { name: gossip, containerPort: 7422, protocol: UDP }
-          # With TLS, a standby forwards even /healthz to the owner, and closes the connection if there is no
-          # owner. In that case, change the first two probes to `tcpSocket: { port: native }`, or a database
-          # outage gets every node killed. Add `scheme: HTTPS` to the third probe.
           startupProbe:
             httpGet: { path: /healthz, port: http }
             periodSeconds: 2
-            # Allow two minutes, because an owner first loads the data from the database.
-            failureThreshold: 60
+            # Allow ten minutes, because a server first reads its store.
+            failureThreshold: 300
           # Checks liveness, not readiness, so that a node is not killed when its database is unavailable. The
           # threshold is generous because killing the owner causes a fail-over.
           livenessProbe:
@@ -101,21 +115,16 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Wait until the Service sends no new connections here. SIGTERM then drains the node: an owner
-                # finishes accepted work, notifies its workers to keep their jobs, and releases the shard, so
-                # that a standby takes over immediately. Do not run `windlass node drain` here, because a
-                # standby forwards that request and would drain the owner.
+                # Wait until the Service sends no new connections here. SIGTERM then hands the namespaces over.
+                # Do not run `windlass node drain` here, because a standby would forward it to the owner.
                 command: ["sleep", "5"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           resources:
-            # Any node can become the owner, so every node gets the resources that an owner needs.
             requests: { cpu: "1", memory: 1280Mi }
-            # The memory limit is twice `memory` in config.yaml, plus 256 MiB for connections. With several
-            # namespaces, use twice the sum of their memory, because one node may have to run them all. There
-            # is no CPU limit, because a throttled node can be mistaken for a dead node.
+            # Twice the `memory` of all namespaces, because one node may have to run them all, plus 256 MiB.
             limits: { memory: 1280Mi }
           volumeMounts:
             - { name: config, mountPath: /etc/windlass/windlass.toml, subPath: windlass.toml, readOnly: true }
@@ -125,3 +134,14 @@ spec:
           configMap: { name: windlass }
         - name: secret
           secret: { secretName: windlass, defaultMode: 0440 }
+        # The migration does not get the admin token.
+        - name: migration
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: windlass
+                  items: [{ key: store, path: store }]
+              - secret:
+                  name: windlass
+                  items: [{ key: store-ca.pem, path: store-ca.pem }]

@@ -203,7 +203,7 @@ def deb(context: Context) -> None:
         text = re.sub(r"(?m)^#   install -m .*\n", "", unit.read_text("utf-8"))
         write(folder / "usr/lib/systemd/system" / unit.name, text.replace("/usr/local/bin/", "/usr/bin/"))
     for shell, path in COMPLETIONS.items():
-        write(folder / "usr/share" / path, run(server.path, "completions", shell))
+        write(folder / "usr/share" / path, server.output("completions", shell))
     add_debian_documents(context, folder / "usr/share")
     (folder / "etc/windlass").mkdir(parents=True)
 
@@ -234,7 +234,7 @@ def archive(context: Context) -> None:
     add_licences(folder)
     add_notices(context, folder)
     for shell, path in COMPLETIONS.items():
-        write(folder / "completions" / shell / Path(path).name, run(server.path, "completions", shell))
+        write(folder / "completions" / shell / Path(path).name, server.output("completions", shell))
     if server.platform.os == "linux":
         for unit in (DEPLOY / "systemd").glob("*.service"):
             write(folder / "systemd" / unit.name, unit)

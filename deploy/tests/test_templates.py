@@ -7,7 +7,7 @@ import shutil
 from typing import Any
 
 import yaml
-from support import ROOT, EmptyProject
+from support import ROOT, VERSION, EmptyProject
 
 DEPLOY = ROOT / "deploy"
 UNITS = sorted((DEPLOY / "systemd").glob("*.service"))
@@ -16,6 +16,7 @@ SPECIFIERS_OF_247 = "%HnN"
 SETTINGS_OF_247 = """
     After AmbientCapabilities CapabilityBoundingSet Description DynamicUser Environment ExecStart KillMode KillSignal
     LimitCORE LimitNOFILE LoadCredential LockPersonality MemoryDenyWriteExecute MemoryMax MemorySwapMax NoNewPrivileges
+    OOMPolicy
     PrivateDevices PrivateTmp PrivateUsers ProcSubset ProtectClock ProtectControlGroups ProtectHome ProtectHostname
     ProtectKernelLogs ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem RemoveIPC RequiresMountsFor
     Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies RestrictNamespaces RestrictRealtime
@@ -44,6 +45,12 @@ class Systemd(EmptyProject):
             loaded = re.findall(r"LoadCredential=([\w-]+):", text)
             self.assertEqual(set(re.findall(r"\$\{CREDENTIALS_DIRECTORY\}/([\w-]+)", text)), set(loaded), unit.name)
 
+    def test_worker_unit_gives_libraries_its_credential_and_always_restarts(self) -> None:
+        text = (DEPLOY / "systemd/windlass-worker.service").read_text()
+        (name,) = re.findall(r"LoadCredential=([\w-]+):", text)
+        self.assertIn(f"\nEnvironment=WINDLASS_ACCESS_TOKEN_FILE=/run/credentials/%n/{name}\n", text)
+        self.assertNotIn("RestartPreventExitStatus", text)
+
     def test_units_allow_unix_sockets(self) -> None:
         for unit in UNITS:
             for families in re.findall(r"(?m)^RestrictAddressFamilies=(.*)", unit.read_text()):
@@ -51,6 +58,10 @@ class Systemd(EmptyProject):
 
 
 class Kubernetes(EmptyProject):
+    def test_chart_has_the_version_of_the_workspace(self) -> None:
+        chart = yaml.safe_load((DEPLOY / "helm/windlass/Chart.yaml").read_text())
+        self.assertEqual([chart["version"], chart["appVersion"]], [VERSION] * 2)
+
     def test_listeners_of_the_config_map_override_those_of_the_image(self) -> None:
         binary = shutil.which(os.environ.get("WINDLASS_BINARY", ""))
         if binary is None:

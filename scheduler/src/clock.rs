@@ -282,7 +282,8 @@ impl Clock {
     /// Keeps silent workers from losing their leases for `ms` milliseconds.
     pub(crate) fn hold_leases(&self, ms: u64) {
         let until = self.now().mono.plus_ms(ms);
-        lock(&self.inner.pace).leases_held_until = until;
+        let held = &mut lock(&self.inner.pace).leases_held_until;
+        *held = until.max(*held);
     }
 
     /// Returns the time until which silent workers keep their leases, unless it has passed.

@@ -35,6 +35,7 @@ mod test_clock;
 mod updates;
 mod usage;
 mod wait_many;
+mod workers;
 mod workflows;
 
 use std::future::Future;

@@ -23,7 +23,8 @@ use actix_web::dev::AppConfig;
 use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
+use tokio_util::task::TaskTracker;
 use windlass_core::limits;
 use windlass_dashboard::{Gateway, Hangup};
 
@@ -36,6 +37,8 @@ pub(crate) const HTTP_THREADS: usize = 2;
 
 /// How long requests in progress may take to finish when the node stops, in seconds.
 const SHUTDOWN_S: u64 = 5;
+/// Timeout for stopping the threads immediately.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for receiving the header of a request.
 const HEAD_TIME: Duration = Duration::from_secs(10);
 /// How long a connection may be idle between two requests.
@@ -57,17 +60,47 @@ pub(crate) struct HttpPort {
     pub(crate) proxy_headers: Option<ProxyHeaders>,
 }
 
+/// A handle to the threads that serve HTTP.
+pub(crate) struct HttpServer {
+    handle: ServerHandle,
+    stopping: GracefulShutdownSignal,
+    connections: TaskTracker,
+}
+
+impl HttpServer {
+    /// Stops accepting connections, and waits for the requests in flight.
+    pub(crate) async fn finish(&self) {
+        let stopped = self.handle.stop(true);
+        self.stopping.notified().await;
+        self.connections.close();
+        // actix checks only once a second whether its connections have ended.
+        tokio::select! {
+            () = stopped => {}
+            () = self.connections.wait() => {}
+        }
+    }
+
+    /// Closes the remaining connections.
+    pub(crate) async fn kill(&self) {
+        if !(self.connections.is_closed() && self.connections.is_empty()) {
+            let _ = timeout(KILL_TIMEOUT, self.handle.stop(false)).await;
+        }
+    }
+}
+
 /// Serves `gateway` on the given port, with at most `connections` connections per thread.
 ///
 /// # Errors
 /// Returns the I/O error if the listener cannot be used.
-pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> std::io::Result<ServerHandle> {
+pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> std::io::Result<HttpServer> {
     let HttpPort { listener, tls, proxy_headers } = entry;
     let (addr, pages) = (listener.local_addr()?, gateway.clone());
     gateway.limit_waiting_requests(connections * HTTP_THREADS);
     let builder = Server::build();
     let stopping = builder.graceful_shutdown_signal();
     let refusal_log = Arc::new(LogLimiter::default());
+    let open = TaskTracker::new();
+    let (tracked, signal) = (open.clone(), stopping.clone());
     let server = builder
         .workers(HTTP_THREADS)
         .max_concurrent_connections(connections)
@@ -95,6 +128,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 tls: tls.clone(),
                 proxy_headers: proxy_headers.clone(),
                 stopping: begin_stopping,
+                connections: tracked.clone(),
                 handshakes: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
                 refusal_log: Arc::clone(&refusal_log),
             };
@@ -107,7 +141,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
             tracing::error!(%error, "the HTTP server failed");
         }
     });
-    Ok(handle)
+    Ok(HttpServer { handle, stopping: signal, connections: open })
 }
 
 /// Handles the PROXY header and the TLS handshake of a connection before it is passed to the HTTP service.
@@ -116,12 +150,14 @@ struct HttpOpening {
     tls: Option<Tls>,
     proxy_headers: Option<ProxyHeaders>,
     stopping: GracefulShutdownSignal,
+    connections: TaskTracker,
     handshakes: Arc<Semaphore>,
     refusal_log: Arc<LogLimiter>,
 }
 
 impl HttpOpening {
     async fn run(self, stream: TcpStream) -> Result<(Watched, Protocol, Option<SocketAddr>), DispatchError> {
+        let open = self.connections.token();
         let from = stream.peer_addr().map_err(DispatchError::Io)?;
         // Disable Nagle's algorithm, because a TLS handshake and a compressed response consist of several
         // small writes. Each could wait 40 ms for the client's delayed acknowledgement.
@@ -137,7 +173,8 @@ impl HttpOpening {
         let error =
             match begun.unwrap_or_else(|_| Err(std::io::Error::other("the TLS handshake took too long"))) {
                 Ok((stream, peer)) => {
-                    return Ok((Watched { stream, hangup: Hangup::default() }, Protocol::Http1, Some(peer)));
+                    let stream = Watched { stream, hangup: Hangup::default(), _open: open };
+                    return Ok((stream, Protocol::Http1, Some(peer)));
                 }
                 Err(error) => error,
             };
@@ -194,6 +231,7 @@ mod tests {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
             let opening = HttpOpening {
+                connections: TaskTracker::new(),
                 tls: None,
                 proxy_headers: None,
                 stopping: Server::build().graceful_shutdown_signal(),

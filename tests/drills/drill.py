@@ -7,6 +7,7 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+from balancer import start_balancer
 from orders import Orders
 from proxy import Proxy
 from servers import Servers, Violation, until
@@ -24,12 +25,15 @@ class Drill:
         self.awaits_alerts = False
         self.servers = Servers(stack, binary, directory, needs)
         nodes = self.servers.nodes
-        self.proxies = [Proxy(node.http) for node in nodes] if "proxy" in needs else []
+        entries = [(node.http, node.native) for node in nodes]
+        if "balancer" in needs:
+            entries = [start_balancer(stack, directory, nodes)]
+        self.proxies = [Proxy(http) for http, _ in entries] if "proxy" in needs else []
         for proxy in self.proxies:
             stack.callback(proxy.shutdown)
-        ports = [proxy.server_port for proxy in self.proxies] or [node.http for node in nodes]
-        urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.workers = Workers(directory, urls, [f"127.0.0.1:{node.native}" for node in nodes])
+        ports = [proxy.server_port for proxy in self.proxies] or [http for http, _ in entries]
+        self.urls = [f"http://127.0.0.1:{port}" for port in ports]
+        self.workers = Workers(directory, self.urls, [f"127.0.0.1:{native}" for _, native in entries])
         stack.callback(self.workers.close)
         self._orders = Orders(stack, self.servers, seed)
         self._confirmed: list[str] = []

@@ -40,6 +40,14 @@ def kill_owner(drill: Drill) -> None:
     owner.start()
 
 
+def stop_owner(drill: Drill) -> None:
+    owner = drill.servers.owner()
+    owner.process.terminate()
+    owner.process.wait()
+    time.sleep(DURATION / 2)
+    owner.start()
+
+
 def suspend_owner(drill: Drill) -> None:
     owner = drill.servers.owner().process
     owner.send_signal(signal.SIGSTOP)
@@ -123,6 +131,7 @@ INCIDENTS = {
     "deployment": Incident(lambda drill: drill.workers.deploy()),
     "killed-worker": Incident(lambda drill: drill.workers.kill(), needs_person=True),
     "proxy-errors": Incident(break_proxy, "proxy"),
+    "stopped-node": Incident(stop_owner, "cluster", is_alone=True),
     "killed-node": Incident(kill_owner, "cluster"),
     "suspended-node": Incident(suspend_owner, "cluster"),
     "database-outage": Incident(stop_database, "cluster", needs_person=True),

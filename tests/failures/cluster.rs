@@ -25,6 +25,7 @@ mod peers;
 mod placement;
 mod prepared;
 mod raw;
+mod reconnecting;
 mod replaced_owner;
 mod restores;
 mod settings;

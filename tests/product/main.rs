@@ -11,5 +11,7 @@ mod output;
 mod proxy;
 mod schedule_runs;
 mod schedules;
+mod sign_in;
 mod streams;
+mod workers;
 mod workflows;

@@ -8,6 +8,7 @@
 mod alarm;
 pub(crate) mod connection_loop;
 mod credit_pool;
+mod health;
 mod heartbeat;
 mod jobs;
 mod leases;
@@ -30,8 +31,9 @@ use crate::error::Error;
 use crate::log;
 use crate::transport::ServerRoute;
 use crate::worker::WorkerSettings;
-use connection_loop::ConnectionLoop;
+use connection_loop::{CallInbox, ConnectionLoop};
 use credit_pool::CreditShare;
+use health::Health;
 use jobs::{WorkerJobs, WorkerParts};
 
 /// Delay before a failed topic subscription is retried.
@@ -63,10 +65,29 @@ pub(crate) fn start(
         .map_err(|_| Error::Setup("it must be started inside a tokio runtime".to_owned()))?;
     let shared = settings.connect_on.clone();
     let shared = shared.or_else(|| settings.platform.is_simulated().then(|| app.clone()));
-    let connections = run_worker(settings, app, commands);
+    let port = settings.probe.as_deref().map(health::bind).transpose()?;
+    let (members, inboxes): (Vec<_>, Vec<_>) = settings.targets.iter().map(|_| Client::of_worker()).unzip();
+    for member in &members {
+        for wanted in settings.subscriptions.clone() {
+            app.spawn(subscribe(member.clone(), wanted));
+        }
+    }
+    let parts = WorkerParts {
+        client: Client::of_members(&settings.targets, members.clone()).with_hooks(&settings.hooks),
+        health: members.iter().map(|_| Health::default()).collect(),
+        slots: settings.slots(&app),
+        settings: Arc::new(settings),
+        app,
+    };
+    let connections = run_worker(&parts, inboxes, commands);
     let running = async move {
+        let mut reports = health::start(&parts.settings, parts.health, members, port);
+        let result = connections.await;
+        // The application may expect the port and its state to be free once the worker has ended.
+        reports.shutdown().await;
+        drop(parts.settings);
         // The receiver is gone if the worker's future was dropped.
-        let _ = ended.send(connections.await);
+        let _ = ended.send(result);
     };
     if let Some(shared) = shared {
         shared.spawn(running);
@@ -107,24 +128,16 @@ async fn subscribe(client: Client, wanted: Subscribe) {
 
 /// Creates the connection to each namespace, which receives the commands with the same index.
 fn connections_of(
-    settings: WorkerSettings,
-    app: tokio::runtime::Handle,
+    parts: &WorkerParts,
+    inboxes: Vec<CallInbox>,
     commands: Vec<mpsc::Receiver<Control>>,
 ) -> Vec<Running> {
-    let (settings, count) = (Arc::new(settings), commands.len());
-    let (members, inboxes): (Vec<_>, Vec<_>) = (0..count).map(|_| Client::of_worker()).unzip();
-    for member in &members {
-        for wanted in settings.subscriptions.clone() {
-            app.spawn(subscribe(member.clone(), wanted));
-        }
-    }
-    let client = Client::of_members(&settings.targets, members).with_hooks(&settings.hooks);
-    let parts = WorkerParts { settings: Arc::clone(&settings), slots: settings.slots(&app), app, client };
+    let (settings, count) = (&parts.settings, commands.len());
     let mut shares =
         (count > 1).then(|| CreditShare::pool(settings.concurrency, count)).into_iter().flatten();
     let mut connections = Vec::with_capacity(count);
     for ((target, inbox), commands) in settings.targets.iter().zip(inboxes).zip(commands) {
-        let jobs = WorkerJobs::new(&parts, commands, shares.next(), connections.len());
+        let jobs = WorkerJobs::new(parts, commands, shares.next(), connections.len());
         let route = ServerRoute::new(target, Some(settings.hello()), &settings.platform);
         let span = route.span();
         let connection = ConnectionLoop::new(route, inbox, Some(jobs), settings.events.clone());
@@ -134,16 +147,12 @@ fn connections_of(
 }
 
 /// Creates the connections of a worker, and returns the future that runs them.
-fn run_worker(
-    settings: WorkerSettings,
-    app: tokio::runtime::Handle,
-    commands: mpsc::Receiver<Control>,
-) -> Running {
-    if settings.targets.len() == 1 {
-        return connections_of(settings, app, vec![commands]).remove(0);
+fn run_worker(parts: &WorkerParts, inboxes: Vec<CallInbox>, commands: mpsc::Receiver<Control>) -> Running {
+    if inboxes.len() == 1 {
+        return connections_of(parts, inboxes, vec![commands]).remove(0);
     }
-    let (controls, own_commands) = settings.targets.iter().map(|_| mpsc::channel(CONTROL_CAPACITY)).unzip();
-    run_together(connections_of(settings, app, own_commands), controls, commands).boxed()
+    let (controls, own_commands) = inboxes.iter().map(|_| mpsc::channel(CONTROL_CAPACITY)).unzip();
+    run_together(connections_of(parts, inboxes, own_commands), controls, commands).boxed()
 }
 
 /// Runs several connections until all have ended, and passes each command to all of them. If a server rejects

@@ -60,6 +60,7 @@ pub(crate) struct WorkerSettings {
     pub(crate) gossip: bool,
     pub(crate) stop_deadline: Duration,
     pub(crate) release_on_stop: bool,
+    pub(crate) probe: Option<String>,
     pub(crate) events: EventSink,
     /// The runtime for the connection, or `None` for a dedicated thread.
     pub(crate) connect_on: Option<Handle>,
@@ -67,6 +68,10 @@ pub(crate) struct WorkerSettings {
 }
 
 impl WorkerSettings {
+    pub(crate) fn has_own_thread(&self) -> bool {
+        self.connect_on.is_none() && !self.platform.is_simulated()
+    }
+
     /// Creates the slots for one run of the worker, unless it never gets a job without a free slot.
     pub(crate) fn slots(&self, app: &Handle) -> Option<Arc<Slots>> {
         let jobs_may_wait = self.prefetch || self.targets.len() > 1 || !self.many_kinds.is_empty();

@@ -321,4 +321,9 @@ operations! {
     ListRuns "schedule.runs" Read (ListRuns -> RunList, Repeat) "List the last runs of a schedule.";
     ListLastRuns "schedule.runs.last" Read (ListLastRuns -> LastRuns, Repeat)
         "Get the last outcome of every schedule.";
+    LimitWorker "worker.limit" Steer (LimitWorker -> LimitedWorkers, Repeat) [AllQueues]
+        "Limit the jobs that workers get.";
+    AnnounceBlock "worker.blocked" Work (AnnounceBlock -> Accepted, Repeat)
+        "Announce that the event loop of a worker is blocked.";
+    GetDemand "queue.demand" Replay (GetDemand -> Demand, Repeat) "Count the jobs that run or could start.";
 }

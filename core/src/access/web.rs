@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::Deserialize;
 
-use super::{Caller, Flag, Grant, Operation, Principal, Role};
+use super::{Caller, Flag, Grant, Operation, Principal, Role, proxy};
 use crate::id::InvalidName;
 
 const SUFFIX: &str = " (web)";
@@ -23,24 +23,49 @@ pub enum TokenRole {
     Plain(Role),
     /// A producer that may also list, cancel and retry single jobs and workflows.
     Web,
+    /// A proxy that signs people in, and may give them at most this role.
+    Proxy(Role),
 }
 
 impl TokenRole {
     /// Returns the role of a token with this stored name and role.
     #[must_use]
     pub fn of(name: &str, role: Role) -> TokenRole {
-        if role == Role::Producer && name.ends_with(SUFFIX) { TokenRole::Web } else { TokenRole::Plain(role) }
+        match role {
+            Role::Producer if name.ends_with(SUFFIX) => TokenRole::Web,
+            Role::Viewer => proxy::ROLES
+                .iter()
+                .find(|(_, suffix)| name.ends_with(suffix))
+                .map_or(TokenRole::Plain(role), |(highest, _)| TokenRole::Proxy(*highest)),
+            _ => TokenRole::Plain(role),
+        }
+    }
+
+    /// Returns the role of a proxy that may give people this role, if `is_proxy` is set.
+    #[must_use]
+    pub fn for_proxy(self, is_proxy: bool) -> TokenRole {
+        match self {
+            _ if !is_proxy => self,
+            TokenRole::Plain(role) | TokenRole::Proxy(role) => TokenRole::Proxy(role),
+            TokenRole::Web => TokenRole::Proxy(Role::Producer),
+        }
     }
 
     /// Returns the name and the role for an [`AccessTokenSpec`](crate::requests::AccessTokenSpec).
     ///
     /// # Errors
-    /// [`InvalidName`] if `name` is not a valid name of a token.
+    /// [`InvalidName`] if `name` is not a valid name of a token, or the role is not one for a proxy.
     pub fn to_stored(self, name: String) -> Result<(String, Role), InvalidName> {
         super::check_name(&name)?;
         Ok(match self {
             TokenRole::Plain(role) => (name, role),
             TokenRole::Web => (name + SUFFIX, Role::Producer),
+            TokenRole::Proxy(highest) => {
+                let invalid = || InvalidName("the role of a proxy is viewer, operator or admin".to_owned());
+                let (_, suffix) =
+                    proxy::ROLES.iter().find(|(role, _)| *role == highest).ok_or_else(invalid)?;
+                (name + suffix, Role::Viewer)
+            }
         })
     }
 }
@@ -48,12 +73,17 @@ impl TokenRole {
 /// Returns the name of a token as it was chosen.
 #[must_use]
 pub fn plain_name(stored: &str) -> &str {
-    stored.strip_suffix(SUFFIX).unwrap_or(stored)
+    let mut suffixes = proxy::ROLES.iter().map(|(_, suffix)| *suffix).chain([SUFFIX]);
+    suffixes.find_map(|suffix| stored.strip_suffix(suffix)).unwrap_or(stored)
 }
 
 impl fmt::Display for TokenRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if let TokenRole::Plain(role) = self { role.name() } else { "web" })
+        match self {
+            TokenRole::Plain(role) => role.fmt(f),
+            TokenRole::Web => f.write_str("web"),
+            TokenRole::Proxy(role) => write!(f, "{role} (proxy)"),
+        }
     }
 }
 

@@ -81,6 +81,8 @@ struct Tracked {
     row: Option<LeaderRow>,
     /// The node that serves the shard, according to both the leader row and that node's heartbeat.
     server: Option<NodeName>,
+    /// The last owner in the leader row. If it has released the shard, no node waits for its claim.
+    last_owner: Option<NodeName>,
     /// When `server` last changed.
     since: Mono,
     /// Whether the shard has left the catalog. It is tracked until this node has stopped serving it.
@@ -145,6 +147,7 @@ impl Planner {
             let tracked = self.shards.entry(spec.shard).or_insert_with(|| Tracked {
                 spec: spec.clone(),
                 role: Role::Watching,
+                last_owner: None,
                 standby: Standby::new(self.me.clone(), spec.shard, self.timing),
                 row: None,
                 server: None,
@@ -172,6 +175,7 @@ impl Planner {
         for reading in readings {
             if let Some(tracked) = self.shards.get_mut(&reading.shard) {
                 tracked.row = Some(reading.row.clone());
+                tracked.last_owner = reading.row.owner.clone().or(tracked.last_owner.take());
             }
         }
         let drained = self.is_drained(answered);
@@ -180,7 +184,7 @@ impl Planner {
         for RowReading { shard, row, refused } in readings {
             // Computing the order is pointless while the owner sends heartbeats.
             let in_doubt = row.owner.is_none() || self.doubts(*shard, answered);
-            let before_me = if in_doubt { self.turn(answered, *shard, row, alive) } else { usize::MAX };
+            let before_me = if in_doubt { self.turn(answered, *shard, alive) } else { usize::MAX };
             let watched = self.shards.get_mut(shard).filter(|tracked| tracked.role == Role::Watching);
             let Some(tracked) = watched else { continue };
             signs.refused = *refused;
@@ -326,11 +330,11 @@ impl Planner {
 
     /// Returns the number of nodes that may claim the shard before this one. Nodes without a recent heartbeat
     /// come last, in the order of their rank, so a shard gets an owner even if no heartbeat is stored.
-    fn turn(&self, now: Mono, shard: ShardNo, row: &LeaderRow, alive: &BTreeSet<NodeName>) -> usize {
+    fn turn(&self, now: Mono, shard: ShardNo, alive: &BTreeSet<NodeName>) -> usize {
         let order = self.placement(now).order(shard);
         order.iter().position(|name| **name == self.me).unwrap_or_else(|| {
-            let others =
-                alive.iter().filter(|name| Some(*name) != row.owner.as_ref() && !order.contains(name));
+            let last_owner = self.shards.get(&shard).and_then(|tracked| tracked.last_owner.as_ref());
+            let others = alive.iter().filter(|name| Some(*name) != last_owner && !order.contains(name));
             order.len() + rank(shard, &self.me, others)
         })
     }

@@ -31,6 +31,8 @@ pub struct Fetcher<Q = QueueName> {
     sources: Vec<QueueSource<Q>>,
     strict: bool,
     credit: u32,
+    /// The credit that [`Fetcher::limit`] holds back.
+    withheld: u32,
     in_flight: Option<(Q, u32)>,
     /// Whether the fetch in flight was cancelled, so that its queue will send no wake-up.
     is_cancelled: bool,
@@ -71,11 +73,17 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
         self.credit = self.credit.saturating_add(add).min(WORKER_SLOTS_MAX);
     }
 
+    /// Holds back the credit beyond `room` until the next call.
+    pub fn limit(&mut self, room: u32) {
+        let all = (self.credit + self.withheld).min(WORKER_SLOTS_MAX);
+        (self.credit, self.withheld) = (all.min(room), all.saturating_sub(room));
+    }
+
     /// Withdraws all credit. Returns the queues in which the worker is, or is about to be, registered as
     /// waiting. The caller must unregister it there. Those queues then send no wake-up, so new credit starts
     /// with a fetch from each queue.
     pub fn quiet(&mut self) -> Vec<Q> {
-        self.credit = 0;
+        (self.credit, self.withheld) = (0, 0);
         let in_flight = self.in_flight.as_ref().map(|(name, _)| name);
         let is_registered =
             |source: &&QueueSource<Q>| !source.open || source.woken || in_flight == Some(&source.name);

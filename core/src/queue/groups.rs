@@ -14,6 +14,7 @@
 //! jobs even if they have no group.
 
 mod classes;
+mod demand;
 mod group;
 mod kinds;
 mod loads;

@@ -167,6 +167,14 @@ impl Queue {
         self.group(name).filter(|group| group.blocked_by.is_some())
     }
 
+    /// Returns the number of jobs that are running, or that another worker could start now.
+    #[must_use]
+    pub fn demand(&self, now: Now) -> u64 {
+        let running = self.leases.count();
+        let room = if self.record.paused_at.is_some() { 0 } else { self.limiter.room(now.mono, running) };
+        running as u64 + self.ready.demand().min(room as u64)
+    }
+
     /// Returns the limits of the queue and their current usage.
     #[must_use]
     pub fn limits(&self, now: Now) -> QueueLimitsView {

@@ -7,6 +7,7 @@ mod output;
 mod runs;
 mod schedules;
 mod steps;
+mod workers;
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal, StepSaved,
 };
+pub use workers::{AnnounceBlock, Demand, GetDemand, LimitWorker, LimitedWorkers};
 
 use super::Request;
 use crate::access::Target;

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AccessTokenId, QueuePattern, Role, plain_name};
+use crate::access::{AccessTokenId, QueuePattern, Role, TokenRole, plain_name};
 use crate::time::Timestamp;
 
 /// An access token to create.
@@ -64,10 +64,16 @@ struct TokenName {
     /// Present if the token was created with the role `web`. Its `role` is then `producer`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     web: bool,
+    /// For the token of a proxy, the highest role that it may give. Its own `role` is then `viewer`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    proxy: Option<Role>,
 }
 
 fn name_and_grant<S: serde::Serializer>(stored: &str, out: S) -> Result<S::Ok, S::Error> {
-    TokenName { name: plain_name(stored).to_owned(), web: plain_name(stored) != stored }.serialize(out)
+    let web = TokenRole::of(stored, Role::Producer) == TokenRole::Web;
+    let proxy =
+        if let TokenRole::Proxy(role) = TokenRole::of(stored, Role::Viewer) { Some(role) } else { None };
+    TokenName { name: plain_name(stored).to_owned(), web, proxy }.serialize(out)
 }
 
 impl AccessTokenView {

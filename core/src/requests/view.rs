@@ -328,8 +328,8 @@ pub struct WorkerView {
     pub connected_at: Timestamp,
     /// The time since the worker's last heartbeat, in milliseconds.
     pub heartbeat_age_ms: u64,
-    /// `connected`, `away` (disconnected, but may reconnect within the grace period) or `quiet` (takes no new
-    /// jobs).
+    /// `connected`, `away` (disconnected, but may reconnect within the grace period), `quiet` (takes no new
+    /// jobs), `limited to N` (by an operator) or `blocked` (its event loop does not advance).
     pub status: String,
     /// The worker's state according to gossip: `alive`, `dead`, or `unknown` if the worker does not use
     /// gossip.

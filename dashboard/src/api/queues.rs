@@ -5,6 +5,7 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
+use windlass_core::requests::calls::{Callable, GetDemand};
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView,
     Request, RetentionChange, StartRate, body,
@@ -193,6 +194,15 @@ pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpRe
         false => Request::RetryDead { queue, kind },
     };
     forward(&dashboard, request).await
+}
+
+pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    let (mut call, names) =
+        (GetDemand::default(), crate::layout::parameter(&req, "queues").unwrap_or_default());
+    for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+        call.queues.push(name.parse()?);
+    }
+    super::forward(&dashboard, call.into_request()).await
 }
 
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -34,12 +34,15 @@ pub(crate) struct NewAccessToken {
     /// Whether the token also gets a password for the Faktory port, which the server has to store.
     #[serde(default)]
     faktory: bool,
+    /// Whether the token is for a proxy that signs people in. `role` is then the highest that it may give.
+    #[serde(default)]
+    proxy: bool,
 }
 
 impl NewAccessToken {
     fn into_spec(self) -> Result<AccessTokenSpec, Problem> {
-        let NewAccessToken { name, role, queues, expires_in_ms, faktory } = self;
-        let (name, role) = role.to_stored(name)?;
+        let NewAccessToken { name, role, queues, expires_in_ms, faktory, proxy } = self;
+        let (name, role) = role.for_proxy(proxy).to_stored(name)?;
         Ok(AccessTokenSpec { name, role, queues, expires_in_ms, faktory })
     }
 }

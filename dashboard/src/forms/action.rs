@@ -6,7 +6,7 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
 use askama::Template;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
-use windlass_core::requests::calls::{Callable, SilenceAlert};
+use windlass_core::requests::calls::{Callable, LimitWorker, SilenceAlert};
 use windlass_core::requests::{BulkAct, DeletionCount, JobAct, Request, Response, StepKind};
 use windlass_core::series::DAY_MS;
 
@@ -100,6 +100,10 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         }
         "alert:silence" => one(SilenceAlert::new(name(), DAY_MS).into_request(), "alert_silenced", None),
         "alert:unsilence" => one(SilenceAlert::new(name(), 0).into_request(), "alert_unsilenced", None),
+        "worker:limit" => {
+            let call = LimitWorker::new(name(), super::number(fields, "concurrency", "the concurrency")?);
+            one(call.into_request(), "limits_saved", None)
+        }
         "schedule:pause" => one(Request::PauseSchedule { name: name() }, "schedule_paused", None),
         "schedule:resume" => one(Request::ResumeSchedule { name: name() }, "schedule_resumed", None),
         "schedule:trigger" => one(Request::TriggerSchedule { name: name() }, "schedule_triggered", None),

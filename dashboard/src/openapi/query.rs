@@ -156,6 +156,8 @@ pub(crate) const SUMMARY: &[QueryDoc] = &[
     query("skip_temporary", Flag, "leave out exclusive, auto-delete and expiring queues"),
     WITHIN,
 ];
+pub(crate) const DEMAND: &[QueryDoc] =
+    &[query("queues", Text, "the queues, separated by commas; defaults to all")];
 pub(crate) const SERIES: &[QueryDoc] = &[
     OF_QUEUE,
     KIND,

@@ -15,8 +15,8 @@ const OPEN: [&str; 8] =
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
 const OMITTED: [(&str, &[&str]); 16] = [
-    ("AccessToken", &["web"]),
-    ("AccessTokenMade", &["web"]),
+    ("AccessToken", &["web", "proxy"]),
+    ("AccessTokenMade", &["web", "proxy"]),
     ("StepSaved", &["cancelled", "expired"]),
     ("Job", &["message_headers", "payload_base64", "last_progress"]),
     ("JobProgress", &["data"]),

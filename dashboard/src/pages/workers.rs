@@ -3,7 +3,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView};
+use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView, worker_to_text};
 
 use super::listing::Listing;
 use crate::layout::{NavItem, PageLayout};
@@ -39,7 +39,19 @@ impl WorkerRow {
         format!("{} / {}", format::number(self.view.running_count.into()), format::number(self.slots()))
     }
 
+    fn id(&self) -> String {
+        worker_to_text(self.view.id)
+    }
+
+    /// Returns an operator's limit, unless it is 0.
+    fn limit(&self) -> Option<&str> {
+        self.view.status.strip_prefix("limited to ")
+    }
+
     fn status(&self, shell: &PageLayout) -> &'static str {
+        if self.limit().is_some() {
+            return shell.lang.t("status.limited");
+        }
         let known = shell.lang.find(&format!("status.{}", self.view.status));
         known.unwrap_or_else(|| shell.lang.t("status.unknown"))
     }
@@ -48,6 +60,7 @@ impl WorkerRow {
         match self.view.status.as_str() {
             "connected" => "succeeded",
             "away" => "retrying",
+            "blocked" => "dead",
             _ => "held",
         }
     }
@@ -85,6 +98,7 @@ pub(crate) struct Page {
     listing: Listing,
     workers: Vec<WorkerRow>,
     running: u64,
+    may_limit: bool,
     slots: u64,
     /// The connections that take no jobs, and their number.
     connections: (Vec<ConnectionView>, u64),
@@ -131,6 +145,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     };
     let workers = listing.page_of(views).into_iter().map(row).collect();
     Ok(Page {
+        may_limit: !shell.read_only && !dashboard.known()?.grant.is_limited(),
         connections: other_connections(dashboard, &listing).await?,
         shell,
         listing,

@@ -172,6 +172,9 @@ POST   /api/v1/step-failures/reset           oa
 GET    /api/v1/time                          pwvoa
 POST   /api/v1/workers/{worker}/lost         wa
 POST   /api/v1/workers/{worker}/stopping     wa
+POST   /api/v1/workers/{worker}/blocked      wa
+PUT    /api/v1/workers/{worker}/limit        oa
+GET    /api/v1/demand                        wvoa
 POST   /do                                   oa
 POST   /bulk                                 oa
 GET    /queues/{queue}/limits                oa

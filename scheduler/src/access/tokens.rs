@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
-    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, check_name, encode_token, plain_name,
-    without_secrets,
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, TokenRole, check_name, encode_token,
+    plain_name, without_secrets,
 };
 use windlass_core::limits;
 use windlass_core::namespace::CatalogWrite;
@@ -131,12 +131,15 @@ impl Access {
 
     fn check(&self, spec: &AccessTokenSpec) -> Result<(), ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
-        check_name(if spec.role == Role::Producer { plain_name(&spec.name) } else { &spec.name })
+        let role = TokenRole::of(&spec.name, spec.role);
+        check_name(if role == TokenRole::Plain(spec.role) { &spec.name } else { plain_name(&spec.name) })
             .map_err(|e| ApiError::new(ErrorCode::Invalid, e.0))?;
         if spec.queues.len() > limits::TOKEN_QUEUES_MAX {
             return invalid(format!("a token can be limited to at most {} queues", limits::TOKEN_QUEUES_MAX));
         }
-        if spec.role == Role::Admin && !spec.queues.is_empty() {
+        if matches!(role, TokenRole::Plain(Role::Admin) | TokenRole::Proxy(Role::Admin))
+            && !spec.queues.is_empty()
+        {
             return invalid("an admin token cannot be limited to queues; use the operator role".to_owned());
         }
         if spec.expires_in_ms.is_some_and(|ms| ms == 0 || ms > limits::DELAY_MS_MAX) {

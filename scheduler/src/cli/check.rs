@@ -93,7 +93,7 @@ fn json(resolved: &Resolved, out: Output) -> Result<(), CliError> {
 /// Returns the unknown environment variables that start with `WINDLASS_`, each with the most similar known
 /// name. They are not an error, because an orchestrator may set such variables for its own use.
 pub(super) fn unknown_variables() -> Vec<(String, Option<String>)> {
-    const OURS: [&str; 12] = [
+    const OURS: [&str; 13] = [
         crate::config::FILE_ENV,
         crate::config::FAKTORY_PASSWORD_ENV,
         crate::config::ADMIN_TOKEN_ENV,
@@ -101,6 +101,7 @@ pub(super) fn unknown_variables() -> Vec<(String, Option<String>)> {
         super::connect::TOKEN_FILE_ENV,
         "WINDLASS_SERVER",
         "WINDLASS_URL",
+        "WINDLASS_PROBE",
         "WINDLASS_BINARY",
         "WINDLASS_TLS_CA",
         "WINDLASS_NO_FOLLOW",

@@ -78,6 +78,9 @@ pub(crate) struct CreateArgs {
     /// unhashed
     #[arg(long)]
     faktory: bool,
+    /// Create the token of a proxy that signs people in, and gives them at most --role
+    #[arg(long, conflicts_with = "faktory")]
+    proxy: bool,
     /// Create a cluster token, which is valid in all namespaces [default: only in the current namespace]
     #[arg(long, conflicts_with = "faktory")]
     all_namespaces: bool,
@@ -110,8 +113,9 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), CliError> {
-    let CreateArgs { name, role, queues, expires, faktory, all_namespaces } = args;
+    let CreateArgs { name, role, queues, expires, faktory, proxy, all_namespaces } = args;
     let (name, role) = role
+        .for_proxy(proxy)
         .to_stored(name)
         .map_err(|error| CliError::api(&ApiError::new(ErrorCode::Invalid, error.0)).about("token"))?;
     let spec = AccessTokenSpec { name, role, queues, expires_in_ms: expires.map(millis), faktory };

@@ -1,9 +1,10 @@
-//! `windlass worker` lists workers, and runs a built-in worker for shell jobs.
+//! `windlass worker` lists and limits workers, and runs a built-in worker for shell jobs.
 
 use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
+use windlass_core::requests::calls::LimitWorker;
 use windlass_core::requests::{ConnectionView, Request, WorkerView};
 use windlass_core::text;
 
@@ -25,6 +26,8 @@ pub(crate) type WorkerArgs = ClientCommand<Verb>;
 #[command(before_help = "\
 Examples:
   windlass worker list
+  windlass worker quiet web-3
+  windlass worker set web-3 --concurrency 2
   windlass worker run --shell --queues default --concurrency 4")]
 pub(crate) enum Verb {
     /// List workers and the jobs that they are running
@@ -34,8 +37,26 @@ pub(crate) enum Verb {
         #[arg(long)]
         all: bool,
     },
+    /// Give a worker no new jobs; its running jobs go on
+    Quiet(Chosen),
+    /// Lower the number of jobs that a worker gets at once
+    Set {
+        #[command(flatten)]
+        chosen: Chosen,
+        /// Maximum number of jobs that the worker holds
+        #[arg(long, short)]
+        concurrency: u32,
+    },
+    /// Undo `quiet` or `set`
+    Resume(Chosen),
     /// Run a worker that executes shell commands
     Run(RunArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Chosen {
+    /// Name, host or id of the worker; all workers with this name or host are changed
+    worker: String,
 }
 
 #[derive(Debug, clap::Args)]
@@ -82,6 +103,9 @@ pub(crate) struct RunArgs {
     /// heartbeats
     #[arg(long)]
     no_gossip: bool,
+    /// Serve /healthz and /readyz at this address, such as 0.0.0.0:7430
+    #[arg(long, value_name = "HOST:PORT", env = "WINDLASS_PROBE")]
+    probe: Option<String>,
 }
 
 fn duration_or_never(text: &str) -> Result<Duration, String> {
@@ -111,8 +135,22 @@ pub(crate) fn run(args: WorkerArgs, out: Output) -> Result<(), CliError> {
             }
             server.show(Request::ListWorkers, out, |workers: Vec<_>| list(&workers, out)).await
         }),
+        Verb::Quiet(chosen) => limit(&args.client, chosen, Some(0), out),
+        Verb::Set { chosen, concurrency } => limit(&args.client, chosen, Some(concurrency), out),
+        Verb::Resume(chosen) => limit(&args.client, chosen, None, out),
         Verb::Run(run) => runner::block_on(run_worker(args.client, run, out)),
     }
+}
+
+fn limit(client: &ClientArgs, chosen: Chosen, concurrency: Option<u32>, out: Output) -> Result<(), CliError> {
+    connect::block_on(async {
+        let changed =
+            Server::connect(client).await?.invoke(LimitWorker::new(chosen.worker, concurrency)).await?;
+        if out.json {
+            return out.json_value(&serde_json::json!(changed));
+        }
+        out.line(format!("workers changed: {}", changed.count))
+    })
 }
 
 async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<(), CliError> {
@@ -122,7 +160,8 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
     telemetry::init(filter, telemetry::Format::Text)
         .map_err(|why| CliError::usage(format!("$WINDLASS_LOG: {why}")))?;
     let mut signals = Signals::listen(StatusPrinter::default())?;
-    if !wait_for_server(&client, &mut signals).await? {
+    // The probes must respond while the server is away.
+    if args.probe.is_none() && !wait_for_server(&client, &mut signals).await? {
         return Ok(());
     }
     let names = args.queues.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
@@ -135,6 +174,9 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
         .handle(shell::KIND, shell::handle);
     if let Some(name) = args.name {
         builder = builder.name(name);
+    }
+    if let Some(address) = args.probe {
+        builder = builder.probe(address);
     }
     for label in &args.labels {
         builder = builder.label(label);
@@ -213,7 +255,8 @@ fn list(workers: &[WorkerView], out: Output) -> Result<(), CliError> {
         out.hint("no workers; start one with `windlass worker run --shell`");
         return Ok(());
     }
-    out.table(&HEADERS, workers.iter().map(row).collect())
+    let with_host = |worker: &WorkerView| [row(worker), vec![cell(&worker.host).into()]].concat();
+    out.table(&[&HEADERS[..], &["HOST"]].concat(), workers.iter().map(with_host).collect())
 }
 
 fn list_connections(connections: &[ConnectionView], out: Output) -> Result<(), CliError> {

@@ -98,6 +98,7 @@ impl ExtraConfig {
         }
         for url in self.databases.values_mut() {
             url.trust(config.store_ca.clone());
+            url.reload_from(self.database_file.clone());
             url.accept_off(config.store_accept_off.clone());
         }
         self.outboxes.complete(config)

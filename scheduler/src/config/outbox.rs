@@ -64,7 +64,9 @@ impl OutboxConfig {
     /// Reads `outbox_file`, and checks the outboxes against the other settings.
     pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
         if let Some(path) = self.file.clone() {
+            let given = self.urls.len();
             from_file("outbox_file", &path, |text| self.add_lines(text))?;
+            self.urls[given..].iter_mut().for_each(|(_, url)| url.reload_from(Some(path.clone())));
         }
         if !self.urls.is_empty() && config.remember_ids < REMEMBER_IDS_MIN {
             return Err(ConfigError(format!(

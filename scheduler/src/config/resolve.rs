@@ -156,6 +156,7 @@ fn configure_database(config: &mut Config, settings: &mut [Setting]) -> Result<(
     }
     if let Some(database) = &mut config.database {
         database.trust(config.store_ca.clone());
+        database.reload_from(config.store_file.clone());
         database.accept_off(config.store_accept_off.clone());
     }
     Ok(())

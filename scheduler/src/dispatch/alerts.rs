@@ -190,7 +190,7 @@ impl DispatcherParts {
                 let text = format!("no worker takes jobs from queue {name}; waiting jobs: {count}");
                 unserved.push(about(name, AlertCode::NoWorker, text));
             } else if queue.workers > 0 && queue.oldest_wait_ms >= max_wait_ms.unwrap_or(OLD_WAIT_MS) {
-                old.push(self.long_wait(queue).await);
+                old.push(self.long_wait(queue, old.len() < NAMED_MAX).await);
             }
         }
         [paused, unserved, old, letters, self.schedules.warnings(grant).await, self.stream_problems(grant)]
@@ -219,11 +219,13 @@ impl DispatcherParts {
             || self.router.settings_of(queue.name()).is_some_and(|settings| settings.refuses(with_one_more))
     }
 
-    async fn long_wait(&self, queue: &QueueView) -> KeyedAlert {
+    /// Only with `finds_cause` is the queue asked why, because many may be late at once.
+    async fn long_wait(&self, queue: &QueueView, finds_cause: bool) -> KeyedAlert {
         let (name, minutes) = (&queue.name, queue.oldest_wait_ms / MINUTE_MS);
-        let blocked = self.blocked_group(name).await;
+        let blocked = if finds_cause { self.blocked_group(name).await } else { None };
         let why = match &blocked {
             Some((group, dead)) => super::jobs::blocked_by_dead_job(group, *dead),
+            None if !finds_cause => "see its page for the cause".to_owned(),
             None => self.why_oldest_waits(name).await.unwrap_or_else(|| "add workers".to_owned()),
         };
         let text = format!("the oldest job of queue {name} has waited for {minutes} minutes; {why}");

@@ -290,6 +290,12 @@ impl DispatcherParts {
                 .polls
                 .announce_stop(caller, &call.worker)
                 .map(|()| Response::of_call(Accepted::default())),
+            Call::AnnounceBlock(call) => self
+                .polls
+                .announce_block(caller, &call.worker)
+                .map(|()| Response::of_call(Accepted::default())),
+            Call::LimitWorker(call) => self.limit_workers(call).await.map(Response::of_call),
+            Call::GetDemand(call) => self.demand(caller, &call.queues).await.map(Response::of_call),
             Call::AwaitAny(call) => self.await_any(call).await.map(Response::of_call),
             Call::SendSignal(call) => self.send_signal(&caller.grant, call).await.map(Response::of_call),
             Call::ResetFailures(call) => {

@@ -140,7 +140,11 @@ impl DispatcherParts {
         if let Some(why) = why_order_waits(queue, job).await {
             return Some(why);
         }
-        (!served).then(|| format!("no worker takes jobs from queue {}", job.queue))
+        if served {
+            self.why_workers_rest(&job.queue).await
+        } else {
+            Some(format!("no worker takes jobs from queue {}", job.queue))
+        }
     }
 
     /// Returns `true` if no connected worker of the queue has both these labels and a handler for this kind.

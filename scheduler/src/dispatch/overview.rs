@@ -97,6 +97,7 @@ impl DispatcherParts {
         let mut workers = join_all(listed.map(complete)).await;
         workers.extend(self.faktory.list_workers(grant));
         workers.retain_mut(|worker| serves(grant, worker));
+        workers.iter_mut().for_each(|worker| self.show_limit(worker));
         workers.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
         Ok(workers)
     }

@@ -8,11 +8,9 @@ use tokio::time::{Instant, sleep};
 use windlass_core::access::Grant;
 use windlass_core::alert::KeyedAlert;
 use windlass_core::job::OUTPUT;
-use windlass_core::output::OutputText;
 use windlass_core::requests::calls::{FollowedJob, LastRuns, RunList};
 use windlass_core::requests::{AlertCode, ApiError, ErrorCode, JobView, Request};
 use windlass_core::schedule::{RunState, ScheduleRun};
-use windlass_core::store::Write;
 
 use super::DispatcherParts;
 use crate::background::Next;
@@ -25,7 +23,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const BATCH_RUNS_MAX: usize = 100;
-const OUTPUT_EVENTS_MAX: u64 = 100;
+/// The numbers of last events to read, until they fit into one page.
+const OUTPUT_EVENTS: [u64; 3] = [100, 10, 1];
 
 fn may_see(grant: &Grant, run: &ScheduleRun) -> bool {
     run.queues.iter().all(|queue| grant.covers(queue))
@@ -54,21 +53,29 @@ impl DispatcherParts {
         let _following = self.schedules.runs.following.lock().await;
         let (runs, mut failure) = (self.schedules.runs.unsettled(), None);
         for batch in runs.chunks(BATCH_RUNS_MAX) {
-            let mut writes = Vec::new();
+            let (mut writes, mut changed) = (Vec::new(), Vec::new());
             for stored in batch {
                 match self.follow_run(stored).await {
-                    Ok(write) => writes.extend(write),
+                    Ok(Some(new)) => {
+                        // The stored record keeps the output of a dead job that has been deleted.
+                        let is_stored = !new.is_gone || stored.run.error.is_none();
+                        writes
+                            .extend(self.schedules.runs.update(new.clone(), is_stored).filter(|_| is_stored));
+                        changed.push(new);
+                    }
+                    Ok(None) => {}
                     Err(error) => failure = Some(error),
                 }
             }
             if !writes.is_empty() {
                 self.writer.write(writes, true).await.map_err(unwritten)?;
             }
+            changed.into_iter().for_each(|run| _ = self.schedules.runs.update(run, false));
         }
         failure.map_or(Ok(runs.len()), Err)
     }
 
-    async fn follow_run(&self, old: &StoredRun) -> Result<Option<Write>, ApiError> {
+    async fn follow_run(&self, old: &StoredRun) -> Result<Option<StoredRun>, ApiError> {
         let mut new = old.clone();
         match self.look_up(&mut new.run).await {
             Err(error) if error.code == ErrorCode::NotFound => {
@@ -80,9 +87,7 @@ impl DispatcherParts {
             Ok(Some(job)) => new.run.set_output(&job, &self.emitted_text(&job).await?),
             Ok(None) => {}
         }
-        let write = self.schedules.runs.update(new.clone());
-        // The stored record keeps the output of a dead job that has been deleted.
-        Ok(write.filter(|_| !new.is_gone || old.run.error.is_none()))
+        Ok(Some(new))
     }
 
     async fn look_up(&self, run: &mut ScheduleRun) -> Result<Option<JobView>, ApiError> {
@@ -98,16 +103,17 @@ impl DispatcherParts {
     }
 
     async fn emitted_text(&self, job: &JobView) -> Result<String, ApiError> {
-        if job.header(OUTPUT).is_none() || !job.state.is_final() {
-            return Ok(String::new());
+        for count in
+            OUTPUT_EVENTS.into_iter().filter(|_| job.header(OUTPUT).is_some() && job.state.is_final())
+        {
+            let mut position = FollowedJob::new(job.id, Some(job.queue.clone()), 0);
+            position.last = Some(count);
+            let page = self.follow_jobs(&Grant::ALL, position.into()).await?.single()?.unwrap_or_default();
+            if !page.more {
+                return Ok(page.into_text());
+            }
         }
-        let (mut position, mut text) =
-            (FollowedJob::new(job.id, Some(job.queue.clone()), 0), OutputText::default());
-        position.last = Some(OUTPUT_EVENTS_MAX);
-        let page = self.follow_jobs(&Grant::ALL, position.into()).await?.single()?.unwrap_or_default();
-        let mut events = Vec::new();
-        page.events.into_iter().for_each(|event| event.apply_to(&mut events));
-        Ok(events.iter().map(|event| text.of(&event.content)).collect())
+        Ok(String::new())
     }
 
     pub(super) async fn list_runs(&self, grant: &Grant, name: String) -> Result<RunList, ApiError> {

@@ -203,7 +203,7 @@ impl FaktorySession {
             Ok(queues) => queues,
             Err(error) => return Ok(FaktoryReply::Error(error)),
         };
-        let queues = if self.takes_jobs() { queues } else { Vec::new() };
+        let queues = if self.takes_jobs() && !self.is_at_limit() { queues } else { Vec::new() };
         let queues = queues.into_iter().map(|queue| (queue, 1)).collect();
         let labels = Arc::clone(&self.labels);
         let request = JobRequest { queues, strict: true, count: 1, labels, ..JobRequest::default() };
@@ -217,7 +217,12 @@ impl FaktorySession {
                 () = tokio::time::sleep(FETCH_WAIT) => {}
             }
         };
-        let taken = self.inbox().take(&request, enough).await.pop();
+        let mut taken = self.inbox().take(&request, enough).await.pop();
+        // The limit may be new, or another connection of the process has reached it meanwhile.
+        if let Some(surplus) = taken.take_if(|_| self.is_at_limit()) {
+            let (key, _) = self.reserve(surplus);
+            self.parts.shared.release(&key);
+        }
         let given = taken.map(|taken| self.reserve(taken));
         match (gone, given) {
             (None, Some((key, json))) => {
@@ -246,6 +251,13 @@ impl FaktorySession {
             let on_event = Box::new(|_: &_, _: &_| {});
             Inbox::open((holder, session), self.broken.clone(), rng, on_event)
         })
+    }
+
+    fn is_at_limit(&self) -> bool {
+        let shared = &self.parts.shared;
+        let held =
+            || shared.state().reservations.iter().filter(|it| it.process() == Some(self.worker)).count();
+        shared.registry().worker_limits().room(&self.worker.listed(), held) == 0
     }
 
     /// Whether the worker may be given jobs.

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use windlass_dashboard::Hangup;
 
 use crate::listener::Stream;
@@ -12,6 +13,8 @@ use crate::listener::Stream;
 pub(super) struct Watched {
     pub(super) stream: Stream,
     pub(super) hangup: Hangup,
+    /// Counts the connection as open.
+    pub(super) _open: TaskTrackerToken,
 }
 
 impl AsyncRead for Watched {

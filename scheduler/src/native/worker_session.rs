@@ -137,6 +137,7 @@ impl SessionActor {
         mut jobs: Vec<(Arc<Job>, Token, u32)>,
         drained: bool,
     ) {
+        self.apply_limit();
         let Some(worker) = &mut self.worker else { return };
         let count = u32::try_from(jobs.len()).unwrap_or(u32::MAX);
         let granted = worker.fetcher.answered(queue, count, drained);
@@ -166,12 +167,23 @@ impl SessionActor {
     /// Posts the pending operations, and adds a fetch if the worker has credit and no fetch is in flight. A
     /// report and the next fetch thus share one message.
     pub(super) fn fetch_next(&mut self, ctx: &mut Context<Self>) {
-        if self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT || !self.try_fetch(ctx) {
+        if self.apply_limit() || self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT || !self.try_fetch(ctx) {
             self.fetch_next_later(ctx);
         }
         let unused = self.worker.as_mut().map(|worker| worker.fetcher.unused_wake_ups()).unwrap_or_default();
         self.cancel_fetches(unused, ctx);
         self.post_gathered();
+    }
+
+    /// Holds back the credit beyond an operator's limit. Returns whether one of the worker's jobs must end
+    /// first. A limit that is removed is noticed at the next heartbeat.
+    fn apply_limit(&mut self) -> bool {
+        let Some(worker) = &mut self.worker else { return false };
+        let limits = self.parts.registry.worker_limits();
+        let room = limits.room(&worker.id, || self.link.held_count());
+        worker.fetcher.limit(room);
+        self.link.set_free_slots(worker.fetcher.credit());
+        room == 0 && limits.of(&worker.id) != Some(0)
     }
 
     /// Sends a fetch to a queue if the worker can take more jobs. Returns `false` if the chosen queue is too

@@ -191,7 +191,7 @@ impl LocalNode {
             faktory: faktory_state(config, shares, &registry),
             polls: polls(config, &registry, &workers, &guards.0, &phases),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
-            history: history(&router, &clock, Alerts::load(alerts, &writer).map_err(unreadable_alerts)?),
+            history: history(&router, &clock, Alerts::load(alerts, &writer).map_err(unreadable)?),
             started_at: clock.now().wall,
             registry,
             router,
@@ -214,7 +214,8 @@ impl LocalNode {
             quota::enforce_size(&parts, scope);
         }
         parts.keep_following_runs();
-        crate::dispatch::start_alerts(&parts).map_err(unreadable_alerts)?;
+        parts.load_worker_limits().map_err(unreadable)?;
+        crate::dispatch::start_alerts(&parts).map_err(unreadable)?;
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
@@ -323,8 +324,8 @@ fn start_outboxes(outboxes: &Outboxes, parts: &DispatcherParts) -> Result<Outbox
     started.map_err(|e| StartError::Failed(format!("the outboxes cannot be started: {e}")))
 }
 
-fn unreadable_alerts(error: impl std::fmt::Display) -> StartError {
-    StartError::Failed(format!("the state of the alerts cannot be read: {error}"))
+fn unreadable(error: impl std::fmt::Display) -> StartError {
+    StartError::Failed(format!("the store cannot be read: {error}"))
 }
 
 fn history(router: &Router, clock: &Clock, alerts: Alerts) -> History {

@@ -3,27 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::dev::ServerHandle;
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::StartError;
 use super::host::Host;
 use super::router::ConnectionRouter;
 use crate::access::ConfiguredTokens;
 use crate::cluster::proxy::Protocol;
-use crate::http::{self, HttpPort};
+use crate::http::{self, HttpPort, HttpServer};
 use crate::listener::{ConnectionLimit, Listener, ShutdownPhases};
 
 /// Timeout for closing the connections that are being routed or forwarded.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
-/// Timeout for stopping the HTTP threads immediately.
-const HTTP_KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The accept loops and the HTTP server of a node.
 pub(super) struct Front {
     listeners: Vec<Listener>,
-    http: Option<ServerHandle>,
+    http: Option<HttpServer>,
 }
 
 impl Front {
@@ -66,7 +62,7 @@ impl Front {
     /// Stops accepting HTTP connections, and waits for the requests in flight.
     pub(super) async fn finish_http(&self) {
         if let Some(server) = &self.http {
-            server.stop(true).await;
+            server.finish().await;
         }
     }
 
@@ -74,7 +70,7 @@ impl Front {
     pub(super) async fn close(&self) {
         self.drain();
         if let Some(server) = &self.http {
-            let _ = timeout(HTTP_KILL_TIMEOUT, server.stop(false)).await;
+            server.kill().await;
         }
         join_all(self.listeners.iter().map(|listener| listener.close(CLOSE_TIMEOUT))).await;
     }

@@ -29,6 +29,7 @@ use super::defaults::Defaults;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
 use super::op::{Op, Turn};
+use super::worker_limits::WorkerLimits;
 use super::{MAILBOX_MESSAGES_MAX, QueueAddress, QueueFigures, QueueHandle, no_queue};
 use crate::background::Background;
 use crate::clock::Clock;
@@ -83,6 +84,7 @@ const WAIT_LOOKUPS_MAX: usize = super::MAILBOX_MESSAGES_MAX / 8;
 #[derive(Clone)]
 pub struct QueueRegistry {
     consumers: Consumers,
+    worker_limits: Arc<WorkerLimits>,
     directory: QueuesByName,
     writer: StoreWriter,
     notices: Arc<QueueNotices>,
@@ -212,6 +214,7 @@ impl QueueRegistry {
         let (writer, next_no) = (actor.parts.writer.clone(), Arc::clone(&actor.next_no));
         Ok(QueueRegistry {
             consumers: Consumers::default(),
+            worker_limits: Arc::default(),
             directory,
             writer,
             notices,
@@ -243,6 +246,10 @@ impl QueueRegistry {
 
     pub(crate) fn background(&self) -> &Background {
         &self.notices.background
+    }
+
+    pub(crate) fn worker_limits(&self) -> &WorkerLimits {
+        &self.worker_limits
     }
 
     /// The AMQP consumers of all queues.

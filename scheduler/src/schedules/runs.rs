@@ -137,19 +137,23 @@ impl Runs {
         let mut found = Vec::new();
         for schedule in lock(&self.schedules).values().filter(|it| it.is_paused.is_some()) {
             let failed = schedule.last_outcome().map(|at| &schedule.runs[at]);
-            found.extend(failed.filter(|it| it.run.state == RunState::Failed && !it.is_gone).cloned());
-            found.extend(schedule.runs.iter().filter(|it| it.run.state.is_open()).cloned());
+            found.extend(
+                failed
+                    .filter(|it| it.run.state == RunState::Failed && !it.is_gone && !it.is_unsaved)
+                    .cloned(),
+            );
+            found.extend(schedule.runs.iter().filter(|it| it.run.state.is_open() || it.is_unsaved).cloned());
         }
         found
     }
 
     /// Replaces a run, and returns the write that stores it, unless it is no longer kept.
-    pub(crate) fn update(&self, mut new: StoredRun) -> Option<Write> {
+    pub(crate) fn update(&self, mut new: StoredRun, is_unsaved: bool) -> Option<Write> {
         let write = Write::Put {
             key: keys::run_key(&new.schedule, new.slot),
             value: serde_json::to_vec(&new).ok()?.into(),
         };
-        (new.run.output, new.is_unsaved) = (String::new(), false);
+        (new.run.output, new.is_unsaved) = (String::new(), is_unsaved);
         let mut schedules = lock(&self.schedules);
         let runs = &mut schedules.get_mut(&new.schedule)?.runs;
         let old = runs.iter_mut().find(|it| (it.created_at, it.number) == (new.created_at, new.number))?;

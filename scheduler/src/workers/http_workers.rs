@@ -23,10 +23,13 @@ mod reports;
 mod table;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Message};
+use futures_util::FutureExt;
+use futures_util::future::select;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{Caller, Principal};
@@ -60,6 +63,8 @@ const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// A fetch returns without jobs this long after its wait, if its leases are still not durable. The libraries
 /// give up after 10 s, and jobs must not be sent to a client that has gone.
 const FETCH_OVERRUN: Duration = Duration::from_secs(7);
+/// How often the fetch of a worker at an operator's limit checks whether a job has ended.
+const LIMIT_POLL: Duration = Duration::from_millis(20);
 /// Maximum length of the reason for which a worker is reported as lost, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
 
@@ -220,7 +225,7 @@ impl HttpWorkers {
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
         let request = JobRequest { queues, strict, count, kinds, labels };
         let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));
-        let taken = tokio::time::timeout(wait + FETCH_OVERRUN, self.take(&worker, &request, wait, lease_ms));
+        let taken = tokio::time::timeout(wait + FETCH_OVERRUN, self.take(&worker, request, wait, lease_ms));
         let jobs = tokio::select! {
             biased;
             () = self.parts().draining.cancelled() => return Err(stopping()),
@@ -248,7 +253,7 @@ impl HttpWorkers {
     async fn take(
         &self,
         worker: &HttpWorker,
-        request: &JobRequest,
+        mut request: JobRequest,
         wait: Duration,
         lease_ms: u64,
     ) -> Vec<Delivery> {
@@ -264,8 +269,15 @@ impl HttpWorkers {
         let queues = request.queues.iter().map(|(queue, weight)| (queue.name().clone(), *weight)).collect();
         let labels = Arc::clone(&request.labels);
         link.subscribe(Subscribed { queues, strict: request.strict, labels });
+        let limits = self.parts().registry.worker_limits();
+        let room = || limits.room(&worker.id, || link.held_count());
+        while room() == 0 && tokio::time::Instant::now() < over.deadline() {
+            tokio::time::sleep(LIMIT_POLL).await;
+        }
+        let changed = limits.changed(&worker.id, limits.of(&worker.id));
+        request.count = request.count.min(room());
         link.set_free_slots(request.count);
-        let taken = worker.inbox.take(request, over).await;
+        let taken = worker.inbox.take(&request, select(pin!(over), pin!(changed)).map(drop)).await;
         link.set_free_slots(0);
         let given = |TakenJob { queue, job, token, attempt }| delivery(queue.name(), &job, token, attempt);
         taken.into_iter().map(given).collect()
@@ -381,6 +393,15 @@ impl HttpWorkers {
         let worker =
             self.find(&Arc::new(caller.clone()), &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
         worker.link.announce_stop(id);
+        Ok(())
+    }
+
+    /// Records that the event loop of an HTTP or native worker is blocked.
+    pub(crate) fn announce_block(&self, caller: &Caller, id: &str) -> Result<(), ApiError> {
+        let id = worker_from_text(id).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
+        self.parts().hub.mark_blocked(caller, &id).ok_or_else(|| unknown_worker(id))?;
+        // The worker has stopped fetching, but must stay in the list.
+        self.record_activity(id, None);
         Ok(())
     }
 

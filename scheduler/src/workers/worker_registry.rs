@@ -40,6 +40,8 @@ const SWEEP: Duration = Duration::from_millis(100);
 const FRESH_INTERVALS: u64 = 2;
 /// How long gossip needs to rediscover live workers after this node stalled, in milliseconds.
 const GOSSIP_RECOVERS_MS: u64 = 3_000;
+/// How long a worker is shown as blocked after it has said so, in milliseconds.
+const BLOCKED_MS: u64 = 3_000;
 /// Maximum number of worker names that are kept for display in job histories.
 const NAMES_MAX: usize = 10_000;
 /// Maximum stored length of a worker's name, host or other detail, in bytes.
@@ -99,6 +101,7 @@ struct RegisteredWorker {
     connected_at: Timestamp,
     /// When the session ended, or `None` while the worker is connected.
     away_since: Option<Mono>,
+    blocked_until: Mono,
     gossip: GossipState,
     /// Queues from earlier sessions in which the worker may still hold leases.
     inherited: BTreeMap<QueueName, QueueHandle>,
@@ -175,6 +178,14 @@ impl WorkerRegistry {
     pub(crate) fn leave(&self, worker: WorkerId, session: u64, orderly: bool) {
         let lost = orderly.then(|| "the worker disconnected without releasing the job".to_owned());
         self.workers().leave(&worker, session, lost);
+    }
+
+    /// Shows a worker as blocked for a while. Returns `None` if the caller has no such worker.
+    pub(crate) fn mark_blocked(&self, caller: &Caller, worker: &WorkerId) -> Option<()> {
+        let Workers { by_id, parts, .. } = &mut *self.workers();
+        let record = by_id.get_mut(worker).filter(|record| caller.speaks_for(&record.caller))?;
+        record.blocked_until = parts.clock.now().mono.plus_ms(BLOCKED_MS);
+        Some(())
     }
 
     /// Declares a worker lost for the reason `why`.
@@ -276,6 +287,7 @@ impl Workers {
             caller,
             connected_at: now.wall,
             away_since: None,
+            blocked_until: Mono(0),
             gossip,
             inherited,
         };
@@ -419,6 +431,7 @@ impl RegisteredWorker {
         let subscribed = self.link.subscribed();
         let status = match self.away_since {
             Some(_) => "away",
+            None if now.mono < self.blocked_until => "blocked",
             None if self.link.is_quiet() => "quiet",
             None => "connected",
         };

@@ -42,6 +42,7 @@ mod error;
 pub(super) mod fuzzing;
 mod journal;
 pub mod leader_row;
+mod login;
 pub mod migrations;
 pub mod nodes;
 mod opening;

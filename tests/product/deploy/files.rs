@@ -24,8 +24,10 @@ const PAGES: [&str; 10] = [
 
 /// The files that build and test the packages. Their flags belong to other programs, and `deploy/check` runs
 /// them.
-const PACKAGING: [&str; 7] = [
+const PACKAGING: [&str; 9] = [
     "deploy/check",
+    "deploy/helm/",
+    "deploy/sbom",
     "deploy/deb/",
     "deploy/dist",
     "deploy/npm/",

@@ -6,9 +6,9 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::{
-    AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetTime,
-    ListLastRuns, ListRuns, OpenWait, Recipient, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
-    SetQueueAlerts, SilenceAlert, TestAlerts,
+    AnnounceBlock, AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetAlerts,
+    GetDemand, GetTime, LimitWorker, ListLastRuns, ListRuns, OpenWait, Recipient, ResetFailures,
+    ReturnDeadLetters, SaveValue, SendSignal, SetQueueAlerts, SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -266,6 +266,9 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into_request(), "pwvoa"),
         (GetTime::default().into_request(), "pwvoa"),
         (GetAlerts::default().into_request(), "voa"),
+        (GetDemand::default().into_request(), "wvoa"),
+        (LimitWorker::new(name(), None).into_request(), "oa"),
+        (AnnounceBlock::new(name()).into_request(), "wa"),
         (SilenceAlert::new("wait".to_owned(), 0).into_request(), "oa"),
         (SetQueueAlerts::new(lease.queue.clone()).into_request(), "oa"),
         (TestAlerts::default().into_request(), "oa"),

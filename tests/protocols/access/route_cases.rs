@@ -298,6 +298,9 @@ const ROUTE_CASES: &[RouteCases] = &[
     ),
     ("POST /api/v1/step-failures/reset", NOTHING, NOTHING, &[r#"{"filter":""}"#]),
     ("GET /api/v1/time", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/demand", NOTHING, NOTHING, NOTHING),
+    ("POST /api/v1/workers/{worker}/blocked", &["00000000-0000-4000-8000-000000000002"], NOTHING, NOTHING),
+    ("PUT /api/v1/workers/{worker}/limit", &["nobody"], NOTHING, &["{}"]),
     ("POST /api/v1/queues/{queue}/pause", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/resume", QUEUES, NOTHING, NOTHING),
     // Use `if_empty`, because later routes still need the jobs of the caller's queue.

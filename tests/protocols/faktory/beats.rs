@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde_json::json;
+use windlass_tests::api::Api;
 
 use crate::faktory::peer::{Answer, Fixture, Peer, error, ok};
 
@@ -28,6 +29,19 @@ fn beat_returns_quiet_or_terminate_and_never_reverts_to_an_earlier_state() {
     assert_eq!(other.fetch("default")["jid"], "job-1-aaaa");
     assert_eq!(other.ask("BEAT {\"wid\":\"nobody\"}"), error("Unknown worker nobody"));
     assert_eq!(other.ask("BEAT {}"), error("invalid BEAT {}"));
+}
+
+#[test]
+fn limit_of_an_operator_applies_to_all_connections_of_a_process() {
+    let fixture = Fixture::start(&[]);
+    let (mut first, mut second) = (fixture.worker("w1"), fixture.worker("w1"));
+    Api::new(fixture.server.http).ok("PUT /workers/w1/limit", &json!({"concurrency": 1}));
+    first.push("job-1-aaaa", &json!({}));
+    first.push("job-2-aaaa", &json!({}));
+    first.fetch("default");
+    assert_eq!(second.ask("FETCH default"), Answer::Null);
+    first.ack("job-1-aaaa");
+    assert_eq!(second.fetch("default")["jid"], "job-2-aaaa");
 }
 
 /// Fetches until the job `jid` is delivered, and returns how long that took.

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -18,6 +19,7 @@ use windlass_core::wire::{
 
 use super::Control;
 use super::credit_pool::{CreditShare, Load};
+use super::health::Health;
 use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
 use super::prefetch::Prefetch;
@@ -69,6 +71,8 @@ pub(super) struct WorkerParts {
     pub(super) settings: Arc<WorkerSettings>,
     pub(super) app: Handle,
     pub(super) client: Client,
+    /// One entry for each connection.
+    pub(super) health: Arc<[Health]>,
     pub(super) slots: Option<Arc<Slots>>,
 }
 
@@ -90,6 +94,7 @@ pub(crate) struct WorkerJobs {
     prefetch: Option<Prefetch>,
     /// Set if the connection has its own thread.
     watchdog: Option<Watchdog>,
+    health: Arc<[Health]>,
     is_connected: bool,
     commands: mpsc::Receiver<Control>,
     outcomes: mpsc::Receiver<FinishedAttempt>,
@@ -132,7 +137,7 @@ impl WorkerJobs {
         credit: Option<CreditShare>,
         member: usize,
     ) -> WorkerJobs {
-        let WorkerParts { settings, app, client, slots } = parts;
+        let WorkerParts { settings, app, client, slots, health } = parts;
         // The channel has room for the outcomes of all jobs that a worker can hold, so that a job's task
         // never has to wait to send its outcome. It only allocates the room that is used.
         let (outcomes_in, outcomes) = mpsc::channel(limits::WORKER_SLOTS_MAX as usize + 1);
@@ -145,8 +150,8 @@ impl WorkerJobs {
             slots: slots.clone(),
             credit,
             prefetch: None,
-            watchdog: (settings.connect_on.is_none() && !settings.platform.is_simulated())
-                .then(Watchdog::new),
+            watchdog: settings.has_own_thread().then(Watchdog::new),
+            health: Arc::clone(health),
             is_connected: false,
             gossip: WorkerGossip::new(joins_gossip.then_some(settings.id)),
             member,
@@ -441,8 +446,12 @@ impl WorkerJobs {
     /// stops the handlers once the stop deadline has passed.
     pub(super) fn wake(&mut self, now: Instant) {
         self.leases.wake(now);
+        let health = &self.health[self.member];
+        health.takes_jobs.store(self.is_connected && self.stopping.is_none(), Ordering::Relaxed);
         if let Some(watchdog) = &mut self.watchdog {
-            self.leases.set_blocked(watchdog.is_blocked(now, &self.app, self.leases.running() > 0));
+            let is_blocked = watchdog.is_blocked(now, &self.app, self.leases.running() > 0);
+            health.is_blocked.store(is_blocked, Ordering::Relaxed);
+            self.leases.set_blocked(is_blocked);
         }
         self.slots.iter().for_each(|slots| slots.release_if_late(now));
         if let Some(prefetch) = &mut self.prefetch {

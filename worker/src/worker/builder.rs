@@ -85,6 +85,7 @@ pub struct WorkerBuilder {
     follow: bool,
     stop_deadline: Duration,
     release_on_stop: bool,
+    probe: Option<String>,
     cancel_grace: Option<Duration>,
     events: EventSink,
     connect_on: Option<Handle>,
@@ -130,6 +131,7 @@ impl WorkerBuilder {
             follow: true,
             stop_deadline: STOP_DEADLINE_DEFAULT,
             release_on_stop: false,
+            probe: None,
             cancel_grace: None,
             events: EventSink::default(),
             connect_on: None,
@@ -142,6 +144,7 @@ impl WorkerBuilder {
         match Environment::read() {
             Ok(Environment { server, tls_ca, token }) => {
                 WorkerBuilder { tls_ca, token, ..WorkerBuilder::new(server) }
+                    .probe(std::env::var("WINDLASS_PROBE").unwrap_or_default())
             }
             Err(e) => {
                 let problem = if let Error::Setup(text) = e { text } else { e.to_string() };
@@ -549,6 +552,16 @@ impl WorkerBuilder {
         self
     }
 
+    /// Serves `/healthz` and `/readyz` at `HOST:PORT`. The first fails while a handler blocks the runtime,
+    /// and the second also while the worker has no connection or is stopping. By default, and with an empty
+    /// address, there are no probes; [`Worker::from_env`] reads `WINDLASS_PROBE`.
+    ///
+    /// If the address cannot be bound, the worker fails to start with [`Error::Setup`].
+    pub fn probe(mut self, address: impl AsRef<str>) -> WorkerBuilder {
+        self.probe = Some(address.as_ref().trim().to_owned()).filter(|address| !address.is_empty());
+        self
+    }
+
     /// Sets whether a job with only one attempt runs again after the worker's stop has interrupted it. By
     /// default it becomes dead, because it may have done a part of its work.
     pub fn release_on_stop(mut self, release: bool) -> WorkerBuilder {
@@ -669,6 +682,7 @@ impl WorkerBuilder {
             gossip: self.gossip,
             stop_deadline: self.stop_deadline,
             release_on_stop: self.release_on_stop,
+            probe: self.probe,
             events: self.events,
             connect_on: self.connect_on,
             platform: self.platform,

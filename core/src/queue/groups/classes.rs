@@ -292,9 +292,10 @@ impl Classes {
     /// Returns how many jobs of a class the limits of its kind allow to start now, or 0 if no connected
     /// worker can run them.
     pub(super) fn room(&self, class: &Class, now: Now) -> usize {
-        if !class.served {
-            return 0;
-        }
+        if class.served { self.room_of_kind(class, now) } else { 0 }
+    }
+
+    pub(super) fn room_of_kind(&self, class: &Class, now: Now) -> usize {
         self.limits_of(class).map_or(usize::MAX, |kind| kind.limiter.room(now.mono, kind.running))
     }
 

@@ -433,6 +433,11 @@ impl Ready {
         self.hot
     }
 
+    /// Returns the number of ready jobs that no limit of a group or kind holds back.
+    pub(crate) fn demand(&self) -> u64 {
+        (self.hot + self.due) as u64 + self.cold + self.groups.demand()
+    }
+
     /// Returns the number of ready jobs, in memory and in the store.
     pub(crate) fn count(&self) -> u64 {
         (self.hot() + self.blocked.len()) as u64 + self.cold()

@@ -144,3 +144,13 @@ impl OutputPages {
         self.jobs.pop().map(|mut page| page.error.take().map_or(Ok(page), Err)).transpose()
     }
 }
+
+impl OutputPage {
+    /// Returns the values and lines as text, without those that are superseded.
+    #[must_use]
+    pub fn into_text(self) -> String {
+        let (mut events, mut text) = (Vec::new(), crate::output::OutputText::default());
+        self.events.into_iter().for_each(|event| event.apply_to(&mut events));
+        events.iter().map(|event| text.of(&event.content)).collect()
+    }
+}

@@ -1,7 +1,6 @@
 //! Loads the end of a job's output for its page.
 
 use windlass_core::job::OUTPUT;
-use windlass_core::output::OutputText;
 use windlass_core::requests::JobView;
 use windlass_core::requests::calls::FollowedJob;
 
@@ -24,10 +23,7 @@ pub(super) async fn load(dashboard: &Dashboard, job: &JobView) -> Result<Option<
         position.last = Some(count);
         let page = next_page(dashboard, &mut position).await?;
         if !page.more {
-            let (mut events, mut text) = (Vec::new(), OutputText::default());
-            page.events.into_iter().for_each(|event| event.apply_to(&mut events));
-            let text = events.iter().map(|event| text.of(&event.content)).collect();
-            return Ok(Some(ShownOutput { text, is_cut: page.offset > count }));
+            return Ok(Some(ShownOutput { is_cut: page.offset > count, text: page.into_text() }));
         }
     }
     Ok(None)

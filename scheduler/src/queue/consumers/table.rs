@@ -77,6 +77,8 @@ pub(super) struct ConnectionEntry {
     client: Arc<ClientDeliveries>,
     pub(super) last_active: Mono,
     channels: BTreeMap<u64, ChannelEntry>,
+    /// An operator's limit for the unacknowledged messages of all channels.
+    limit: Option<u32>,
     held_bytes: u64,
     unsent_bytes: u64,
     deliveries: VecDeque<Delivery>,
@@ -128,7 +130,10 @@ impl ConnectionEntry {
             let held = if channel.is_per_consumer { consumer.held.jobs } else { channel.unacked };
             left(channel.prefetch, held).min(left(0, channel.unacked))
         });
-        of_channel.min(left(prefetch, consumer.held.jobs))
+        let of_connection = self.limit.map_or(u64::MAX, |limit| {
+            u64::from(limit).saturating_sub(self.channels.values().map(|channel| channel.unacked).sum())
+        });
+        of_channel.min(left(prefetch, consumer.held.jobs)).min(of_connection)
     }
 
     fn unsent_room(&self) -> u64 {
@@ -150,6 +155,7 @@ impl ConsumerTable {
             info,
             last_active: now,
             channels: BTreeMap::new(),
+            limit: None,
             held_bytes: 0,
             unsent_bytes: 0,
             deliveries: VecDeque::new(),
@@ -213,6 +219,14 @@ impl ConsumerTable {
         if let Some(connection) = self.connections.get_mut(&connection) {
             connection.channels.entry(channel).or_default().prefetch = prefetch;
         }
+    }
+
+    /// Sets an operator's limit for a connection.
+    pub(crate) fn limit_connection(&mut self, number: u32, limit: Option<u32>, ops: &mut QueueOps) {
+        let Some(connection) = self.connections.get_mut(&number) else { return };
+        connection.limit = limit;
+        let channels = connection.channels.keys().copied().collect();
+        self.wake(number, &channels, ops);
     }
 
     /// Sets whether the consumers of a channel share its prefetch limit, as they do at first.
@@ -461,7 +475,8 @@ impl ConsumerTable {
             connection.smallest_refused = u64::MAX;
             woken.extend(std::mem::take(&mut connection.waiting_for_bytes));
         }
-        for channel in channels {
+        let sharing = connection.limit.map(|_| connection.channels.keys().copied().collect());
+        for channel in sharing.as_ref().unwrap_or(channels) {
             let has_room = |id: &&ConsumerId| {
                 self.consumers.get(*id).is_some_and(|consumer| connection.prefetch_room(**id, consumer) > 0)
             };

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_postgres::Row as Answered;
 use tokio_postgres::types::Type;
 use tokio_util::task::AbortOnDropHandle;
@@ -23,7 +23,7 @@ use windlass_core::limits;
 use windlass_core::store::{CommitError, Epoch};
 
 use super::connection::Connection;
-use super::database::{Database, DbConnection, DbError, Param, STATEMENT_WAIT};
+use super::database::{Database, DbConnection, DbError, Param};
 use super::engine::{JournalRow, PgEngine};
 use super::leader_row::{column, proof, shard_column};
 
@@ -112,12 +112,10 @@ impl CommitTask {
         {
             self.send_commits().await?;
             let waits = !self.in_flight.is_empty();
+            let oldest = self.in_flight.next().map(|reply| reply.expect("commits are in flight"));
             tokio::select! {
                 biased;
-                reply = timeout_at(self.waits_since + STATEMENT_WAIT, self.in_flight.next()), if waits => {
-                    let reply = reply.map(|reply| reply.expect("commits are in flight"));
-                    self.handle_reply(reply.unwrap_or_else(|_| Err(DbError::late()))).await?;
-                }
+                reply = self.session.in_time(self.waits_since, oldest), if waits => self.handle_reply(reply).await?,
                 () = engine.work.notified() => {}
                 () = sleep_until(self.last + HEARTBEAT_INTERVAL), if self.fence.is_idle() => {
                     let statement = self.fence.beat();
@@ -324,7 +322,7 @@ pub(super) fn release_claim(database: &Database, shard: ShardNo, nonce: Nonce) -
 async fn ask_alone(session: &mut DbConnection, shard: ShardNo, statement: Statement) -> StatementReply {
     let connection = session.connection().await?;
     let asked = ask(&connection, shard_column(shard), statement, &[]);
-    timeout(STATEMENT_WAIT, asked).await.unwrap_or_else(|_| Err(DbError::late()))
+    session.in_time(Instant::now(), asked).await
 }
 
 /// Sends a statement when the future is first polled, and waits for its result.

@@ -8,19 +8,20 @@
 use std::future::Future;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
+use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::connection::{Connection, ConnectionTask};
 pub use super::error::DbError;
-use super::primary::Primary;
+use super::login::Login;
+use super::primary::{KnownPrimary, Primary};
 use super::settings::SharedCheck;
+use super::url;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
-use super::{tls, url};
 use crate::support::mutex::lock;
 
 #[doc(hidden)]
@@ -47,9 +48,8 @@ pub struct Database {
 
 struct Inner {
     url: DatabaseUrl,
-    tls: MakeRustlsConnect,
-    /// The server of the last successful connection, which is tried first on reconnecting.
-    answered: Arc<Mutex<Option<Primary>>>,
+    login: Arc<Mutex<Login>>,
+    primary: Arc<KnownPrimary>,
     /// The handle that this one was made from by [`Database::with_own_thread`].
     parent: Option<Database>,
     /// The check of the settings that the stores of all derived handles share, while any of them is open.
@@ -78,7 +78,7 @@ impl Database {
     /// # Errors
     /// Returns a message if the certificates cannot be read or the thread cannot be started.
     pub fn new(url: DatabaseUrl) -> Result<Database, String> {
-        let tls = tls::connector(url.check(), url.ca.as_deref())?;
+        let login = Arc::new(Mutex::new(Login::new(url.clone())?));
         if !url.needless.is_empty() {
             tracing::info!(
                 target: LOG_TARGET,
@@ -86,7 +86,7 @@ impl Database {
                 "ignoring options in the database URL that have no effect"
             );
         }
-        Database::start(url, tls, None)
+        Database::start(url, login, None)
     }
 
     /// Returns a handle to the same database with its own connection thread, so that the stores of several
@@ -96,18 +96,22 @@ impl Database {
     /// # Errors
     /// Returns a message if the thread cannot be started.
     pub fn with_own_thread(&self) -> Result<Database, String> {
-        Database::start(self.inner.url.clone(), self.inner.tls.clone(), Some(self.clone()))
+        Database::start(self.inner.url.clone(), Arc::clone(&self.inner.login), Some(self.clone()))
     }
 
-    fn start(url: DatabaseUrl, tls: MakeRustlsConnect, parent: Option<Database>) -> Result<Database, String> {
+    fn start(
+        url: DatabaseUrl,
+        login: Arc<Mutex<Login>>,
+        parent: Option<Database>,
+    ) -> Result<Database, String> {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("store-postgres")
             .enable_all()
             .build()
             .map_err(|error| format!("cannot start a thread for PostgreSQL: {error}"))?;
-        let answered = parent.as_ref().map_or_else(Arc::default, |parent| Arc::clone(&parent.inner.answered));
-        let inner = Inner { url, tls, answered, parent, settings: Mutex::default(), runtime: Some(runtime) };
+        let primary = parent.as_ref().map_or_else(Arc::default, |parent| Arc::clone(&parent.inner.primary));
+        let inner = Inner { url, login, primary, parent, settings: Mutex::default(), runtime: Some(runtime) };
         Ok(Database { inner: Arc::new(inner) })
     }
 
@@ -175,11 +179,26 @@ impl Database {
         Ok(self.inner.runtime.as_ref().ok_or_else(gone)?.spawn(work.boxed()))
     }
 
+    pub(super) fn primary(&self) -> &KnownPrimary {
+        &self.inner.primary
+    }
+
+    /// Connects to the primary, and starts again if another server is promoted meanwhile.
+    async fn connect(&self) -> Result<(Primary, Connection), DbError> {
+        loop {
+            let last = self.primary().get();
+            tokio::select! {
+                biased;
+                connected = self.connect_in_turn(last) => return connected,
+                () = self.replaced(last, Instant::now()) => {}
+            }
+        }
+    }
+
     /// Connects to the first host that accepts writes, starting with the host that worked last. Each address
     /// has its own timeout, so that the addresses of a dead host do not use up the time for the next host.
-    async fn connect(&self) -> Result<Connection, DbError> {
+    async fn connect_in_turn(&self, last: Option<Primary>) -> Result<(Primary, Connection), DbError> {
         let hosts = &self.inner.url.hosts;
-        let last = *lock(&self.inner.answered);
         let (first, best) = last.map_or((0, None), |last| (last.host, last.addr));
         let mut failed = Vec::new();
         for at in (first..hosts.len()).chain(0..first) {
@@ -191,8 +210,8 @@ impl Database {
             for addr in addrs {
                 match self.connect_to_newest((at, addr), last).await {
                     Ok((primary, connection)) => {
-                        *lock(&self.inner.answered) = Some(primary);
-                        return Ok(connection);
+                        self.primary().set(primary);
+                        return Ok((primary, connection));
                     }
                     Err(error) => failed.push(format!("{}: {error}", hosts[at])),
                 }
@@ -212,7 +231,19 @@ impl Database {
         // The configured timeout covers only the TCP connection, so allow the same time again for the
         // handshake.
         let limit = config.get_connect_timeout().copied().unwrap_or_default() * 2;
-        let connecting = Connection::make(&config, &self.inner.tls);
+        let attempt = || async {
+            let (config, tls) = {
+                let login = lock(&self.inner.login);
+                (login.url.config(host, addr), login.tls.clone())
+            };
+            Connection::make(&config, &tls).await
+        };
+        let connecting = async {
+            match attempt().await {
+                Err(_) if lock(&self.inner.login).reload() => attempt().await,
+                result => result,
+            }
+        };
         let late = |_| Err(format!("the connection attempt timed out after {} s", limit.as_secs()));
         tokio::time::timeout(limit, connecting).await.unwrap_or_else(late)
     }
@@ -230,6 +261,8 @@ pub type Param<'a> = (&'a (dyn ToSql + Sync), Type);
 pub struct DbConnection {
     database: Database,
     connection: Option<Arc<Connection>>,
+    /// The server that the connection leads to.
+    server: Option<Primary>,
     /// An abandoned connection on which a statement may still be running.
     left: Option<ConnectionTask>,
     /// When the last statement was started.
@@ -248,7 +281,7 @@ impl DbConnection {
     /// Creates the handle without connecting yet.
     #[must_use]
     pub fn new(database: Database) -> DbConnection {
-        DbConnection { database, connection: None, left: None, used: Instant::now() }
+        DbConnection { database, connection: None, server: None, left: None, used: Instant::now() }
     }
 
     /// Returns the underlying connection for pipelining statements, and connects first if necessary.
@@ -257,13 +290,33 @@ impl DbConnection {
         if let Some(connection) = self.live() {
             return Ok(connection);
         }
-        let connection = Arc::new(self.database.connect().await?);
-        Ok(Arc::clone(self.connection.insert(connection)))
+        let (server, connection) = self.database.connect().boxed().await?;
+        self.server = Some(server);
+        Ok(Arc::clone(self.connection.insert(Arc::new(connection))))
     }
 
     /// Returns the connection if it exists and is not known to be broken.
     pub(super) fn live(&self) -> Option<Arc<Connection>> {
-        self.connection.clone().filter(|connection| !connection.is_closed())
+        self.connection
+            .clone()
+            .filter(|it| !it.is_closed() && !self.database.primary().has_replaced(self.server))
+    }
+
+    /// Waits for a statement that was started at `since`, until its timeout or a fail-over of the database.
+    pub(super) async fn in_time<T>(
+        &self,
+        since: Instant,
+        statement: impl Future<Output = Result<T, DbError>>,
+    ) -> Result<T, DbError> {
+        tokio::select! {
+            biased;
+            result = tokio::time::timeout_at(since + STATEMENT_WAIT, statement) => {
+                result.unwrap_or_else(|_| Err(DbError::late()))
+            }
+            () = self.database.replaced(self.server, since) => {
+                Err(DbError::Lost("another server has become the primary".to_owned()))
+            }
+        }
     }
 
     /// Closes the connection if no statement was started for `idle`. The next statement connects again.
@@ -298,8 +351,8 @@ impl DbConnection {
     /// Returns [`DbError`] if the statement fails. After [`DbError::Lost`], the connection is abandoned.
     pub async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, DbError> {
         let connection = self.connection().await?;
-        let asked = tokio::time::timeout(STATEMENT_WAIT, connection.query(sql, params)).await;
-        self.settle(asked.unwrap_or_else(|_| Err(DbError::late())))
+        let asked = self.in_time(Instant::now(), connection.query(sql, params)).await;
+        self.settle(asked)
     }
 
     /// Runs statements without parameters, all in one transaction.
@@ -308,8 +361,8 @@ impl DbConnection {
     /// Fails like [`query`](DbConnection::query).
     pub async fn batch(&mut self, sql: &str) -> Result<(), DbError> {
         let connection = self.connection().await?;
-        let asked = tokio::time::timeout(STATEMENT_WAIT, connection.batch(sql)).await;
-        self.settle(asked.unwrap_or_else(|_| Err(DbError::late())))
+        let asked = self.in_time(Instant::now(), connection.batch(sql)).await;
+        self.settle(asked)
     }
 
     fn settle<T>(&mut self, answer: Result<T, DbError>) -> Result<T, DbError> {

@@ -3,15 +3,25 @@
 //! timeline, so the host with the highest one is the current primary.
 
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::Connection;
 use super::database::Database;
+use crate::support::mutex::lock;
 
 const LOG_TARGET: &str = "windlass_scheduler::store::postgres::primary";
 
 /// How long the other hosts have to answer once one has. A dead host delays a fail-over by this much.
 const COMPARISON_WAIT: Duration = Duration::from_secs(1);
+/// The search for a new primary begins when the known one has been silent for this long.
+const SILENCE: Duration = Duration::from_secs(1);
+/// The pause between two rounds of that search.
+const SEARCH_PAUSE: Duration = Duration::from_millis(400);
 const TIMELINE: &str = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)";
 
 /// A server that has accepted writes.
@@ -20,8 +30,30 @@ pub(super) struct Primary {
     /// Its index among the hosts of the URL.
     pub(super) host: usize,
     pub(super) addr: Option<IpAddr>,
-    /// `None` if it was not asked, or does not tell, as some managed services do not.
+    /// `None` if it does not tell, as some managed services do not.
     timeline: Option<u32>,
+}
+
+/// The server of the last successful connection, which is tried first on reconnecting.
+#[derive(Default)]
+pub(super) struct KnownPrimary {
+    server: Mutex<Option<Primary>>,
+    /// Lets one of the waiting statements search at a time.
+    search: tokio::sync::Mutex<()>,
+}
+
+impl KnownPrimary {
+    pub(super) fn get(&self) -> Option<Primary> {
+        *lock(&self.server)
+    }
+
+    pub(super) fn set(&self, primary: Primary) {
+        *lock(&self.server) = Some(primary);
+    }
+
+    pub(super) fn has_replaced(&self, old: Option<Primary>) -> bool {
+        self.get().zip(old).is_some_and(|(known, old)| known.timeline > old.timeline)
+    }
 }
 
 async fn timeline_of(connection: &Connection) -> Option<u32> {
@@ -30,6 +62,31 @@ async fn timeline_of(connection: &Connection) -> Option<u32> {
 }
 
 impl Database {
+    /// Resolves once a server has been promoted in place of `silent`, which was asked at `since`. A hung
+    /// primary keeps its connections open, so nothing else would show that before the timeout.
+    pub(super) async fn replaced(&self, silent: Option<Primary>, since: Instant) {
+        let Some(timeline) = silent.and_then(|it| it.timeline) else { return std::future::pending().await };
+        sleep_until(since + SILENCE).await;
+        let _turn = self.primary().search.lock().await;
+        while !self.primary().has_replaced(silent) {
+            match timeout(COMPARISON_WAIT, self.find_promoted(timeline).boxed()).await {
+                Ok(Some(promoted)) => self.primary().set(promoted),
+                _ => sleep(SEARCH_PAUSE).await,
+            }
+        }
+    }
+
+    /// Asks the silent host too, because its name may lead to another server by now.
+    async fn find_promoted(&self, timeline: u32) -> Option<Primary> {
+        let mut probes: FuturesUnordered<_> =
+            (0..self.url().hosts.len()).map(|host| self.probe(host)).collect();
+        loop {
+            if let Some((found, _)) = probes.next().await?.filter(|(it, _)| it.timeline > Some(timeline)) {
+                return Some(found);
+            }
+        }
+    }
+
     /// Connects to an address of a host, or to another host that has been promoted since.
     pub(super) async fn connect_to_newest(
         &self,
@@ -39,15 +96,15 @@ impl Database {
         let hosts = &self.url().hosts;
         let connection = self.connect_to(&hosts[host], addr).await?;
         let known = last.and_then(|last| last.timeline);
-        if hosts.len() == 1 || last.is_some_and(|last| last.host == host) {
+        if last.is_some_and(|last| last.host == host) {
             return Ok((Primary { host, addr, timeline: known }, connection));
         }
-        let timeline = tokio::time::timeout(super::database::STATEMENT_WAIT, timeline_of(&connection));
+        let timeline = timeout(super::database::STATEMENT_WAIT, timeline_of(&connection));
         let timeline = timeline.await.map_err(|_| "it does not answer".to_owned())?;
         let mut newest = (Primary { host, addr, timeline }, connection);
         let Some(timeline) = timeline else { return Ok(newest) };
         let others = (0..hosts.len()).filter(|other| *other != host);
-        let probes = others.map(|other| tokio::time::timeout(COMPARISON_WAIT, self.probe(other)));
+        let probes = others.map(|other| timeout(COMPARISON_WAIT, self.probe(other)));
         for other in futures_util::future::join_all(probes).await.into_iter().flatten().flatten() {
             let (first, second) = (hosts[newest.0.host].to_string(), hosts[other.0.host].to_string());
             if other.0.timeline != newest.0.timeline {

@@ -46,6 +46,8 @@ pub struct DatabaseUrl {
     check: Check,
     /// File with the trusted TLS certificates.
     pub(super) ca: Option<PathBuf>,
+    /// The file from which the URL was read.
+    pub(super) source: Option<PathBuf>,
     /// The PostgreSQL durability settings that the operator has allowed to be turned off.
     pub(super) accepted_off: Vec<&'static str>,
     /// The names of the options in the URL that are ignored.
@@ -97,13 +99,29 @@ impl DatabaseUrl {
             config.application_name("windlass");
         }
         let (check, ca, needless) = (options.check, options.ca, options.needless);
-        Ok(DatabaseUrl { config, hosts, check, ca, accepted_off: Vec::new(), needless })
+        Ok(DatabaseUrl { config, hosts, check, ca, source: None, accepted_off: Vec::new(), needless })
     }
 
     /// Sets the file with trusted TLS certificates. With `None`, the file named in the URL is used, or else
     /// the system's certificates.
     pub fn trust(&mut self, ca: Option<PathBuf>) {
         self.ca = ca.or(self.ca.take());
+    }
+
+    /// Names the file that contains this URL, alone or after a name. The user and password are read from it
+    /// again when a connection fails.
+    pub fn reload_from(&mut self, file: Option<PathBuf>) {
+        self.source = file;
+    }
+
+    /// Takes the user and password from the URL for the same database, preferably with the same user.
+    pub(super) fn take_credentials(&mut self, urls: impl Iterator<Item = DatabaseUrl>) {
+        let same = urls.filter(|url| url.place() == self.place());
+        if let Some(new) = same.min_by_key(|url| url.config.get_user() != self.config.get_user())
+            && let Some((user, password)) = new.config.get_user().zip(new.config.get_password())
+        {
+            self.config.user(user).password(password);
+        }
     }
 
     /// Allows the server to run with these settings turned off, although an ordinary PostgreSQL could then

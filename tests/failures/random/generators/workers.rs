@@ -332,6 +332,13 @@ pub(super) fn leave_over_http(world: &mut World) -> Result<()> {
     if world.dice.chance(0.8) {
         let token = std::mem::replace(&mut world.token, worker.token);
         if world.dice.chance(0.5) {
+            http::send(world, &Call::new("POST /api/v1/workers/{worker}/blocked", &[&worker.id]))?;
+            let limit = Call::new("PUT /api/v1/workers/{worker}/limit", &[&worker.id]);
+            http::send(world, &limit.json(&json!({"concurrency": 0})))?;
+            http::send(
+                world,
+                &Call::new("POST /do", &[]).form(&json!({"do": "worker:limit", "name": worker.id})),
+            )?;
             http::send(world, &Call::new("POST /api/v1/workers/{worker}/stopping", &[&worker.id]))?;
         }
         let call = match world.dice.chance(0.3) {

@@ -335,6 +335,20 @@ def retry_and_cancel_replace_a_hung_consumer():
 
 
 @case("consumers")
+def limit_of_an_operator_holds_deliveries_back():
+    declare("limited")
+    own = connect("limited")
+    got = consume("limited", own)
+    api("/workers/limited/limit", {"concurrency": 2}, "PUT")
+    publish("limited", *[b"x"] * 6)
+    until(lambda: (len(got), count("limited")), (2, 4))
+    own.basic_ack(1)
+    until(lambda: (len(got), count("limited")), (3, 3))
+    api("/workers/limited/limit", {}, "PUT")
+    until(lambda: len(got), 6)
+
+
+@case("consumers")
 def early_cancel_leaves_the_consumer_alone_and_the_alert_names_the_repair():
     declare("ledger", single_active_consumer=True)
     publish("ledger", b"1", b"2")

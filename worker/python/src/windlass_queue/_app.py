@@ -626,6 +626,7 @@ class Windlass(CeleryHints):
         stop_unconfirmed: bool = False,
         checks: bool | None = None,
         patches: bool = True,
+        probe: str | None = None,
     ) -> Worker:
         """Returns a `Worker` that runs inside the application: `async with jobs.worker(): ...`.
 
@@ -647,6 +648,7 @@ class Windlass(CeleryHints):
             stop_unconfirmed,
             checks,
             patches,
+            probe,
         )
         return Worker([self], options)
 

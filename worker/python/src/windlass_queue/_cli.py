@@ -55,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     switch("--strict", "use a queue only when all before it are empty")
     add("--label", "LABEL", "a label of this worker, for jobs that need it; may be repeated", repeated=True)
     add("--name", "NAME", "the name in the list of workers; by default the host and process id")
+    add("--probe", "HOST:PORT", "serve /healthz and /readyz at this address; by default $WINDLASS_PROBE")
     add("--max-jobs", "N", "replace a process after it has taken this many jobs")
     memory = "replace a process once it uses this much memory, such as 512MiB; that of an isolated job is killed"
     add("--max-memory", "SIZE", memory)
@@ -87,7 +88,10 @@ def run(targets: Sequence[str], arguments: argparse.Namespace) -> int:
     tolerate_unwritable_output()
     configure_logging(arguments.log_level)
     plan = Plan(list(targets), options, arguments.log_level)
-    return run_with_reload(plan) if arguments.reload else Supervisor(plan).run()
+    try:
+        return run_with_reload(plan) if arguments.reload else Supervisor(plan).run()
+    except WindlassError as error:
+        return _fail(error, 1)
 
 
 def _options(given: argparse.Namespace) -> WorkerOptions:
@@ -108,7 +112,7 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
         raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
     serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
     return dataclasses.replace(
-        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed),
+        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed, probe=given.probe),
         checks=given.checks or wants_checks(given.reload),
         patches=not given.no_patches,
         stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),

@@ -149,3 +149,8 @@ def check_subprocess(trace: Path) -> None:
 @jobs.job
 async def check_subprocess_in_thread(trace: Path) -> None:
     await asyncio.to_thread(check_subprocess, trace)
+
+
+@jobs.job
+async def block_loop(gate: Path, trace: Path) -> None:
+    wait_for(gate, trace)

@@ -15,6 +15,7 @@ import {
   trimmedName,
   wholeNumber,
 } from "../common.js";
+import type { ProbeAddress } from "./protocol.js";
 
 /** The options of `work`. */
 export interface WorkOptions {
@@ -79,6 +80,11 @@ export interface WorkOptions {
    * the limit. By default there is no limit. It is a `TypeError` if no handler is isolated.
    */
   maxMemory?: Size | undefined;
+  /**
+   * The `HOST:PORT` at which to serve `/healthz`, which fails while the event loop is blocked, and `/readyz`. Defaults
+   * to `WINDLASS_PROBE`; an empty text means no probes. `work` rejects if the port is in use.
+   */
+  probe?: string | undefined;
   /** Stops the worker gracefully when it is aborted. */
   signal?: AbortSignal | undefined;
   /**
@@ -114,6 +120,7 @@ export interface Settings {
   releaseOnStop: boolean;
   stopUnconfirmed: boolean;
   handleSignals: boolean;
+probe: ProbeAddress | undefined;
   stuckTimeoutMs: number;
   /** Takes the place of `stuckTimeoutMs` for isolated jobs. */
   killTimeoutMs: number;
@@ -149,7 +156,7 @@ const KEYS = [
   "isolate",
   "isolateProgram",
   "maxMemory",
-  "signal",
+"probe",  "signal",
   "handleSignals",
   "untilEmpty",
   "checks",
@@ -189,6 +196,7 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     stuckTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "30s"),
     killTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "2s"),
     isolation: readIsolation(handlers, options),
+probe: readProbe(String(options.probe ?? process.env.WINDLASS_PROBE ?? "").trim()),
     untilEmpty: options.untilEmpty ?? false,
     handlerQueues,
     fetch: {
@@ -200,6 +208,12 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
       ...ownLease,
     },
   };
+}
+
+function readProbe(text: string): ProbeAddress | undefined {
+  const [, host, port] = /^\[?(.+?)\]?:(\d+)$/.exec(text) ?? [];
+  if (text && !host) throw new TypeError(`probe must be HOST:PORT, such as 0.0.0.0:7430, not "${text}"`);
+  return text ? { host, port: Number(port) } : undefined;
 }
 
 function readIsolation(

@@ -12,7 +12,7 @@ from .._errors import WindlassError, is_from_proxy, is_transient
 from .._execution import RELEASED, Outcome
 from .._transport import Connection
 from .._worker import endings
-from .._worker.connection import WorkerConnection, announce_stop, heartbeat, leave
+from .._worker.connection import WorkerConnection, announce, heartbeat, leave
 from .._worker.fetcher import FETCH_WAIT
 from .._worker.leases import TICK
 from .._worker.options import DEFAULT_LEASE_MS
@@ -73,7 +73,7 @@ class ChildHandle:
     def stop(self, timeout: float) -> None:
         # A child whose handler holds the GIL could not announce its stop.
         if self.status.read_leases():
-            announce_stop(self._servers, self._worker_id)
+            announce(self._servers, self._worker_id, "stopping")
         with contextlib.suppress(OSError):
             self._pipe.send(timeout)
         if not self._servers:
@@ -165,6 +165,10 @@ class ChildHandle:
         # `is_stuck` has a head start, so that the error of a job whose process is killed says so.
         is_overdue = now > lease.due + self._options.stuck_timeout + REPORT_GRACE
         return self._timed_out(lease, "its process did not respond, and the job was abandoned") if is_overdue else None
+
+    def is_blocked(self) -> bool:
+        """A job that holds the GIL does not count, because it may be healthy."""
+        return self.status.is_blocked or self._is_suspended()
 
     def is_stuck(self) -> bool:
         """Whether the GIL is held by a job that should have stopped. A healthy job may hold it for any time."""

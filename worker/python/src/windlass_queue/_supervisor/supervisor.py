@@ -15,6 +15,7 @@ from .._core import log, start_thread
 from .._worker.endings import WORKER_STOPPED, describe_exit
 from .._worker.leases import TICK
 from .._worker.options import STOP_GRACE
+from .._worker.probes import Health, serve_probes
 from .._worker.worker import REPORT_GRACE
 from .child import EXIT_GRACE, EXIT_REFUSED
 from .child_handle import ChildHandle
@@ -55,6 +56,16 @@ class Supervisor:
 
     def run(self) -> int:
         """Returns the exit status of the command."""
+        with serve_probes(self._plan.options.probe, self._health):
+            return self._supervise()
+
+    def _health(self) -> Health:
+        children = list(self._children)
+        if any(child.is_blocked() for child in children):
+            return "blocked"
+        return "ok" if self._deadline is None and any(child.status.is_ready for child in children) else "not ready"
+
+    def _supervise(self) -> int:
         previous = {it: signal.signal(it, lambda *_: self._signals.append(time.monotonic())) for it in stop_signals()}
         if sys.platform != "win32":
             # The first spawn would start this helper with the child's mark, and it would be killed with that child.

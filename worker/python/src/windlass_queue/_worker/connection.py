@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Mapping, Sequence
+from typing import Literal
 
 from .._core import encode_json, start_thread
 from .._errors import WindlassError, is_from_proxy, is_transient
@@ -23,6 +24,8 @@ class WorkerConnection(Connection):
         self.was_deleted = False
         #: The monotonic time until which the server may hold a lease from a fetch whose response has not arrived.
         self.in_doubt_until = 0.0
+        #: Whether the last fetch has succeeded.
+        self.is_serving = False
 
     def _after_error(self, node: Node, error: WindlassError) -> WindlassError:
         if error.code == "unknown_namespace":
@@ -53,12 +56,12 @@ def leave(server: Connection, worker_id: str) -> bool:
     return True
 
 
-def announce_stop(servers: Sequence[Connection], worker_id: str) -> None:
-    """Reports the stop in the background, so that the server does not count a later kill as a crash of the jobs."""
+def announce(servers: Sequence[Connection], worker_id: str, state: Literal["stopping", "blocked"]) -> None:
+    """Reports a state in the background. After `stopping`, a kill does not count as a crash of the jobs."""
 
     def send(server: Connection) -> None:
         with contextlib.suppress(WindlassError):
-            server.send("POST", f"/workers/{worker_id}/stopping", Repeatable())
+            server.send("POST", f"/workers/{worker_id}/{state}", Repeatable())
 
     for server in servers:
-        start_thread("stopping", send, server)
+        start_thread(state, send, server)

@@ -97,7 +97,7 @@ class Fetcher:
             while not self.calls.is_closed:
                 for handler in [handler for handler, gathering in self._gatherings.items() if gathering.is_due()]:
                     self.calls.start([self._gatherings.pop(handler).call])
-                if not may_fetch():
+                if self.calls.stalls.is_blocked or not may_fetch():
                     time.sleep(TICK)
                 elif not self._step():
                     return
@@ -166,12 +166,13 @@ class Fetcher:
             # Jobs can be lost only if the fetch may have reached the server, and its own response is missing.
             if not is_from_proxy(error) and (error.status or error.effect == "none"):
                 self.server.in_doubt_until = earlier_doubt
+            self.server.is_serving = False
             self._on_error(error)
             return 0
         self.server.in_doubt_until = earlier_doubt
         if self._retries.failures > 1:
             log.info("the server responds again")
-        self._retries.failures, self._has_fetched = 0, True
+        self._retries.failures, self._has_fetched, self.server.is_serving = 0, True, True
         if self.status is not None:
             self.status.has_fetched = True
         self.leases.add(jobs)

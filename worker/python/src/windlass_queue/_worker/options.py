@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from .._execution import wants_checks
 from .._quantities import Duration, comma_separated, milliseconds, seconds
+from .probes import probe_address
 
 DEFAULT_CONCURRENCY = 16
 #: Below the 30 seconds after which Kubernetes kills a process.
@@ -37,6 +38,7 @@ class WorkerOptions:
     stop_unconfirmed: bool = False
     checks: bool = False
     patches: bool = True
+    probe: tuple[str, int] | None = None
     stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
     #: The rest need the command `windlass-worker`.
     processes: int = 1
@@ -60,6 +62,7 @@ class WorkerOptions:
         stop_unconfirmed: bool = False,
         checks: bool | None = None,
         patches: bool = True,
+        probe: str | None = None,
     ) -> WorkerOptions:
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
@@ -71,7 +74,8 @@ class WorkerOptions:
         lease_ms = None if lease is None else milliseconds(lease, "the lease")
         timeout = stop_seconds(stop_timeout, "the stop timeout")
         switches = release_on_stop, stop_unconfirmed, wants_checks(False) if checks is None else checks, patches
-        return cls(weights, strict, concurrency, comma_separated(labels), name, timeout, lease_ms, *switches)
+        serving = weights, strict, concurrency, comma_separated(labels), name
+        return cls(*serving, timeout, lease_ms, *switches, probe_address(probe))
 
     def for_isolated_kinds(self) -> WorkerOptions:
         """Returns the options of the one process that fetches isolated kinds in the place of all others."""

@@ -1,4 +1,4 @@
-"""Records where a handler is when its timeout passes."""
+"""Records where a handler is when its timeout passes or it blocks the event loop."""
 
 import asyncio
 import sys
@@ -23,9 +23,16 @@ def log_stack(job: RunningJob, task: asyncio.Task[Any] | None, native_thread: in
     frames = frames or _frames_of_thread(native_thread)
     # The frames of this package lead to the handler, and those before them belong to the thread or the loop.
     start = max((n + 1 for n, frame in enumerate(frames) if _is_caller(frame)), default=len(frames))
-    if shown := [(frame, frame.f_lineno) for frame in frames[start:][-_FRAMES_MAX:]]:
-        stack = "".join(traceback.StackSummary.extract(iter(shown)).format())
+    if stack := _format(frames[start:]):
         job.log.add(log_entry("WARN", safe_text(f"at the timeout, the handler was here:\n{stack}")))
+
+
+def stack_of(native_thread: int) -> str:
+    return _format(_frames_of_thread(native_thread))
+
+
+def _format(frames: list[FrameType]) -> str:
+    return "".join(traceback.StackSummary.extract((it, it.f_lineno) for it in frames[-_FRAMES_MAX:]).format())
 
 
 def _is_caller(frame: FrameType) -> bool:

@@ -5,14 +5,19 @@ That time does not count towards their timeouts. The job that causes it gets no 
 
 import asyncio
 import contextlib
+import threading
 import time
 from collections.abc import Sequence
 
+from .._core import log
 from .call import Call
+from .stacks import stack_of
 from .status import SharedStatus
 
 #: The control thread runs at every tick. After this many seconds without it, the process counts as blocked.
 STALL_MIN = 0.5
+#: The event loop counts as blocked once it has kept coroutines from running for this many seconds.
+BLOCKED_MIN = 3.0
 
 
 class Stalls:
@@ -23,6 +28,11 @@ class Stalls:
         #: When `tick` last ran, and the length of the stalls before that.
         self._state = time.monotonic(), 0.0
         self._is_probing = False
+        self._loop_thread, self._silence = threading.get_native_id(), 0.0
+
+    @property
+    def is_blocked(self) -> bool:
+        return self._is_probing and self._silence >= BLOCKED_MIN
 
     def total(self) -> float:
         """Returns how long the whole process has been blocked so far, in seconds. Any thread may call it."""
@@ -39,8 +49,12 @@ class Stalls:
         coroutines = [call for call in calls if call.task is not None]
         if self._is_probing:
             self._credit(coroutines, elapsed)
-        elif len(coroutines) > 1:
-            self._is_probing = True
+            was_blocked, self._silence = self.is_blocked, self._silence + elapsed
+            if self.is_blocked and not was_blocked:
+                advice = "use a def handler or asyncio.to_thread for this code"
+                log.warning("the event loop is blocked, so the worker takes no jobs; %s:\n%s", advice, stack_of(self._loop_thread))
+        elif not all(call.needs_thread for call in calls):
+            self._silence, self._is_probing = 0.0, True
             with contextlib.suppress(RuntimeError):  # The application has closed the loop.
                 self._loop.call_soon_threadsafe(setattr, self, "_is_probing", False)
 

@@ -69,6 +69,8 @@ class SharedStatus(ctypes.Structure):
         # Written by the supervisor: the number of slots that the child must leave empty.
         ("withheld_slots", ctypes.c_int),
         ("has_finished", ctypes.c_bool),
+        ("is_blocked", ctypes.c_bool),
+        ("is_ready", ctypes.c_bool),
         ("_leases", ctypes.c_char * _LEASES_BYTES_MAX),
         # Written by the supervisor: a line for each job that has waited for the GIL.
         ("_gil_waits", ctypes.c_char * _GIL_WAITS_BYTES_MAX),

@@ -28,13 +28,14 @@ from . import endings
 from .allowance import Allowance
 from .call import Call
 from .calls import Calls
-from .connection import WorkerConnection, announce_stop, leave
+from .connection import WorkerConnection, announce, leave
 from .declarer import Declarer
 from .fetcher import Fetcher
 from .green_threads import warn_about_green_threads
 from .leases import TICK, Leases
 from .memory import describe_excess, resident_bytes
 from .options import STOP_GRACE, WorkerOptions, stop_seconds
+from .probes import Health, serve_probes
 from .reporter import Reporter
 from .spread_fetcher import SpreadFetcher
 from .supervision import Supervision
@@ -43,6 +44,8 @@ from .supervision import Supervision
 REPORT_GRACE = 5.0
 #: How long cancelled coroutines may clean up before the lifespan ends, in seconds.
 _CANCEL_GRACE = 1.0
+#: How often a blocked worker says so to the server, in seconds.
+_ANNOUNCE_INTERVAL = 1.0
 #: How long all handlers may wait for other jobs before the worker warns, in seconds.
 DEADLOCK_TIME = 10.0
 #: For how many stuck timeouts a handler that does not stop keeps its slot, if no supervisor replaces the process.
@@ -95,6 +98,8 @@ class Worker:
         self._stuck: set[Call] = set()
         #: When to warn that all slots wait for results. It is `None` while they do not.
         self._deadlock_at: float | None = None
+        self._health: Health = "not ready"
+        self._announced_at = 0.0
 
     def _check_isolation(self) -> None:
         isolated = [handler.name for handler in self._app_of if handler.isolate or self._options.isolate]
@@ -116,6 +121,8 @@ class Worker:
         if self._exit_stack is not None:
             raise RuntimeError("a worker can run only once; call jobs.worker() again")
         async with contextlib.AsyncExitStack() as stack:
+            if self._supervision is None:
+                stack.enter_context(serve_probes(self._options.probe, lambda: self._health))
             for app in self._apps:
                 await stack.enter_async_context(open_lifespan(app))
             self._check_memory()
@@ -275,6 +282,7 @@ class Worker:
         """Enforces timeouts, releases jobs that cannot start, and finds handlers that do not stop."""
         calls = self._calls.in_progress()
         self._calls.stalls.tick(calls)
+        self._report_health()
         self._check_deadlock(calls)
         if self._options.stop_unconfirmed:
             for job in self._leases.unconfirmed():
@@ -313,6 +321,16 @@ class Worker:
             log.warning("no process for isolated jobs can be started; this process finishes its jobs and is replaced")
             self._retire()
 
+    def _report_health(self) -> None:
+        is_blocked = self._calls.stalls.is_blocked
+        is_ready = not self._calls.is_closed and any(server.is_serving for server in self._servers)
+        self._health = "blocked" if is_blocked else "ok" if is_ready else "not ready"
+        if self._status is not None:
+            self._status.is_blocked, self._status.is_ready = is_blocked, is_ready
+        if is_blocked and time.monotonic() > self._announced_at + _ANNOUNCE_INTERVAL:
+            self._announced_at = time.monotonic()
+            announce(self._servers, self.id, "blocked")
+
     def _check_deadlock(self, calls: list[Call]) -> None:
         is_full = len(calls) >= self._options.concurrency
         if not is_full or not all(any(job.result_waits for job in call.jobs) for call in calls):
@@ -341,7 +359,7 @@ class Worker:
         if request is None:
             return math.inf
         if jobs := [job for job in self._calls.jobs() if not job.is_worker_stopping]:
-            announce_stop(self._servers, self.id)
+            announce(self._servers, self.id, "stopping")
         for job in jobs:
             job.is_worker_stopping = True
         return request

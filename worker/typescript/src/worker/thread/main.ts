@@ -7,6 +7,7 @@ import { Connection, type Endpoint } from "../../transport.js";
 import type { Calls, FromThread, ThreadSettings, ToThread } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import { BlockedStop } from "./blocked-stop.js";
+import { Health } from "./health.js";
 import { largestBacklog, Session } from "./session.js";
 
 const post = (message: FromThread): void => parentPort?.postMessage(message);
@@ -20,6 +21,8 @@ const sessions = settings.endpoints.map(
 );
 const blockedStop =
   settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
+const health = new Health(sessions, post);
+if (settings.probe) health.serve(settings.probe);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
 
@@ -33,13 +36,14 @@ const calls: Calls = {
   backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
   flush: () => inAll((session) => session.flush()),
-  announceStop: () => inAll((session) => session.announceStop()),
+  announceStop: () => { health.isStopping = true; return inAll((session) => session.announceStop()); },
   leave: () => inAll((session) => session.leave(() => blockedStop?.hasTimeLeft ?? false)),
 };
 
 parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   if (message.type === "emit") return sessionOf(message.lease).emit(message.lease, message.event);
+  if (message.type === "pong") return health.onAnswer();
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
     await inAll((session) =>

@@ -261,6 +261,10 @@ export class Session {
     return [...this.#leases.values()].filter(({ isReported, state }) => !isReported && state !== "lost");
   }
 
+  get isServing(): boolean {
+return this.#workers.size > 0 && !this.#isServerAway;
+}
+
   get hasOpenJobs(): boolean {
     return this.#open.length > 0;
   }
@@ -288,16 +292,16 @@ export class Session {
     for (const { lease, claim } of this.#open) if (take(claim, "network")) this.report(lease, RELEASE);
     await this.flush();
     if (!this.hasOpenJobs) return this.leave();
-    await this.#notify("lost", JSON.stringify({ reason }));
+    await this.notify("lost", JSON.stringify({ reason }));
   }
 
   /** After this, the server does not count the loss of the worker as a crash of its jobs. */
   async announceStop(): Promise<void> {
-    if (this.hasOpenJobs) await this.#notify("stopping");
+    if (this.hasOpenJobs) await this.notify("stopping");
   }
 
   /** Errors are ignored, because the server ends the leases in any case. */
-  #notify(event: string, body?: string): Promise<unknown> {
+  notify(event: string, body?: string): Promise<unknown> {
     return Promise.allSettled(
       [...this.#workers].map((id) =>
         this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS),

@@ -1,0 +1,71 @@
+"""Installs and upgrades the chart on a real API server. It has no controllers and runs no pods."""
+
+import json
+import os
+import shutil
+import subprocess
+import unittest
+
+from servers import free_port, until
+from support import ROOT, EmptyProject
+
+HELM = ROOT / "deploy/helm"
+#: The API server lacks the definitions of these kinds.
+WITHOUT_OPERATORS = "tls.issuerRef=null,serviceMonitor.tokenSecret=,workers.shell.autoscaling.enabled=false"
+
+
+@unittest.skipUnless(os.environ.get("WINDLASS_API_SERVER"), "it is part of the step kubernetes")
+class ApiServer(EmptyProject):
+    def shell(self, line):
+        return self.run_command("bash", "-o", "pipefail", "-c", line).stdout
+
+    def setUp(self):
+        super().setUp()
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "KUBECONFIG": str(self.folder / "config")}
+        etcd, port = f"http://127.0.0.1:{free_port()}", free_port()
+        peers = f"--listen-peer-urls=http://127.0.0.1:{free_port()}"
+        self.start("etcd", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", peers)
+        self.shell("openssl genrsa -out sa.key 2048 && echo test,admin,1,system:masters >tokens.csv")
+        flags = f"""--etcd-servers={etcd} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port={port}
+            --endpoint-reconciler-type=none --cert-dir=certs --token-auth-file=tokens.csv --authorization-mode=RBAC
+            --service-account-key-file=sa.key --service-account-signing-key-file=sa.key
+            --service-account-issuer=https://127.0.0.1:{port} --service-cluster-ip-range=10.96.0.0/24"""
+        self.start("kube-apiserver", *flags.split())
+        self.shell(f"""kubectl config set-cluster test --server https://127.0.0.1:{port} --insecure-skip-tls-verify
+            kubectl config set-credentials test --token test
+            kubectl config set-context test --cluster test --user test --namespace windlass
+            kubectl config use-context test""")
+        ready = ["kubectl", "get", "--raw", "/readyz"]
+        until("it is ready", lambda: not subprocess.run(ready, env=self.env, capture_output=True, check=False).returncode)
+        self.shell(f"kubectl apply -f {ROOT}/deploy/kubernetes/namespace.yaml && kubectl create serviceaccount default")
+
+    def pod_of(self, name):
+        """Returns a template, after the profile `restricted` has admitted a pod made from it."""
+        spec = json.loads(self.shell(f"kubectl get {name} -o json"))["spec"]
+        pod = spec["template"]["spec"]
+        for claim in spec.get("volumeClaimTemplates", []):
+            pod["volumes"].append({"name": claim["metadata"]["name"], "persistentVolumeClaim": {"claimName": "any"}})
+        (self.folder / "pod").write_text(json.dumps({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": pod}))
+        self.shell("kubectl create --dry-run=server -f pod")
+        return spec["template"]
+
+    def test_both_modes_are_installed_and_upgraded(self):
+        for name, postgres in ("single", "false"), ("several", "true"):
+            chart = f"{name} {HELM}/windlass -f {HELM}/tests/everything.yaml --set {WITHOUT_OPERATORS},postgres.enabled={postgres}"
+            self.shell(f"helm template {chart} | kubectl apply --dry-run=server --validate=strict --warnings-as-errors -f -")
+            self.shell(f"helm install {chart}")
+            self.pod_of(f"deployment/{name}-shell")
+            before = self.pod_of(f"statefulset/{name}")
+            self.shell(f"helm upgrade {chart},image.tag=next,settings.lease=20s")
+            after = self.pod_of(f"statefulset/{name}")
+            self.assertNotEqual(before["metadata"], after["metadata"])
+            migrations = [it["image"] for it in after["spec"].get("initContainers", [])]
+            self.assertEqual(migrations, ["windlass:next"] * (postgres == "true"))
+
+    def test_plain_manifests_replace_the_released_ones_and_restart_for_a_new_configuration(self):
+        self.shell(f"git -C {ROOT} archive 6fc9b10 deploy/kubernetes | tar -x && kubectl apply -k deploy/kubernetes")
+        shutil.copytree(ROOT / "deploy/kubernetes", self.folder / "new")
+        self.shell("kubectl apply --validate=strict -k new")
+        before = self.pod_of("statefulset/windlass")
+        self.shell("sed -i s/512MiB/256MiB/ new/config.yaml && kubectl apply -k new")
+        self.assertNotEqual(before["metadata"], self.pod_of("statefulset/windlass")["metadata"])

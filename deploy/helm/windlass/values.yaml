@@ -1,0 +1,123 @@
+# docs/kubernetes.md explains the installation. All objects are named after the release.
+
+image:
+  # Where you have pushed the image of deploy/docker/Dockerfile. It is required.
+  repository: ""
+  # Defaults to the chart's version. A digest, such as sha256:…, takes precedence.
+  tag: ""
+  digest: ""
+  pullSecrets: []
+
+# An existing Secret with the key admin-token. Defaults to the name of the release.
+secret: ""
+
+# Several servers on PostgreSQL instead of one with a volume. The Secret's key `store` has the database's URL.
+postgres:
+  enabled: false
+  replicas: 3
+  # Whether the Secret's key store-ca.pem has the authority of the database's certificate.
+  ca: false
+  # A Secret whose key `store` has a URL for migrations, so that the nodes' role need not own the tables.
+  migrationSecret: ""
+  # Nodes on one machine fail together. Turn this off only to try the chart on a small cluster.
+  separateMachines: true
+
+# The volume of a single server. To enlarge it later, edit its PersistentVolumeClaim instead.
+volume:
+  size: 20Gi
+  storageClass: ""
+
+# The memory for the jobs of one namespace, and the number of namespaces. One node may have to run them all,
+# so the limit of a pod is twice their product, plus 256 MiB for connections.
+memoryMiB: 512
+namespaces: 1
+# There is no limit, because a throttled node can be mistaken for a dead one.
+cpu: "1"
+
+# Ports beside HTTP and the native protocol.
+ports:
+  faktory: false
+  amqp: false
+
+# Further keys of windlass.toml (docs/configuration.md). The Secret is mounted at /etc/windlass/secret.
+settings: {}
+# Host names that the HTTP port accepts, beside those of the Service and the Ingress.
+hosts: []
+clusterDomain: cluster.local
+# Further fields of the servers' pod specification, such as nodeSelector and tolerations.
+pod: {}
+podAnnotations: {}
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt, for the name RELEASE.NAMESPACE.svc. It turns TLS on.
+  secret: ""
+  # Lets cert-manager fill that Secret, for example { kind: ClusterIssuer, name: internal }.
+  issuerRef: {}
+
+ingress:
+  # The host name of the dashboard and the HTTP API. It turns the Ingress on.
+  host: ""
+  className: ""
+  tlsSecret: ""
+  annotations: {}
+
+serviceMonitor:
+  # A Secret whose key `token` has a viewer's token for all namespaces. It turns the ServiceMonitor on.
+  tokenSecret: ""
+  labels: {}
+
+networkPolicy:
+  enabled: true
+  # Admits every source to the TCP ports, and leaves outgoing connections unrestricted.
+  open: false
+  # The peers that may connect, beside the chart's workers.
+  clients:
+    - podSelector:
+        matchLabels: { windlass/client: "true" }
+  # These namespaces may reach the HTTP port, each only if its feature is on.
+  ingressNamespace: ingress-nginx
+  monitoringNamespace: monitoring
+  kedaNamespace: keda
+  # The rule for connections to PostgreSQL. Add `to` to name its addresses.
+  postgres:
+    ports: [{ port: 5432, protocol: TCP }]
+  # Further rules for outgoing connections, such as to an alert URL or an outbox.
+  egress: []
+
+# One Deployment for each key. Its values override those of workerDefaults.
+workers: {}
+
+workerDefaults:
+  # Your application's image, and the command that starts its worker. The image is required.
+  image: ""
+  command: []
+  # A Secret whose key `token` has a token with the role worker. It is required.
+  tokenSecret: ""
+  replicas: 1
+  env: []
+  envFrom: []
+  resources:
+    requests: { cpu: 100m, memory: 512Mi }
+    limits: { memory: 512Mi }
+  # Turn this off for a worker that does not read WINDLASS_PROBE, such as Celery.
+  probes: true
+  # How long the event loop may be blocked before the container is restarted.
+  blockedSeconds: 120
+  # Keep it above the worker's stop timeout, which is 25 s by default.
+  stopSeconds: 40
+  runAsUser: 10001
+  readOnlyRootFilesystem: true
+  volumes: []
+  volumeMounts: []
+  # Further fields of the pod specification, such as serviceAccountName.
+  pod: {}
+  podAnnotations: {}
+  # Needs KEDA.
+  autoscaling:
+    enabled: false
+    min: 1
+    max: 10
+    # The number of jobs that one pod runs at once.
+    jobsPerPod: 16
+    # The queues of this worker. Defaults to all that its token covers.
+    queues: []

@@ -1,0 +1,87 @@
+//! Limits single workers, and measures the demand for workers.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::id::{QueueName, WorkerId};
+use windlass_core::queue::Queue;
+use windlass_core::requests::calls::{Demand, LimitWorker, LimitedWorkers};
+use windlass_core::requests::{ApiError, ErrorCode, WorkerView, worker_from_text};
+use windlass_core::store::ReadError;
+
+use super::DispatcherParts;
+use crate::access::rights::check_queues;
+use crate::alerts::{read, writes};
+use crate::queue::consumers::{QueueOps, connection_of};
+use crate::queue::unwritten;
+
+/// The name of the stored limits. Workers keep their ids when the server restarts.
+const LIMITS: &str = "worker-limits";
+
+impl DispatcherParts {
+    pub(crate) fn load_worker_limits(&self) -> Result<(), ReadError> {
+        let stored: Vec<([u8; 16], u32)> = read(&self.writer, LIMITS)?;
+        let limits = stored.into_iter().map(|(id, limit)| (WorkerId(id), limit));
+        self.registry.worker_limits().all.send_replace(limits.collect());
+        Ok(())
+    }
+
+    pub(super) async fn limit_workers(&self, call: LimitWorker) -> Result<LimitedWorkers, ApiError> {
+        let (limits, text) = (self.registry.worker_limits(), call.worker.trim());
+        let _changing = limits.changing.lock().await;
+        let (workers, id) = (self.list_workers(&Grant::ALL).await?, worker_from_text(text).ok());
+        let is_chosen = |it: &WorkerView| {
+            !text.is_empty() && (Some(it.id) == id || [&it.name, &it.host].iter().any(|name| *name == text))
+        };
+        let mut chosen = LimitedWorkers::default();
+        chosen.count = workers.iter().filter(|it| is_chosen(it)).count() as u64;
+        if chosen.count == 0 {
+            let text = format!("no worker has the id, name or host {text:?}; see `windlass worker list`");
+            return Err(ApiError::new(ErrorCode::NotFound, text));
+        }
+        // This also drops the limits of the workers that are gone.
+        let limit_of = |it: &WorkerView| if is_chosen(it) { call.concurrency } else { limits.of(&it.id) };
+        let new: BTreeMap<_, _> = workers.iter().filter_map(|it| Some((it.id, limit_of(it)?))).collect();
+        // After a restart, the id of an AMQP connection may be that of another client.
+        let stored =
+            new.iter().filter(|(id, _)| connection_of(id).is_none()).map(|(id, limit)| (id.0, *limit));
+        self.writer.write(writes(LIMITS, &Vec::from_iter(stored)), true).await.map_err(unwritten)?;
+        let (old, mut ops) = (limits.all.send_replace(new.clone()), QueueOps::default());
+        for (id, connection) in old.keys().chain(new.keys()).filter_map(|id| Some((id, connection_of(id)?))) {
+            self.registry.consumers().table().limit_connection(connection, new.get(id).copied(), &mut ops);
+        }
+        ops.send();
+        Ok(chosen)
+    }
+
+    pub(super) fn show_limit(&self, worker: &mut WorkerView) {
+        let Some(limit) = self.registry.worker_limits().of(&worker.id) else { return };
+        worker.free_slots = worker.free_slots.min(limit.saturating_sub(worker.running_count));
+        if worker.status == "connected" {
+            worker.status = if limit == 0 { "quiet".to_owned() } else { format!("limited to {limit}") };
+        }
+    }
+
+    /// Explains why the jobs of a queue wait, if it has workers but none of them takes jobs.
+    pub(super) async fn why_workers_rest(&self, queue: &QueueName) -> Option<String> {
+        let mut workers = Vec::from_iter(self.hub.list().await.ok()?.into_iter().map(|listed| listed.view));
+        let consumers = self.registry.consumers().table().list(self.clock.now().mono);
+        workers.extend(consumers.into_iter().map(|it| it.view).chain(self.faktory.list_workers(&Grant::ALL)));
+        workers.retain(|it| it.status != "away" && it.queues.iter().any(|(name, _)| name == queue));
+        workers.iter_mut().for_each(|worker| self.show_limit(worker));
+        let all_rest = workers.iter().all(|it| matches!(&*it.status, "quiet" | "blocked"));
+        (all_rest && !workers.is_empty())
+            .then(|| format!("the workers of queue {queue} are quiet or blocked"))
+    }
+
+    pub(super) async fn demand(&self, caller: &Caller, names: &[QueueName]) -> Result<Demand, ApiError> {
+        check_queues(caller, Operation::GetDemand, names)?;
+        let (mut queues, mut sum) = (self.visible_queues(&caller.grant), Demand::default());
+        queues.retain(|queue| names.is_empty() || names.contains(queue.name()));
+        for demand in join_all(queues.iter().map(|queue| queue.read(Queue::demand))).await {
+            sum.demand += demand?;
+        }
+        Ok(sum)
+    }
+}

@@ -1,0 +1,31 @@
+//! Holds the limits that operators have set for single workers. Each port applies them when it fetches.
+
+use std::collections::BTreeMap;
+
+use tokio::sync::{Mutex, watch};
+use windlass_core::id::WorkerId;
+
+#[derive(Default)]
+pub(crate) struct WorkerLimits {
+    /// The most jobs that a worker may hold, by its id in the list of workers.
+    pub(crate) all: watch::Sender<BTreeMap<WorkerId, u32>>,
+    /// Held while a change is being stored.
+    pub(crate) changing: Mutex<()>,
+}
+
+impl WorkerLimits {
+    pub(crate) fn of(&self, worker: &WorkerId) -> Option<u32> {
+        self.all.borrow().get(worker).copied()
+    }
+
+    /// Returns how many more jobs a worker may get. `held` counts those that it has.
+    pub(crate) fn room(&self, worker: &WorkerId, held: impl FnOnce() -> usize) -> u32 {
+        self.of(worker).map_or(u32::MAX, |limit| limit.saturating_sub(held().try_into().unwrap_or(u32::MAX)))
+    }
+
+    /// Resolves when the worker's limit is no longer `known`.
+    pub(crate) async fn changed(&self, worker: &WorkerId, known: Option<u32>) {
+        // The wait cannot fail, because `self` owns the sender.
+        let _ = self.all.subscribe().wait_for(|all| all.get(worker).copied() != known).await;
+    }
+}

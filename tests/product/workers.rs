@@ -1,0 +1,125 @@
+//! Tests the limits and probes of workers, and the figure for autoscalers.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, mpsc};
+
+use serde_json::{Value, json};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::Semaphore;
+use windlass_tests::api::TIMEOUT;
+use windlass_tests::http;
+use windlass_tests::process::ReservedPort;
+use windlass_tests::wait::until;
+use windlass_worker::{State, Worker};
+
+use crate::workflows::Site;
+
+fn enqueue(site: &Site, count: usize, job: &Value) {
+    site.ok("POST /jobs/batch", &json!({"jobs": vec![job; count]}));
+}
+
+fn limit(site: &Site, concurrency: Option<u32>) {
+    assert_eq!(site.ok("PUT /workers/w/limit", &json!({"concurrency": concurrency}))["count"], 1);
+}
+
+#[test]
+fn http_worker_keeps_its_limit_after_a_restart() {
+    let mut site = Site::with(&[]);
+    let id = "00000000-0000-4000-8000-000000000001";
+    let fetch = |site: &Site| {
+        site.fetch(json!({"worker": id, "name": "w", "count": 5, "wait_ms": 0, "lease_ms": 600_000}))
+    };
+    site.refused("PUT /workers/w/limit", &json!({}), "not_found");
+    assert!(fetch(&site).is_empty());
+    limit(&site, Some(0));
+    enqueue(&site, 9, &json!({"kind": "k"}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    assert!(fetch(&site).is_empty());
+    assert_eq!(site.get("/workers")[0]["status"], "quiet");
+    limit(&site, Some(2));
+    let held = fetch(&site);
+    assert_eq!([held.len(), fetch(&site).len()], [2, 0]);
+    held[0].ack(Value::Null);
+    assert_eq!(fetch(&site).len(), 1);
+    limit(&site, None);
+    assert_eq!(fetch(&site).len(), 5);
+}
+
+#[test]
+fn native_worker_runs_no_more_jobs_than_its_limit() {
+    let (site, runtime, gate) = (Site::with(&[]), Runtime::new().unwrap(), Arc::new(Semaphore::new(0)));
+    let _entered = runtime.enter();
+    let handler = async |_: Value, State(gate): State<Arc<Semaphore>>| gate.acquire().await.unwrap().forget();
+    let builder = Worker::builder(site.server.native.to_string()).name("w").state(Arc::clone(&gate));
+    let _worker = builder.handle("k", handler).build().start().unwrap();
+    let shows = |running: u32, succeeded: u32| {
+        site.until("/queues/default", |it| {
+            it["queue"]["counts"]["running"] == running && it["queue"]["succeeded_total"] == succeeded
+        });
+    };
+    site.until("/workers", |workers| workers[0]["free_slots"] == 16);
+    limit(&site, Some(2));
+    enqueue(&site, 9, &json!({"kind": "k"}));
+    shows(2, 0);
+    gate.add_permits(3);
+    shows(2, 3);
+    limit(&site, Some(0));
+    gate.add_permits(1);
+    shows(1, 4);
+    limit(&site, None);
+    shows(5, 4);
+}
+
+fn await_probes(at: SocketAddr, expected: [u16; 2]) {
+    let status = |path| http::get(at, path).map_or(0, |(status, _)| status);
+    let shown = until("the probes change", TIMEOUT, async || ["/healthz", "/readyz"].map(status) == expected);
+    Runtime::new().expect("a runtime").block_on(shown).expect("the probes have these statuses");
+}
+
+#[test]
+fn blocked_runtime_fails_liveness_but_an_outage_does_not() {
+    let (mut site, port) = (Site::with(&[]), ReservedPort::loopback().unwrap());
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let builder = Worker::builder(site.server.native.to_string()).probe(port.address.to_string());
+    let _worker =
+        runtime.block_on(async { builder.handle("k", async |_: Value| ()).build().start().unwrap() });
+    await_probes(port.address, [200, 200]);
+    let (release, released) = mpsc::sync_channel::<()>(1);
+    runtime.spawn(async move { released.recv() });
+    enqueue(&site, 1, &json!({"kind": "k"}));
+    await_probes(port.address, [503, 503]);
+    site.until("/workers", |workers| workers[0]["status"] == "blocked");
+    drop(release);
+    await_probes(port.address, [200, 200]);
+    site.server.kill().unwrap();
+    await_probes(port.address, [200, 503]);
+}
+
+#[test]
+fn demand_counts_running_jobs_and_those_that_limits_allow() {
+    let site = Site::new();
+    let demand = || site.get("/demand?queues=default,absent")["demand"].take();
+    assert_eq!(demand(), 0);
+    enqueue(&site, 4, &json!({"kind": "k"}));
+    enqueue(&site, 5, &json!({"kind": "k", "delay_ms": 600_000}));
+    enqueue(&site, 5, &json!({"kind": "k", "queue": "other"}));
+    let _running = site.take("k");
+    assert_eq!(demand(), 4);
+    site.ok("PUT /queues/default/groups", &json!({"groups": "*", "at_once": 2}));
+    site.ok("PUT /queues/default/kinds", &json!({"kind": "rare", "at_once": 3}));
+    for job in [
+        json!({"kind": "k", "group": "a"}),
+        json!({"kind": "k", "group": "b"}),
+        json!({"kind": "rare"}),
+        json!({"kind": "k", "needs": ["gpu"]}),
+    ] {
+        enqueue(&site, 10, &job);
+    }
+    assert_eq!(demand(), 4 + 2 + 2 + 3 + 10);
+    site.ok("PUT /queues/default/limits", &json!({"at_once": 6}));
+    assert_eq!(demand(), 6);
+    site.post("/queues/default/pause");
+    assert_eq!(demand(), 1);
+    assert_eq!(site.get("/demand")["demand"], 1 + 5);
+}
