@@ -306,7 +306,7 @@ impl Router {
                     .routing_key
                     .as_deref()
                     .map_or_else(|| bound.chain([name.as_str()]).collect(), |key| vec![key]);
-                table.route_any(&target.exchange, &keys, MessageFacts::NONE).ok()
+                route_names(table, &target.exchange, &keys, MessageFacts::NONE).ok()
             },
         );
         targets
@@ -403,12 +403,7 @@ impl Router {
         message: MessageFacts<'_>,
     ) -> Result<Targets, RoutingError> {
         let state = self.state();
-        let names = if exchange.is_empty() {
-            // An unknown queue makes the message unroutable, which is not an error.
-            routing_keys.iter().filter_map(|key| QueueName::new(key).ok()).collect()
-        } else {
-            state.table.route_any(exchange, routing_keys, message)?
-        };
+        let names = route_names(&state.table, exchange, routing_keys, message)?;
         Ok(self.targets_in(&state, names))
     }
 
@@ -449,4 +444,18 @@ impl Router {
         let writer = registry.writer().clone();
         Router::recover(registry, writer, Clock::system(), Rng::system()).await.unwrap()
     }
+}
+
+/// Routes a message, also through the default exchange, which the table does not have.
+fn route_names(
+    table: &Topology,
+    exchange: &str,
+    routing_keys: &[&str],
+    message: MessageFacts<'_>,
+) -> Result<std::collections::BTreeSet<QueueName>, RoutingError> {
+    if exchange.is_empty() {
+        // An unknown queue makes the message unroutable, which is not an error.
+        return Ok(routing_keys.iter().filter_map(|key| QueueName::new(key).ok()).collect());
+    }
+    table.route_any(exchange, routing_keys, message)
 }

@@ -12,7 +12,7 @@ _INTERVAL = 0.02
 
 class Producer:
     def __init__(self, urls: list[str]) -> None:
-        @Windlass(",".join(urls)).job(name="tick", queue=QUEUE)
+        @Windlass(",".join(urls)).job(kind="tick", queue=QUEUE)
         def tick() -> None: ...
 
         self._enqueue, self._stopped = tick.enqueue, threading.Event()

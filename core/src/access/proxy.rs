@@ -14,8 +14,8 @@ pub(super) const ROLES: [(Role, &str); 3] = [
 const USER_BYTES_MAX: usize = 256;
 
 impl Caller {
-    /// Returns the person that a proxy has named. An empty `role` means `viewer`. Any other caller is returned
-    /// unchanged.
+    /// Returns the person that a proxy has named. An empty `role` means `viewer`. Any other caller is
+    /// returned unchanged.
     ///
     /// # Errors
     /// Returns a message if the user is missing or invalid, or the token does not allow the role.

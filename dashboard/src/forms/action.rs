@@ -58,6 +58,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         Ok(Action::Jobs { requests, notice, act })
     };
     let queue = || QueueName::new(fields.get("queue"));
+    let concurrency = || super::number(fields, "concurrency", "the concurrency");
     let kind = || fields.given("kind").map(str::to_owned);
     let name = || fields.get("name").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
@@ -100,10 +101,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         }
         "alert:silence" => one(SilenceAlert::new(name(), DAY_MS).into_request(), "alert_silenced", None),
         "alert:unsilence" => one(SilenceAlert::new(name(), 0).into_request(), "alert_unsilenced", None),
-        "worker:limit" => {
-            let call = LimitWorker::new(name(), super::number(fields, "concurrency", "the concurrency")?);
-            one(call.into_request(), "limits_saved", None)
-        }
+        "worker:limit" => one(LimitWorker::new(name(), concurrency()?).into_request(), "limits_saved", None),
         "schedule:pause" => one(Request::PauseSchedule { name: name() }, "schedule_paused", None),
         "schedule:resume" => one(Request::ResumeSchedule { name: name() }, "schedule_resumed", None),
         "schedule:trigger" => one(Request::TriggerSchedule { name: name() }, "schedule_triggered", None),

@@ -32,7 +32,9 @@ impl DispatcherParts {
         let _changing = limits.changing.lock().await;
         let (workers, id) = (self.list_workers(&Grant::ALL).await?, worker_from_text(text).ok());
         let is_chosen = |it: &WorkerView| {
-            !text.is_empty() && (Some(it.id) == id || [&it.name, &it.host].iter().any(|name| *name == text))
+            // JSON has only the beginning of an id, which is the same for all AMQP connections.
+            let has_id = Some(it.id) == id || connection_of(&it.id).is_none() && it.id.to_string() == text;
+            has_id || !text.is_empty() && (it.name == text || it.host == text)
         };
         let mut chosen = LimitedWorkers::default();
         chosen.count = workers.iter().filter(|it| is_chosen(it)).count() as u64;

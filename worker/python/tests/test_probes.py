@@ -32,7 +32,9 @@ def probe(address):
     return status("/healthz"), status("/readyz")
 
 
-def test_blocked_loop_fails_liveness_is_logged_and_listed_and_stops_fetching(server, start_worker, address, gate, trace):
+def test_blocked_loop_fails_liveness_is_logged_and_listed_and_stops_fetching(
+    server, start_worker, address, gate, trace
+):
     worker = start_worker(server, SAMPLE, "--probe", address)
     until(lambda: probe(address) == (200, 200))
     sample.block_loop.enqueue(gate, trace)
@@ -57,7 +59,7 @@ def test_long_job_and_outage_keep_the_worker_live(server, start_worker, address,
 
 
 def test_worker_inside_an_application_frees_its_port(jobs, address):
-    jobs.job(name="nothing")(lambda: None)
+    jobs.job(kind="nothing")(lambda: None)
     with running_worker(jobs, probe=address):
         until(lambda: probe(address) == (200, 200))
     assert probe(address) == (None, None)

@@ -21,8 +21,13 @@ async function start(t, url, address) {
   address ??= `127.0.0.1:${await freePort()}`;
   const cwd = project(t, { "app.js": APP });
   const worker = launch(t, process.execPath, ["app.js"], { cwd, env: { WINDLASS_URL: url, WINDLASS_PROBE: address } });
-  const status = (path) => fetch(`http://${address}/${path}`).then(({ status }) => status, () => 0);
-  const shows = (live, ready) => until(async () => (await status("healthz")) === live && (await status("readyz")) === ready);
+  const status = (path) =>
+    fetch(`http://${address}/${path}`).then(
+      ({ status }) => status,
+      () => 0,
+    );
+  const shows = (live, ready) =>
+    until(async () => (await status("healthz")) === live && (await status("readyz")) === ready);
   return { cwd, worker, shows };
 }
 

@@ -26,7 +26,8 @@ it("signs people in through a proxy, with the roles of their groups", { skip: !N
   const url = await nginx(t, site, block.replace("TOKEN", secret).replaceAll(":4180", `:${provider.address().port}`));
   await site.api("POST", "/jobs", { kind: "k" });
   const forged = { "windlass-user": "first", "windlass-role": "operator" };
-  const send = (cookie, path, method) => fetch(url + path, { method, redirect: "manual", headers: { cookie, ...forged } });
+  const send = (cookie, path, method) =>
+    fetch(url + path, { method, redirect: "manual", headers: { cookie, ...forged } });
   const pause = async (cookie) => (await send(cookie, "/api/v1/queues/default/pause", "POST")).status;
   assert.deepEqual([await pause("none"), await pause("second"), await pause("first")], [302, 403, 200]);
   assert.match(await (await send("second", "/queues")).text(), /second via sso/);

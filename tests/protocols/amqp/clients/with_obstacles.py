@@ -20,6 +20,8 @@ AMQP, HTTP, *CHOSEN = sys.argv[1:]
 MIB = 1 << 20
 CASES = []
 connections = []
+#: The server may block a connection as soon as its own messages have filled the quota, and says so only once.
+blocked_connections = set()
 
 
 def case(group):
@@ -31,6 +33,8 @@ def connect(name="", heartbeat=0):
         "127.0.0.1", int(AMQP), heartbeat=heartbeat, client_properties={"connection_name": name}, blocked_connection_timeout=30
     )
     connections.append(pika.BlockingConnection(parameters))
+    connections[-1].add_on_connection_blocked_callback(lambda it, _: blocked_connections.add(it))
+    connections[-1].add_on_connection_unblocked_callback(lambda it, _: blocked_connections.discard(it))
     return connections[-1].channel()
 
 
@@ -90,11 +94,9 @@ def reach_quota():
 
 def blocked(own, *queues):
     """Publishes to each queue, and waits until the server reports that the connection is blocked."""
-    notices = []
-    own.connection.add_on_connection_blocked_callback(lambda *_: notices.append(1))
     for queue in queues:
         own.basic_publish("", queue, b"blocked")
-    until(lambda: bool(notices))
+    until(lambda: own.connection in blocked_connections)
     return own
 
 

@@ -112,7 +112,9 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
         raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
     serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
     return dataclasses.replace(
-        WorkerOptions.parse(*serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed, probe=given.probe),
+        WorkerOptions.parse(
+            *serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed, probe=given.probe
+        ),
         checks=given.checks or wants_checks(given.reload),
         patches=not given.no_patches,
         stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),

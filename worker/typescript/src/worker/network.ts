@@ -39,7 +39,7 @@ export class Network {
       if (message.type === "lease") return events.onLease(message.lease, message.state);
       if (message.type === "deleted") return events.onDeleted(message.namespace);
       if (message.type === "reply") return this.#replies.settle(message);
-if (message.type === "ping") return this.#thread.postMessage({ type: "pong" } satisfies ToThread);
+      if (message.type === "ping") return this.#thread.postMessage({ type: "pong" } satisfies ToThread);
       // Under `node --watch`, Node sends messages of its own.
       if (message.type !== "overdue") return;
       this.#thread.postMessage({ type: "alive" } satisfies ToThread);

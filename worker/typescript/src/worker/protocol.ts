@@ -12,10 +12,13 @@ export const STOP_SIGNALS = ["SIGTERM", "SIGINT"] as const;
 /** Signals within this time count as one, because tools that forward a signal can make it arrive twice. */
 export const SIGNAL_REPEAT_MS = 500;
 
-export interface ProbeAddress { host: string; port: number }
+export interface ProbeAddress {
+  host: string;
+  port: number;
+}
 
 export interface ThreadSettings {
-probe: ProbeAddress | undefined;
+  probe: ProbeAddress | undefined;
   endpoints: Endpoint[];
   /** Undefined if the worker does not handle signals. */
   stopTimeoutMs: number | undefined;
@@ -93,7 +96,7 @@ export type ToThread =
   | { type: "call"; call: number; name: keyof Calls; args: unknown[] }
   /** The answer to `overdue`. */
   | { type: "alive" }
-| { type: "pong" }
+  | { type: "pong" }
   /** The process is exiting, and waits until the thread notifies `done`. */
   | { type: "exit"; reason: string; isInterruption: boolean; done: Int32Array };
 
@@ -102,7 +105,7 @@ export type FromThread =
   | { type: "lease"; lease: string; state: LeaseState }
   /** The stop timeout has passed since a signal. */
   | { type: "overdue" }
-| { type: "ping" }
+  | { type: "ping" }
   /** The server has said that the namespace with this index does not exist. */
   | { type: "deleted"; namespace: number }
   | { type: "log"; level: keyof Logger; message: string };

@@ -120,7 +120,7 @@ export interface Settings {
   releaseOnStop: boolean;
   stopUnconfirmed: boolean;
   handleSignals: boolean;
-probe: ProbeAddress | undefined;
+  probe: ProbeAddress | undefined;
   stuckTimeoutMs: number;
   /** Takes the place of `stuckTimeoutMs` for isolated jobs. */
   killTimeoutMs: number;
@@ -156,7 +156,8 @@ const KEYS = [
   "isolate",
   "isolateProgram",
   "maxMemory",
-"probe",  "signal",
+  "probe",
+  "signal",
   "handleSignals",
   "untilEmpty",
   "checks",
@@ -196,7 +197,7 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
     stuckTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "30s"),
     killTimeoutMs: milliseconds("stuckTimeout", stuckTimeout ?? "2s"),
     isolation: readIsolation(handlers, options),
-probe: readProbe(String(options.probe ?? process.env.WINDLASS_PROBE ?? "").trim()),
+    probe: readProbe(String(options.probe ?? process.env.WINDLASS_PROBE ?? "").trim()),
     untilEmpty: options.untilEmpty ?? false,
     handlerQueues,
     fetch: {

@@ -165,8 +165,8 @@ export class Worker {
     for (const warning of this.#router.overlaps()) this.#log("warn", warning);
     // A namespace that is away must not keep the worker from serving the others.
     const declared = members.map((member, index) => this.#declare(member, index));
-// The probes need the network thread, and must respond while the server is away.
-if (!this.#settings.probe) await Promise.race(declared);
+    // The probes need the network thread, and must respond while the server is away.
+    if (!this.#settings.probe) await Promise.race(declared);
     if (this.#failure) throw this.#failure;
     if (this.#isStopping) return;
     const onCrash = (error: unknown): void => {
@@ -191,7 +191,8 @@ if (!this.#settings.probe) await Promise.race(declared);
         stopTimeoutMs: handleSignals && patches.areAllowed ? stopTimeoutMs : undefined,
         releaseOnStop,
         stopUnconfirmed,
-probe,      },
+        probe,
+      },
       {
         log: this.#log,
         onLease: (lease, state) => this.#dispatcher.applyState(lease, state),

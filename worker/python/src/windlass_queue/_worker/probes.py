@@ -28,6 +28,8 @@ def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) 
         yield
         return
 
+    host, port = address
+
     class Probe(BaseHTTPRequestHandler):
         timeout = 2
 
@@ -44,7 +46,7 @@ def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) 
             """Probes would fill the log."""
 
     class Server(socketserver.ThreadingTCPServer):
-        address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
+        address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         allow_reuse_address = daemon_threads = True
 
         def handle_error(self, *_: Any) -> None:
@@ -53,7 +55,7 @@ def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) 
     try:
         server = Server(address, Probe)
     except OSError as error:
-        raise WindlassError(f"cannot serve probes at {address[0]}:{address[1]}: {error}", "invalid") from None
+        raise WindlassError(f"cannot serve probes at {host}:{port}: {error}", "invalid") from None
     with server:
         start_thread("probes", server.serve_forever)
         try:

@@ -52,7 +52,11 @@ class Stalls:
             was_blocked, self._silence = self.is_blocked, self._silence + elapsed
             if self.is_blocked and not was_blocked:
                 advice = "use a def handler or asyncio.to_thread for this code"
-                log.warning("the event loop is blocked, so the worker takes no jobs; %s:\n%s", advice, stack_of(self._loop_thread))
+                log.warning(
+                    "the event loop is blocked, so the worker takes no jobs; %s:\n%s",
+                    advice,
+                    stack_of(self._loop_thread),
+                )
         elif not all(call.needs_thread for call in calls):
             self._silence, self._is_probing = 0.0, True
             with contextlib.suppress(RuntimeError):  # The application has closed the loop.

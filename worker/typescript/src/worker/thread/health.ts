@@ -30,12 +30,17 @@ export class Health {
   serve(address: ProbeAddress): void {
     const server = createServer(({ url = "" }, response) => {
       const text = this.#answer(url.split("?")[0]);
-      response.writeHead(text === undefined ? 404 : text === "ok" ? 200 : 503).end(`${text ?? "use /healthz or /readyz"}\n`);
+      response
+        .writeHead(text === undefined ? 404 : text === "ok" ? 200 : 503)
+        .end(`${text ?? "use /healthz or /readyz"}\n`);
     });
     server.maxConnections = PROBES_MAX;
-    server.setTimeout(PROBE_TIMEOUT_MS).listen(address).on("error", ({ message }) => {
-      if (!server.listening) throw new Error(`cannot serve probes: ${message}`);
-    });
+    server
+      .setTimeout(PROBE_TIMEOUT_MS)
+      .listen(address)
+      .on("error", ({ message }) => {
+        if (!server.listening) throw new Error(`cannot serve probes: ${message}`);
+      });
   }
 
   #answer(path: string): string | undefined {
@@ -52,14 +57,18 @@ export class Health {
       if (missed === 0) post({ type: "ping" });
       if (missed >= UNANSWERED_MAX) for (const session of this.#sessions) void session.notify("blocked");
       // A full or closed stderr must not end the worker.
-      if (missed === UNANSWERED_MAX && this.#sessions.some(({ hasOpenJobs }) => hasOpenJobs)) logBlock().catch(() => {});
+      if (missed === UNANSWERED_MAX && this.#sessions.some(({ hasOpenJobs }) => hasOpenJobs))
+        logBlock().catch(() => {});
     }
   }
 }
 
 /** Writes to stderr, because the application's logger lives in the main thread. */
 async function logBlock(): Promise<void> {
-  writeSync(2, "windlass: the event loop is blocked, so the worker takes no jobs; run handlers that block with the option isolate\n");
+  writeSync(
+    2,
+    "windlass: the event loop is blocked, so the worker takes no jobs; run handlers that block with the option isolate\n",
+  );
   if (IS_BUN) return;
   const inspector = new (await import("node:inspector/promises")).Session();
   inspector.connectToMainThread();

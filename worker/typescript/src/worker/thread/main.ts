@@ -36,7 +36,10 @@ const calls: Calls = {
   backlog: async (queues) => largestBacklog(await Promise.all(sessions.map((session) => session.backlog(queues)))),
   forget: (lease) => sessionOf(lease).forget(lease),
   flush: () => inAll((session) => session.flush()),
-  announceStop: () => { health.isStopping = true; return inAll((session) => session.announceStop()); },
+  announceStop: () => {
+    health.isStopping = true;
+    return inAll((session) => session.announceStop());
+  },
   leave: () => inAll((session) => session.leave(() => blockedStop?.hasTimeLeft ?? false)),
 };
 

@@ -262,8 +262,8 @@ export class Session {
   }
 
   get isServing(): boolean {
-return this.#workers.size > 0 && !this.#isServerAway;
-}
+    return this.#workers.size > 0 && !this.#isServerAway;
+  }
 
   get hasOpenJobs(): boolean {
     return this.#open.length > 0;
