@@ -9,6 +9,7 @@
 //! | `journal/N.journal` | segments of the journal |
 //! | `directory-N` | the block index, which maps keys to blocks |
 //! | `rest-N/` | the sled database that holds the blocks |
+//! | `DISCARDED` | the first MiB of the last invalid record that a start has discarded |
 //! | `LOCK` | locked by the process that has the store open |
 //!
 //! - [`journal`] is the write-ahead log, with its records, segments and replay.
@@ -18,6 +19,7 @@
 //! - [`low_space`] frees partly used segments while the disk is nearly full.
 //! - [`segment_allocator`] preallocates journal segments and monitors free disk space.
 //! - [`opening`] verifies the store at startup, and [`doctor`] verifies it for `windlass doctor`.
+//! - [`undo`] puts sled's files back after a refused start.
 //! - [`snapshot`] and [`relocate`](mod@relocate) support backups.
 //! - [`catch_panic`] converts sled's panics into errors.
 //! - [`fuzzing`] has the entry points for fuzzing the decoders.
@@ -40,6 +42,7 @@ mod segment_allocator;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod undo;
 mod value_log;
 
 use std::path::Path;

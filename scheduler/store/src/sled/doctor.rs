@@ -3,7 +3,7 @@
 //! sled writes to its files when it opens them, so the doctor opens a temporary copy.
 
 use std::collections::BTreeMap;
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
@@ -193,8 +193,9 @@ impl StoreReport {
         if replayed.torn {
             let (file, offset) = &replayed.tail;
             let torn = format!(
-                "{} at byte {offset}: a torn record that was never confirmed; the next start discards it",
-                file.display()
+                "{} at byte {offset}: {}; the next start discards it",
+                file.display(),
+                super::opening::INVALID_TAIL
             );
             self.notes.push(torn);
         }
@@ -278,22 +279,6 @@ fn temporary_copy(original: &Path) -> Result<Option<TempDir>, OpenError> {
     let own = Permissions::from_mode(files::DIR_MODE);
     let copy = tempfile::Builder::new().prefix("windlass-doctor-").permissions(own).tempdir().map_err(at)?;
     let name = original.file_name().expect("sled's directory is inside the data directory");
-    copy_dir(original, &copy.path().join(name)).map_err(at)?;
+    files::copy_dir(original, &copy.path().join(name)).map_err(at)?;
     Ok(Some(copy))
-}
-
-fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_dir(&entry.path(), &target)?;
-        } else {
-            fs::copy(entry.path(), &target)?;
-            // Make the copy writable, because it has the permissions of the original, which may be read-only.
-            fs::set_permissions(&target, Permissions::from_mode(files::FILE_MODE))?;
-        }
-    }
-    Ok(())
 }

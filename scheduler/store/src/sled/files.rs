@@ -227,6 +227,23 @@ pub(super) fn disk_bytes(path: &Path) -> u64 {
     entries.map(|entry| disk_bytes(&entry.path())).sum()
 }
 
+/// Copies a directory, without syncing the copy.
+pub(super) fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), &target)?;
+            // Make the copy writable, because it has the permissions of the original, which may be read-only.
+            fs::set_permissions(&target, Permissions::from_mode(FILE_MODE))?;
+        }
+    }
+    Ok(())
+}
+
 /// Converts an I/O error for `path` into a [`BlocksError`].
 pub(super) fn io_error(path: &Path, error: &io::Error) -> BlocksError {
     let text = format!("{}: {error}", path.display());

@@ -16,6 +16,7 @@ use super::files;
 use super::journal::{self, Journal, JournalGroup, ReplayStart, SegmentLayout};
 use super::lock::Lock;
 use super::manifest::{self, Manifest, WriteError};
+use super::undo::Undo;
 use super::value_log::ValueLog;
 use super::{SledLimits, segment_allocator};
 use crate::lsm::{
@@ -33,6 +34,8 @@ pub(super) const JOURNAL_DIR: &str = "journal";
 /// A marker file that exists while a new store is being created. If it is present, store files without a
 /// manifest are an unfinished attempt and not a damaged store.
 const MAKING: &str = "MAKING";
+pub(super) const INVALID_TAIL: &str = "the last record is invalid, which is normal after a power cut; if \
+    the disk has damaged it instead, its changes may have been confirmed";
 /// Maximum number of threads that verify blocks at startup. More threads would only contend for sled's locks.
 const VERIFY_THREADS_MAX: usize = 8;
 
@@ -184,10 +187,8 @@ fn reopen(
     let mut replayed =
         journal::replay(manifest.salt, manifest.start, &list, manifest.checkpoint_lsn, end, &mut apply)?;
     fault::pass_or_fail(Point::OpenReplayed).map_err(at)?;
-    if replayed.torn {
-        let (path, offset) = &replayed.tail;
-        tracing::warn!(target: LOG_TARGET, path = %path.display(), offset, "discarded a torn record that was never confirmed");
-    }
+    let spare_bytes = block_store::disk_bytes_for(limits.segment_bytes, limits.block_bytes);
+    let undo = Undo::prepare(dir.join(block_store::dir_name(manifest.rest)), spare_bytes).map_err(at)?;
     let open_blocks = || {
         SledBlockStore::open(
             dir,
@@ -199,16 +200,17 @@ fn reopen(
     };
     let blocks = match open_blocks() {
         // sled needs some free disk space to open, so delete spare journal segments and retry.
-        Err(BlocksError::Full(_)) if replayed.remove_reserve(&mut list).map_err(at)? => open_blocks()?,
-        outcome => outcome?,
+        Err(BlocksError::Full(_)) if replayed.remove_reserve(&mut list).map_err(at)? => open_blocks(),
+        outcome => outcome,
     };
-    verify(&index, &blocks, &values)?;
-    let view = MergedView { active, ..MergedView::new(index, blocks) };
-    let failed = |error: windlass_core::store::ReadError| OpenError::Failed(error.to_string());
-    if let Some(refusal) =
-        view.unknown_feature().map_err(failed)?.or(view.incomplete_copy().map_err(failed)?)
-    {
-        return Err(OpenError::Failed(refusal));
+    let view =
+        blocks.map_err(OpenError::from).and_then(|blocks| verified_view(index, blocks, active, &values));
+    if let Some(undo) = undo {
+        undo.finish(view.is_err());
+    }
+    let view = view?;
+    if replayed.torn {
+        keep_invalid_tail(dir, &replayed.tail);
     }
     // The store has been verified, so writing can begin. Upgrade the format number first, so that older
     // versions refuse to open the store.
@@ -224,6 +226,31 @@ fn reopen(
     fault::pass_or_fail(Point::OpenAnnounced).map_err(at)?;
     remove_leftovers(dir, &manifest, &view.blocks.blocks, &retired)?;
     Ok(SledEngine::new(config, limits, epoch, journal, view, manifest, lock))
+}
+
+fn verified_view(
+    index: BlockIndex,
+    blocks: SledBlockStore,
+    active: Memtable,
+    values: &ValueLog,
+) -> Result<MergedView<SledBlockStore>, OpenError> {
+    verify(&index, &blocks, values)?;
+    let view = MergedView { active, ..MergedView::new(index, blocks) };
+    let failed = |error: windlass_core::store::ReadError| OpenError::Failed(error.to_string());
+    let refusal = view.unknown_feature().map_err(failed)?.or(view.incomplete_copy().map_err(failed)?);
+    refusal.map_or(Ok(view), |refusal| Err(OpenError::Failed(refusal)))
+}
+
+/// Saves the bytes that the next record overwrites. A failure is only logged, because the disk may be full.
+fn keep_invalid_tail(dir: &Path, (path, offset): &(std::path::PathBuf, u64)) {
+    const KEPT_BYTES_MAX: usize = 1024 * 1024;
+    let file = dir.join("DISCARDED");
+    let saved = fs::read(path).and_then(|segment| {
+        let tail = segment.get(usize::try_from(*offset).unwrap_or(usize::MAX)..).unwrap_or_default();
+        files::replace(&file, &tail[..tail.len().min(KEPT_BYTES_MAX)])
+    });
+    let copy = saved.map_or_else(|error| format!("none: {error}"), |()| file.display().to_string());
+    tracing::warn!(target: LOG_TARGET, path = %path.display(), offset, copy, "{INVALID_TAIL}; discarding it");
 }
 
 /// Makes the new epoch durable by writing an empty journal record. Prefers journal space that is already

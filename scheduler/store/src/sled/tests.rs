@@ -394,6 +394,50 @@ fn missing_store_file_is_either_harmless_or_named_in_the_open_error() {
     assert!(refused >= 4, "the manifest, the block index, sled's log and a segment are all required");
 }
 
+#[test]
+fn refused_start_changes_no_file() {
+    let mut subject = OnDisk::new(|config| config.segment_bytes = Some(1024 * 1024));
+    commit_all(
+        subject.store(),
+        (0..30).map(|n| (0..100).map(|m| numbered(n * 100 + m, 200)).collect()).collect(),
+    );
+    until("a checkpoint is done", || subject.store().stats().checkpoints > 0);
+    subject.store.take().unwrap().close().unwrap();
+    let (dir, mut refused) = (&subject.config.data_dir, 0);
+    let files = snapshot(dir);
+    let (path, log) = files.iter().find(|(path, _)| path.ends_with("db")).unwrap();
+    let used = Vec::from_iter((0..log.len()).filter(|at| log[*at] != 0));
+    for at in used.iter().step_by(used.len() / 12) {
+        let mut damaged = files.clone();
+        damaged.get_mut(path).unwrap()[*at] ^= 1;
+        restore(dir, &damaged);
+        if let Ok(store) = SledStore::open(&subject.config) {
+            assert_eq!(count(&store), 3_000);
+        } else {
+            assert!(snapshot(dir) == damaged, "after damage at byte {at}");
+            refused += 1;
+        }
+    }
+    assert!(refused > 0);
+}
+
+#[test]
+fn invalid_last_record_is_kept_in_a_file() {
+    let mut subject = OnDisk::new(|_| {});
+    let dir = subject.config.data_dir.clone();
+    let manifest = std::fs::read(dir.join("MANIFEST")).unwrap();
+    subject.store().commit(vec![batch(vec![put("r", "kept-lost")])]).remove(0).unwrap();
+    drop(subject.store.take());
+    let path = dir.join("journal").join(super::journal::segment_name(1));
+    let mut segment = std::fs::read(&path).unwrap();
+    let at = segment.windows(5).position(|bytes| bytes == b"-lost").unwrap();
+    segment[at..].fill(0);
+    std::fs::write(path, segment).unwrap();
+    std::fs::write(dir.join("MANIFEST"), manifest).unwrap();
+    assert_eq!(SledStore::open(&subject.config).unwrap().get(b"r").unwrap(), None);
+    assert!(std::fs::read(dir.join("DISCARDED")).unwrap().windows(4).any(|bytes| bytes == b"kept"));
+}
+
 /// Restores exactly the files of a snapshot.
 fn restore(dir: &std::path::Path, files: &BTreeMap<std::path::PathBuf, Vec<u8>>) {
     std::fs::remove_dir_all(dir).unwrap();
