@@ -80,6 +80,8 @@ pub(crate) struct PageLayout {
     pub(crate) may_manage: bool,
     /// Name of the visitor's token; `None` without authentication, and before signing in.
     pub(crate) visitor: Option<String>,
+    /// False if a proxy has signed the visitor in.
+    pub(crate) may_sign_out: bool,
     /// Whether the visitor still has to sign in.
     pub(crate) signed_out: bool,
     /// The URL of this page, for links that return to it.
@@ -158,6 +160,7 @@ impl PageLayout {
             may_enqueue: !options.read_only && may(Need::Enqueue),
             visitor: caller.filter(|c| c.principal != Principal::Anyone).map(|c| c.name.clone()),
             signed_out: caller.is_none(),
+            may_sign_out: !req.headers().contains_key("windlass-user"),
             here: without_lang(req),
             notice: cookie(NOTICE_COOKIE).and_then(|value| read_notice(lang, &value)),
             host: host.to_owned(),

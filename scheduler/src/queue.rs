@@ -35,7 +35,7 @@ mod scan;
 mod segments;
 mod summary;
 mod tally;
-mod worker_limits;
+pub(crate) mod worker_limits;
 
 pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;

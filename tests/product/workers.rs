@@ -122,4 +122,14 @@ fn demand_counts_running_jobs_and_those_that_limits_allow() {
     site.post("/queues/default/pause");
     assert_eq!(demand(), 1);
     assert_eq!(site.get("/demand")["demand"], 1 + 5);
+    assert_eq!(site.get("/demand?queues=def*")["demand"], 1);
+}
+
+#[test]
+fn demand_keeps_one_worker_between_the_starts_of_a_rate_limit() {
+    let site = Site::new();
+    enqueue(&site, 9, &json!({"kind": "k"}));
+    site.ok("PUT /queues/default/limits", &json!({"rate": {"starts": 1, "per_ms": 50_000}}));
+    site.take("k").ack(Value::Null);
+    assert_eq!(site.get("/demand")["demand"], 1);
 }

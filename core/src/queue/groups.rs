@@ -359,9 +359,13 @@ impl Groups {
     /// Checks the group's limits for its subqueue `no`. Returns how many jobs may start, or the time at which
     /// to check again.
     fn gate(&self, no: GroupNo) -> Gate {
+        self.gate_at(no, self.now)
+    }
+
+    fn gate_at(&self, no: GroupNo, now: Now) -> Gate {
         let Some(group) = self.groups.get(group_of_part(no)) else { return Gate::Open(usize::MAX) };
         let part = if group_of_part(no) == no { Some(group) } else { self.groups.get(no) };
-        group.gate(self.now, part, group.share.running)
+        group.gate(now, part, group.share.running)
     }
 
     /// Updates the scheduling tables after the group or group part `no` has changed. Drops the group if it

@@ -167,12 +167,19 @@ impl Queue {
         self.group(name).filter(|group| group.blocked_by.is_some())
     }
 
-    /// Returns the number of jobs that are running, or that another worker could start now.
+    /// Returns the number of jobs that are running, or that another worker could start now. It is at least 1
+    /// if a rate limit will let a job start within a minute, so that an autoscaler keeps the last worker.
     #[must_use]
     pub fn demand(&self, now: Now) -> u64 {
         let running = self.leases.count();
-        let room = if self.record.paused_at.is_some() { 0 } else { self.limiter.room(now.mono, running) };
-        running as u64 + self.ready.demand().min(room as u64)
+        let at = |now: Now| {
+            let room = if self.record.paused_at.is_some() { 0 } else { self.limiter.room(now.mono, running) };
+            running as u64 + self.ready.demand(now).min(room as u64)
+        };
+        match at(now) {
+            0 => at(Now { mono: now.mono.plus_ms(60_000), ..now }).min(1),
+            jobs => jobs,
+        }
     }
 
     /// Returns the limits of the queue and their current usage.

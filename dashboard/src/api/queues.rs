@@ -197,9 +197,13 @@ pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpRe
 }
 
 pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let (mut call, names) =
-        (GetDemand::default(), crate::layout::parameter(&req, "queues").unwrap_or_default());
-    for name in names.split(',').map(str::trim).filter(|name| !name.is_empty()) {
+    #[derive(Deserialize, Default)]
+    #[serde(default, deny_unknown_fields)]
+    struct Names {
+        queues: String,
+    }
+    let (mut call, names): (_, Names) = (GetDemand::default(), query(&req)?);
+    for name in names.queues.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         call.queues.push(name.parse()?);
     }
     super::forward(&dashboard, call.into_request()).await

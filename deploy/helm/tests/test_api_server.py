@@ -61,6 +61,8 @@ class ApiServer(EmptyProject):
             self.assertNotEqual(before["metadata"], after["metadata"])
             migrations = [it["image"] for it in after["spec"].get("initContainers", [])]
             self.assertEqual(migrations, ["windlass:next"] * (postgres == "true"))
+            other_mode = f"helm upgrade {chart},postgres.enabled={json.dumps(postgres != 'true')}"
+            self.assertIn("cannot change postgres.enabled", self.shell(f"! {other_mode} 2>&1"))
 
     def test_plain_manifests_replace_the_released_ones_and_restart_for_a_new_configuration(self):
         self.shell(f"git -C {ROOT} archive 6fc9b10 deploy/kubernetes | tar -x && kubectl apply -k deploy/kubernetes")

@@ -39,7 +39,8 @@ ports:
   faktory: false
   amqp: false
 
-# Further keys of windlass.toml (docs/configuration.md). The Secret is mounted at /etc/windlass/secret.
+# Further keys of windlass.toml (docs/configuration.md). The Secret is mounted at /etc/windlass/secret. Keep
+# secrets there, as in `alert_url_file: /etc/windlass/secret/alert-url`.
 settings: {}
 # Host names that the HTTP port accepts, beside those of the Service and the Ingress.
 hosts: []
@@ -111,6 +112,7 @@ workerDefaults:
   volumeMounts: []
   # Further fields of the pod specification, such as serviceAccountName.
   pod: {}
+  podLabels: {}
   podAnnotations: {}
   # Needs KEDA.
   autoscaling:

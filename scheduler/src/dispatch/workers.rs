@@ -1,9 +1,9 @@
 //! Limits single workers, and measures the demand for workers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::access::{Caller, Grant, Operation, QueuePattern};
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::queue::Queue;
 use windlass_core::requests::calls::{Demand, LimitWorker, LimitedWorkers};
@@ -15,6 +15,7 @@ use crate::access::rights::check_queues;
 use crate::alerts::{read, writes};
 use crate::queue::consumers::{QueueOps, connection_of};
 use crate::queue::unwritten;
+use crate::queue::worker_limits::key_of;
 
 /// The name of the stored limits. Workers keep their ids when the server restarts.
 const LIMITS: &str = "worker-limits";
@@ -36,6 +37,8 @@ impl DispatcherParts {
             let has_id = Some(it.id) == id || connection_of(&it.id).is_none() && it.id.to_string() == text;
             has_id || !text.is_empty() && (it.name == text || it.host == text)
         };
+        let keys: BTreeSet<_> = workers.iter().filter(|it| is_chosen(it)).map(|it| key_of(&it.id)).collect();
+        let is_chosen = |it: &WorkerView| keys.contains(&key_of(&it.id));
         let mut chosen = LimitedWorkers::default();
         chosen.count = workers.iter().filter(|it| is_chosen(it)).count() as u64;
         if chosen.count == 0 {
@@ -44,7 +47,8 @@ impl DispatcherParts {
         }
         // This also drops the limits of the workers that are gone.
         let limit_of = |it: &WorkerView| if is_chosen(it) { call.concurrency } else { limits.of(&it.id) };
-        let new: BTreeMap<_, _> = workers.iter().filter_map(|it| Some((it.id, limit_of(it)?))).collect();
+        let new: BTreeMap<_, _> =
+            workers.iter().filter_map(|it| Some((key_of(&it.id), limit_of(it)?))).collect();
         // After a restart, the id of an AMQP connection may be that of another client.
         let stored =
             new.iter().filter(|(id, _)| connection_of(id).is_none()).map(|(id, limit)| (id.0, *limit));
@@ -80,7 +84,11 @@ impl DispatcherParts {
     pub(super) async fn demand(&self, caller: &Caller, names: &[QueueName]) -> Result<Demand, ApiError> {
         check_queues(caller, Operation::GetDemand, names)?;
         let (mut queues, mut sum) = (self.visible_queues(&caller.grant), Demand::default());
-        queues.retain(|queue| names.is_empty() || names.contains(queue.name()));
+        let patterns: Vec<QueuePattern> =
+            names.iter().filter_map(|name| name.as_str().parse().ok()).collect();
+        let is_named =
+            |queue: &QueueName| names.contains(queue) || patterns.iter().any(|it| it.covers(queue));
+        queues.retain(|queue| names.is_empty() || is_named(queue.name()));
         for demand in join_all(queues.iter().map(|queue| queue.read(Queue::demand))).await {
             sum.demand += demand?;
         }

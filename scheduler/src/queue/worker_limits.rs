@@ -7,15 +7,25 @@ use windlass_core::id::WorkerId;
 
 #[derive(Default)]
 pub(crate) struct WorkerLimits {
-    /// The most jobs that a worker may hold, by its id in the list of workers.
+    /// The most jobs that a worker may hold, by [`key_of`] its id in the list of workers.
     pub(crate) all: watch::Sender<BTreeMap<WorkerId, u32>>,
     /// Held while a change is being stored.
     pub(crate) changing: Mutex<()>,
 }
 
+/// UUIDs of version 8 that differ only in their first six bytes have the same limit. A supervisor gives such
+/// ids to its processes, so that a limit also applies to their replacements.
+pub(crate) fn key_of(worker: &WorkerId) -> WorkerId {
+    let mut key = *worker;
+    if key.0[6] >> 4 == 8 {
+        key.0[..6].fill(0);
+    }
+    key
+}
+
 impl WorkerLimits {
     pub(crate) fn of(&self, worker: &WorkerId) -> Option<u32> {
-        self.all.borrow().get(worker).copied()
+        self.all.borrow().get(&key_of(worker)).copied()
     }
 
     /// Returns how many more jobs a worker may get. `held` counts those that it has.
@@ -26,6 +36,6 @@ impl WorkerLimits {
     /// Resolves when the worker's limit is no longer `known`.
     pub(crate) async fn changed(&self, worker: &WorkerId, known: Option<u32>) {
         // The wait cannot fail, because `self` owns the sender.
-        let _ = self.all.subscribe().wait_for(|all| all.get(worker).copied() != known).await;
+        let _ = self.all.subscribe().wait_for(|all| all.get(&key_of(worker)).copied() != known).await;
     }
 }

@@ -2,6 +2,8 @@
 
 import contextlib
 import http.client
+import os
+import signal
 import socket
 import time
 
@@ -65,3 +67,12 @@ def test_worker_inside_an_application_frees_its_port(jobs, address):
     assert probe(address) == (None, None)
     with pytest.raises(ValueError, match="HOST:PORT"):
         jobs.worker(probe="7430")
+
+
+def test_quiet_worker_stays_quiet_when_its_process_is_replaced(server, start_worker):
+    start_worker(server, SAMPLE, "--name", "one")
+    [first] = until(lambda: server.request("GET", "/workers"))
+    server.request("PUT", "/workers/one/limit", {"concurrency": 0})
+    os.kill(first["pid"], signal.SIGKILL)
+    [second] = until(lambda: [it for it in server.request("GET", "/workers") if it["pid"] != first["pid"]])
+    assert second["status"] == "quiet"

@@ -30,6 +30,6 @@ it("signs people in through a proxy, with the roles of their groups", { skip: !N
     fetch(url + path, { method, redirect: "manual", headers: { cookie, ...forged } });
   const pause = async (cookie) => (await send(cookie, "/api/v1/queues/default/pause", "POST")).status;
   assert.deepEqual([await pause("none"), await pause("second"), await pause("first")], [302, 403, 200]);
-  assert.match(await (await send("second", "/queues")).text(), /second via sso/);
+  assert.match(await (await send("second", "/queues")).text(), /second via sso<\/bdi><\/span>/);
   assert.match(JSON.stringify(await site.api("GET", "/audit")), /first via sso/);
 });

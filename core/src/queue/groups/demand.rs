@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use super::group::Gate;
 use super::{Groups, group_of_part, is_named};
 use crate::store::keys::GroupNo;
+use crate::time::Now;
 
 /// The maximum number of lanes on disk that are counted. No autoscaler needs a greater figure.
 const LANES_MAX: usize = 20_000;
 
 impl Groups {
     /// Returns the number of jobs that the limits of their groups and kinds allow to start.
-    pub(crate) fn demand(&self) -> u64 {
+    pub(crate) fn demand(&self, now: Now) -> u64 {
         let in_memory = self.groups.iter().map(|(no, part)| (no, part.jobs as u64));
         let stored = self.tails.iter().take(LANES_MAX).map(|((no, _), tail)| (*no, u64::from(tail.jobs)));
         let mut parts = BTreeMap::<GroupNo, u64>::new();
@@ -22,17 +23,17 @@ impl Groups {
             let class = listed.or(self.owners.of_part.get(&no).copied()).and_then(|no| self.classes.get(no));
             let of_kind =
                 of_kinds.entry(class.and_then(|class| class.needs.kind.as_ref())).or_insert_with(|| {
-                    class.map_or(usize::MAX, |class| self.classes.room_of_kind(class, self.now)) as u64
+                    class.map_or(usize::MAX, |class| self.classes.room_of_kind(class, now)) as u64
                 });
-            let of_group = of_groups.entry(group_of_part(no)).or_insert_with(|| self.room(no));
+            let of_group = of_groups.entry(group_of_part(no)).or_insert_with(|| self.room(no, now));
             let startable = jobs.min(*of_group).min(*of_kind);
             (*of_group, *of_kind, total) = (*of_group - startable, *of_kind - startable, total + startable);
         }
         total
     }
 
-    fn room(&self, no: GroupNo) -> u64 {
-        match self.gate(no) {
+    fn room(&self, no: GroupNo, now: Now) -> u64 {
+        match self.gate_at(no, now) {
             // The limits of a group depend on its name, which is not known until it is in memory.
             _ if is_named(no) && self.has_limits() && !self.groups.contains(group_of_part(no)) => 1,
             Gate::Open(room) => room as u64,

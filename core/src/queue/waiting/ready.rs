@@ -19,7 +19,7 @@ use crate::queue::groups::Groups;
 use crate::queue::machine::Window;
 use crate::queue::running::abilities::Abilities;
 use crate::store::keys::JobPosition;
-use crate::time::Timestamp;
+use crate::time::{Now, Timestamp};
 
 /// The ready jobs of a queue.
 #[derive(Debug, Default)]
@@ -434,8 +434,8 @@ impl Ready {
     }
 
     /// Returns the number of ready jobs that no limit of a group or kind holds back.
-    pub(crate) fn demand(&self) -> u64 {
-        (self.hot + self.due) as u64 + self.cold + self.groups.demand()
+    pub(crate) fn demand(&self, now: Now) -> u64 {
+        (self.hot + self.due) as u64 + self.cold + self.groups.demand(now)
     }
 
     /// Returns the number of ready jobs, in memory and in the store.

@@ -75,7 +75,7 @@ impl Arguments for AnnounceBlock {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct GetDemand {
-    /// The queues, which need not exist. By default these are all that the token covers.
+    /// Names, or prefixes followed by `*`. By default these are all that the token covers.
     #[serde(default)]
     pub queues: Vec<QueueName>,
 }

@@ -21,5 +21,12 @@ spec:
         serverName: {{ include "windlass.host" $ }}
         ca:
           secret: { name: {{ . }}, key: ca.crt }
+      {{- else }}
+    # With TLS, the owner would answer in place of a standby.
+    - port: http
+      path: /metrics/node
+      interval: 15s
+      relabelings:
+        - { targetLabel: job, replacement: windlass-node }
       {{- end }}
 {{- end }}

@@ -1,4 +1,10 @@
 {{- $postgres := .Values.postgres }}
+{{- /* Kubernetes would refuse this object, but only after Helm has changed the configuration and the policies. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if ne $postgres.enabled (empty .spec.volumeClaimTemplates) }}
+{{- fail "an upgrade cannot change postgres.enabled; give the values of the installation again" }}
+{{- end }}
+{{- end }}
 {{- $scheme := ternary "" ", scheme: HTTPS" (empty .Values.tls.secret) }}
 {{- $alive := printf "httpGet: { path: /healthz, port: http%s }" $scheme }}
 {{- /* With TLS, a standby forwards even /healthz, so an outage of the database would get every node killed. */}}

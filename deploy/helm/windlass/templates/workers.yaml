@@ -13,7 +13,7 @@ spec:
     matchLabels: {{ $labels }}
   template:
     metadata:
-      labels: {{ $labels }}
+      labels: {{ merge (fromYaml $labels) .podLabels | toJson }}
       annotations: {{ toJson .podAnnotations }}
     spec:
       {{- include "windlass.pod" (dict "user" .runAsUser "pod" .pod "pullSecrets" $.Values.image.pullSecrets) | nindent 6 }}

@@ -212,7 +212,7 @@ export function readSettings(handlers: readonly Handler[], options: WorkOptions)
 }
 
 function readProbe(text: string): ProbeAddress | undefined {
-  const [, host, port] = /^\[?(.+?)\]?:(\d+)$/.exec(text) ?? [];
+  const [, host, port] = /^\[?([^/]+?)\]?:(\d{1,5})$/.exec(text) ?? [];
   if (text && !host) throw new TypeError(`probe must be HOST:PORT, such as 0.0.0.0:7430, not "${text}"`);
   return text ? { host, port: Number(port) } : undefined;
 }

@@ -39,6 +39,7 @@ def main(
         worker = Worker(apps, plan.options, Supervision(status, Pool(plan), kill_subprocesses), declare)
     except (TypeError, ValueError) as error:
         sys.exit(f"windlass-worker: {error}")
+    worker.id = worker.id[: -len(plan.id_suffix)] + plan.id_suffix
     supervisor.send(([server.settings for server in apps[0]._servers()], worker.id))
     on_stop_signals(worker.stop)
     start_thread("supervisor", _obey, worker, supervisor, guard)

@@ -9,6 +9,7 @@ import multiprocessing
 import os
 import signal
 import sys
+import uuid
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
@@ -36,6 +37,8 @@ class Plan:
 
     #: The time at which the supervisor started, in seconds since 1970.
     started_at: float = 0
+    #: The end of the id of each child. The server applies one limit to all UUIDs of version 8 with the same end.
+    id_suffix: str = dataclasses.field(default_factory=lambda: "8" + str(uuid.uuid4())[15:])
 
 
 def load_application(plan: Plan) -> list[Windlass]:

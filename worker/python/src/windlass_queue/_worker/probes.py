@@ -17,7 +17,7 @@ Health = Literal["ok", "not ready", "blocked"]
 def probe_address(given: str | None) -> tuple[str, int] | None:
     text = (os.environ.get("WINDLASS_PROBE", "") if given is None else str(given)).strip()
     host, _, port = text.rpartition(":")
-    if text and not (host and port.isdecimal() and int(port) < 1 << 16):
+    if text and not (host and "/" not in host and port.isdecimal() and int(port) < 1 << 16):
         raise ValueError(f"the address for probes must be HOST:PORT, such as 0.0.0.0:7430, not {text!r}")
     return (host.strip("[]"), int(port)) if text else None
 

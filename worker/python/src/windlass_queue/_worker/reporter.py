@@ -168,7 +168,7 @@ class Reporter:
     def _after_refusal(job: LeasedJob, outcome: Outcome, error: WindlassError) -> Outcome | None:
         if error.code == "stale_lease":
             if outcome.action != "release":
-                log.warning("%s timed out or lost its lease; this outcome does not count", job)
+                log.warning("%s timed out or lost its lease, so this outcome may not count", job)
             return None
         fallback = outcome.fallback(str(error))
         if fallback is None:
