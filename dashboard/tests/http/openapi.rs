@@ -94,6 +94,7 @@ fn workflow_body_of(operation: &str) -> Value {
         "emit" => json!({"lease": LEASE, "events": [{"value": "a"}]}),
         "emit_many" => json!({"jobs": [{"id": ID, "lease": LEASE, "events": [{"log": "a"}]}]}),
         "follow" => json!({"jobs": [{"id": ID}]}),
+        "worker_limit" => json!({"concurrency": 2}),
         "failures_reset" => json!({"filter": "kind:k"}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),
         "signal" | "series_append" | "node_signal" => json!({"by": "ada"}),
