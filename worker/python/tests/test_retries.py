@@ -8,9 +8,10 @@ from pathlib import Path
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import StoreFull, Windlass
+from windlass_queue import StoreFull, Unreachable, Windlass
 from windlass_queue._transport import connection
 from windlass_queue._transport.failures import response_error
+from windlass_queue._transport.retries import Retries
 
 VECTORS = json.loads((Path(__file__).parents[2] / "conformance/errors.json").read_text())
 
@@ -63,3 +64,9 @@ def test_refusal_of_every_copy_leaves_no_doubt(proxy, echo, monkeypatch):
     proxy.fault = lambda *_: until(lambda: len(proxy.requests) > 1) and (503, {"code": "store_full", "detail": ""})
     with pytest.raises(StoreFull):
         Windlass(proxy.url, defaults=2027, timeout=DEADLINE).enqueue_many([echo.job("x")])
+
+
+def test_hand_over_is_not_awaited_for_the_whole_second_of_retry_after():
+    retries = Retries(nodes=3)
+    assert sum(retries.pause_after(Unreachable("no owner", "unavailable", 503, 1)) for _ in range(4)) <= 0.1
+    assert retries.pause_after(Unreachable("a proxy's page", "http", 503, 1)) == 1

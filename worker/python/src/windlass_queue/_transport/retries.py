@@ -47,8 +47,10 @@ class Retries:
     def pause_after(self, error: WindlassError) -> float:
         """Returns the seconds until the next try, or raises the error."""
         self.failures += 1
-        backoff = min(0.05 * 2 ** min(self.failures, 8), PAUSE_MAX) * random.uniform(0.5, 1)
-        pause = error.retry_after or (0 if self.failures <= self.nodes else backoff)
+        backoff = min(0.05 * 2 ** min(self.failures - self.nodes, 8), PAUSE_MAX) * random.uniform(0.5, 1)
+        # `Retry-After` is at least a second, and a hand-over between nodes takes much less.
+        advised = None if error.code == "unavailable" else error.retry_after
+        pause = advised or (0 if self.failures <= self.nodes else backoff)
         # Each node gets a short try, even if another has used up the time.
         has_other_node = isinstance(error, Unreachable) and self.failures < self.nodes and not pause
         if not self.may_repeat(error) or (time.monotonic() + pause >= self.deadline and not has_other_node):
