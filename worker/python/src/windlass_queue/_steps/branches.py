@@ -79,11 +79,23 @@ def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
     if isinstance(parent, asyncio.Task) and not is_working(parent) and (join := _awaited_by(parent)[1]):
 
         def cancel(_: object) -> None:
-            if join.done() and join_of(parent) is join and not (join.cancelled() or join.exception()):
+            if (
+                join.done()
+                and join_of(parent) is join
+                and not (join.cancelled() or join.exception() or _group_fails(parent))
+            ):
                 parent.cancel()
 
         for task in tasks:
             task.add_done_callback(cancel)
+
+
+def _group_fails(task: asyncio.Task[Any]) -> bool:
+    """A `TaskGroup` raises the suspension itself. Since Python 3.13, a cancellation would stay pending after that."""
+    return any(
+        it.f_globals.get("__name__") == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self"))
+        for it in _awaited_by(task)[0]
+    )
 
 
 def retrieve_suspension(task: asyncio.Task[Any]) -> None:
