@@ -176,8 +176,7 @@ class _Process:
         return {*threads, *asyncio.all_tasks(self._loop)}
 
     def _has_work_since(self, earlier: set[object]) -> bool:
-        if self._activities() - earlier:
-            time.sleep(POLL)  # A thread that has just delivered its result may not be idle yet.
+        time.sleep(POLL)  # A thread of a pool needs a moment to take new work, and to become idle.
         return bool(self._activities() - earlier) or has_subprocesses()
 
     async def _keep_loop(self) -> None:
