@@ -85,6 +85,29 @@ fn successful_run_without_output_supersedes_the_earlier_run() {
 }
 
 #[test]
+fn successful_compensation_supersedes_only_its_own_earlier_run() {
+    let site = Site::new();
+    for (earlier, last, expected) in [
+        (&[][..], &[][..], json!(["booked", "cancelled"])),
+        (&["a", "b"], &["a"], json!(["booked", "a", "b", "discard", "cancelled"])),
+    ] {
+        let job = site.running_job("k", json!({}));
+        job.report("wake-on-cancel", json!({}));
+        emit(&job, &["booked"]);
+        job.report("release", json!({}));
+        site.post(&format!("{}/cancel", job.path()));
+        for (values, end) in [(earlier, "release"), (last, "ack")] {
+            let run = site.take("k");
+            for value in values {
+                emit(&run, &[value]);
+            }
+            run.report(end, json!({}));
+        }
+        assert_eq!(read(&site, &job, ""), expected);
+    }
+}
+
+#[test]
 fn reader_gets_an_end_after_a_death_a_cancellation_or_a_deletion() {
     let site = Site::new();
     for (route, state) in [

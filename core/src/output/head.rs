@@ -26,7 +26,7 @@ const COMPARED_WITHOUT_STEPS_MAX: usize = 16;
 const EARLY_BYTES_MAX: usize = 16 * 1024;
 
 /// The run that emits.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
     /// The token of its lease.
     pub token: Token,
@@ -134,9 +134,9 @@ impl OutputHead {
     }
 
     /// Supersedes the values that the successful run has not repeated.
-    pub fn succeed(&mut self, token: Token) {
+    pub fn succeed(&mut self, run: Run) {
         // A run that begins only now has repeated nothing.
-        self.begin(Run { token, has_steps: false, compensates: false });
+        self.begin(Run { has_steps: false, ..run });
         self.close(None, false);
     }
 

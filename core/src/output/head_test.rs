@@ -96,7 +96,7 @@ proptest! {
                 }
             }
         }
-        job.head.succeed(job.run().token);
+        job.head.succeed(job.run());
         let saved_in = &saved_in;
         let expected = parts.iter().enumerate().flat_map(|(part, it)| (0..it.1).map(move |n| text(part, n, saved_in[part])));
         prop_assert_eq!(job.shown(), Vec::from_iter(expected));
@@ -127,7 +127,7 @@ fn values_outside_steps_are_those_of_the_last_run() {
             job.restart();
             job.send(texts.iter().map(|text| value(text, None)).collect());
         }
-        job.head.succeed(job.run().token);
+        job.head.succeed(job.run());
         assert_eq!(job.shown(), last);
     }
 }
@@ -174,7 +174,7 @@ fn replay_in_another_order_changes_nothing_unless_a_value_is_missing() {
             job.restart();
             texts.chars().for_each(|text| job.emit(&text.to_string(), None));
         }
-        job.head.succeed(job.run().token);
+        job.head.succeed(job.run());
         assert_eq!((job.shown().concat().as_str(), job.events.len()), (expected, events));
     }
 }

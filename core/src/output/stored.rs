@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::{JobProgress, OutputContent, OutputEvent, OutputHead};
-use crate::job::{Job, JobState, OUTPUT, PROGRESS, Payload};
+use super::{JobProgress, OutputContent, OutputEvent, OutputHead, Run};
+use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
 use crate::queue::read::{Reads, each_pair};
 use crate::requests::calls::{FollowedJob, OutputPage};
 use crate::requests::{JobView, StepState};
@@ -87,8 +87,8 @@ pub struct OutputTip {
     pub progress: Option<Arc<str>>,
     /// The final state if the job has ended. The inner `None` means that it was deleted.
     pub end: Option<Option<JobState>>,
-    /// The token of the last run, if the job has succeeded.
-    pub successful_run: Option<Token>,
+    /// The last run, if the job or its compensation has succeeded.
+    pub successful_run: Option<Run>,
 }
 
 impl OutputTip {
@@ -97,8 +97,12 @@ impl OutputTip {
     pub fn of(job: &JobView, queue: QueueNo) -> OutputTip {
         let owner =
             job.header(OUTPUT).map(|_| StepOwner { queue, job: job.id, enqueued_at: job.enqueued_at });
-        let token = job.header(OUTPUT).filter(|_| job.state == JobState::Succeeded);
-        let successful_run = token.and_then(|token| serde_json::from_str(token).ok());
+        let compensates = OnCancel::of(&job.headers) == Some(OnCancel::Woken);
+        let successful_run = job
+            .header(OUTPUT)
+            .filter(|_| job.state == if compensates { JobState::Cancelled } else { JobState::Succeeded })
+            .and_then(|token| serde_json::from_str(token).ok())
+            .map(|token| Run { token, has_steps: false, compensates });
         OutputTip {
             owner,
             progress: job.header(PROGRESS).map(Arc::from),
@@ -150,10 +154,10 @@ impl OutputTip {
                 Ok::<_, ReadError>(!page.more)
             })?;
         }
-        if let Some((owner, token)) = self.owner.zip(self.successful_run).filter(|_| !page.more) {
+        if let Some((owner, run)) = self.owner.zip(self.successful_run).filter(|_| !page.more) {
             let mut head = read_head(store, owner)?;
             let stored = head.end();
-            head.succeed(token);
+            head.succeed(run);
             page.extend(stored, head.take_events());
         }
         let is_erased = self.end.is_some() && self.owner.is_none() && from > 0;

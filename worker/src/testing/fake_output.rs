@@ -46,7 +46,7 @@ impl FakeOutput {
 
     pub(super) fn end(&mut self, state: Option<JobState>) {
         if state == Some(JobState::Succeeded) {
-            self.head.succeed(self.run(false).token);
+            self.head.succeed(self.run(false));
         }
         self.tip.end = state.map(Some);
     }

@@ -81,21 +81,10 @@ impl Queue {
             self.wake_to_compensate(now, lease.place, lease.job, fx);
             return;
         }
-        // A job that was cancelled or replaced while it ran ends as cancelled, unless its handler succeeded
-        // anyway. If the handler reports its own reason for cancelling, that reason is used.
-        let verdict = match verdict {
-            Verdict::Done(_) if lease.job.on_cancel() == Some(OnCancel::Woken) => {
-                Verdict::Cancelled { reason: "cancelled, and compensated by its handler".to_owned() }
-            }
-            Verdict::Done(result) => Verdict::Done(result),
-            Verdict::Cancelled { reason } => Verdict::Cancelled { reason },
-            _ if lease.cancel => Verdict::Cancelled { reason: "cancelled on request".to_owned() },
-            other => match replaced_reason(&lease.job) {
-                Some(reason) => Verdict::Cancelled { reason: with_error(reason, &other) },
-                None => other,
-            },
-        };
-        match verdict {
+        if lease.job.has_output() && matches!(verdict, Verdict::Done(_)) {
+            crate::output::stored::name_successful_run(Arc::make_mut(&mut lease.job), lease.token);
+        }
+        match unless_cancelled(&lease, verdict) {
             Verdict::Done(result) => self.succeed(now, lease, result, fx),
             Verdict::Retry { error, retry_in_ms } => self.fail(now, lease, error, retry_in_ms, fx),
             // An AMQP message that returns at once keeps its position, even if that does not count as a
@@ -158,11 +147,7 @@ impl Queue {
         self.record_attempt(now, &mut lease, AttemptOutcome::Succeeded, String::new());
         let result = result.map(storable_result);
         let note = result.as_ref().and_then(Payload::as_note).unwrap_or_default().to_owned();
-        let job = Arc::make_mut(&mut lease.job);
-        job.past_mut().result = result;
-        if job.has_output() {
-            crate::output::stored::name_successful_run(job, lease.token);
-        }
+        Arc::make_mut(&mut lease.job).past_mut().result = result;
         self.totals.succeeded += 1;
         self.finish(now, lease.place, lease.job, JobState::Succeeded, note, fx);
     }
@@ -343,6 +328,24 @@ impl Queue {
         } else {
             self.finish(now, entry.place, entry.job, state, reason, fx);
         }
+    }
+}
+
+/// A job that was cancelled or replaced while it ran ends as cancelled, unless its handler succeeded anyway.
+/// If the handler reports its own reason for cancelling, that reason is used.
+#[inline]
+fn unless_cancelled(lease: &Lease, verdict: Verdict) -> Verdict {
+    match verdict {
+        Verdict::Done(_) if lease.job.on_cancel() == Some(OnCancel::Woken) => {
+            Verdict::Cancelled { reason: "cancelled, and compensated by its handler".to_owned() }
+        }
+        Verdict::Done(result) => Verdict::Done(result),
+        Verdict::Cancelled { reason } => Verdict::Cancelled { reason },
+        _ if lease.cancel => Verdict::Cancelled { reason: "cancelled on request".to_owned() },
+        other => match replaced_reason(&lease.job) {
+            Some(reason) => Verdict::Cancelled { reason: with_error(reason, &other) },
+            None => other,
+        },
     }
 }
 
