@@ -19,38 +19,36 @@
 
 mod expiry;
 mod long_leases;
+mod registration;
 mod reports;
 mod table;
 
-use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Message};
 use futures_util::FutureExt;
 use futures_util::future::select;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use windlass_core::access::{Caller, Principal};
+use windlass_core::access::Caller;
 use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::job::{JobState, clip};
+use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
-    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest,
-    WorkResponse, worker_from_text, worker_to_text,
+    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, LeaseStatus, WorkRequest, WorkResponse,
+    worker_from_text, worker_to_text,
 };
 use windlass_core::time::Mono;
-use windlass_core::wire::{Delivery, LeaseRef, WorkerHello};
+use windlass_core::wire::{Delivery, LeaseRef};
 
 use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, Timeouts, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
 use super::labels;
 use super::outbound::{Outbound, Subscribed, delivery};
-use super::worker_registry::{RegisterWorker, WorkerRegistry};
+use super::worker_registry::WorkerRegistry;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::queue::{Op, QueueRegistry, WorkerEvent, busy, stopping};
@@ -58,17 +56,11 @@ use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
 use crate::task;
 
-/// Maximum number of HTTP workers per access token. A worker can hold its slot for an hour by requesting a
-/// long lease, so without this limit one client could use up all slots.
-const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// A fetch returns without jobs this long after its wait, if its leases are still not durable. The libraries
 /// give up after 10 s, and jobs must not be sent to a client that has gone.
 const FETCH_OVERRUN: Duration = Duration::from_secs(7);
 /// How often the fetch of a worker at an operator's limit checks whether a job has ended.
 const LIMIT_POLL: Duration = Duration::from_millis(20);
-/// Maximum length of the reason for which a worker is reported as lost, in bytes.
-const REASON_BYTES_MAX: usize = 1_024;
-
 /// The dependencies and settings of [`HttpWorkers`].
 #[derive(Clone)]
 pub struct HttpWorkersParts {
@@ -406,29 +398,6 @@ impl HttpWorkers {
         Ok(())
     }
 
-    /// Unregisters a worker. With the reason for a `crash`, its jobs count as lost.
-    async fn leave(
-        &self,
-        caller: &Arc<Caller>,
-        id: WorkerId,
-        crash: Option<String>,
-    ) -> Result<WorkResponse, ApiError> {
-        let worker = self.find(caller, &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
-        self.fail_timed_out(id).await;
-        self.remove_worker(id);
-        match crash {
-            Some(reason) => self.parts().hub.lose(id, worker.link.session, clip(reason, REASON_BYTES_MAX)),
-            None => self.unregister(&worker),
-        }
-        Ok(WorkResponse::Left)
-    }
-
-    /// Unregisters a worker and requeues its jobs without counting an attempt.
-    fn unregister(&self, worker: &HttpWorker) {
-        worker.link.release_all(worker.inbox.link());
-        self.parts().hub.leave(worker.id, worker.link.session, true);
-    }
-
     /// Updates the lease table from a queue's event for a worker.
     fn note(&self, id: WorkerId, queue: &QueueName, event: &WorkerEvent) {
         let now = self.parts().clock.now().mono;
@@ -453,112 +422,6 @@ impl HttpWorkers {
             WorkerEvent::WakeUp => {}
         }
     }
-
-    fn remove_worker(&self, worker: WorkerId) {
-        let mut table = self.table();
-        table.workers.remove(&worker);
-        table.leases.take_if(|held| held.holder == worker);
-    }
-
-    /// Looks up a worker. Fails if it belongs to another token.
-    fn find(&self, caller: &Arc<Caller>, id: &WorkerId) -> Result<Option<Arc<HttpWorker>>, ApiError> {
-        let HttpWorkersParts { hub, access, .. } = self.parts();
-        let mut table = self.table();
-        let known = table.workers.get_mut(id).filter(|known| !known.worker.link.broken.is_cancelled());
-        let Some(known) = known else { return Ok(None) };
-        if caller.principal != known.caller.principal && hub.replace_token(id, caller, access) {
-            known.caller = Arc::clone(caller);
-        }
-        if caller.speaks_for(&known.caller) {
-            Ok(Some(Arc::clone(&known.worker)))
-        } else {
-            Err(ApiError::foreign_worker())
-        }
-    }
-
-    /// Looks up a worker, and registers it if it is unknown. Only a fetch has its details, and after a
-    /// restart or fail-over a heartbeat can come first.
-    async fn find_or_register(
-        &self,
-        Sender { caller, timeouts }: Sender<'_>,
-        id: WorkerId,
-        info: Option<HttpWorkerInfo>,
-    ) -> Result<Arc<HttpWorker>, ApiError> {
-        let _turn = self.inner.registration_lock.lock().await;
-        if let Some(worker) = self.find(caller, &id)? {
-            if let Some(info) = info.filter(|_| !worker.is_described.swap(true, Ordering::Relaxed)) {
-                let (hello, client) = hello(id, info);
-                self.parts().hub.describe(hello, client);
-            }
-            return Ok(worker);
-        }
-        // The worker may have been declared lost earlier. Remove any leases that remain from that session.
-        self.remove_worker(id);
-        let (count, own) = {
-            let workers = &self.table().workers;
-            let is_own = |known: &&KnownWorker| known.caller.principal == caller.principal;
-            (workers.len(), workers.values().filter(is_own).count())
-        };
-        if !has_room(&caller.principal, count, own) {
-            let text = format!("there are already {count} HTTP workers; try again later");
-            return Err(ApiError::new(ErrorCode::Busy, text));
-        }
-        let last_active = self.parts().clock.now().mono;
-        let link = Outbound::new(last_active, Arc::default());
-        let is_described = AtomicBool::new(info.is_some());
-        let (hello, client) = hello(id, info.unwrap_or_default());
-        // All of the project's own clients send heartbeats. Others show it with their first one.
-        let lists_leases = client.starts_with("windlass");
-        // An HTTP worker may use any connection, so it has no fixed address.
-        let peer = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let arrival =
-            RegisterWorker { hello, client, peer, link: Arc::clone(&link), caller: Arc::clone(caller) };
-        self.parts().hub.register(arrival, &self.parts().access)?.iter().for_each(|queue| link.touch(queue));
-        let owner = Arc::downgrade(&self.inner);
-        let on_event: OnEvent = Box::new(move |queue, event| {
-            if let Some(inner) = owner.upgrade() {
-                HttpWorkers { inner }.note(id, queue, event);
-            }
-        });
-        let open = OpenInbox(Arc::clone(&link), id, self.parts().chance.clone(), on_event);
-        let inbox = self.inner.inboxes.send(open).await.map_err(|_| stopping())?;
-        let fetches = Semaphore::new(limits::FETCHES_WAITING_MAX);
-        let worker = Arc::new(HttpWorker {
-            id,
-            link,
-            inbox,
-            is_described,
-            fetches,
-            turn: tokio::sync::Mutex::default(),
-        });
-        let mut table = self.table();
-        let expected = table.long.expected.get(&id);
-        expected.iter().flat_map(|it| &it.queues).for_each(|queue| worker.link.touch(queue));
-        let lease_ms = expected.map_or(self.parts().lease_ms, |it| it.lease_ms);
-        let may_resume = last_active < self.inner.opened_at.plus_ms(2 * lease_ms);
-        let known = KnownWorker {
-            worker: Arc::clone(&worker),
-            caller: Arc::clone(caller),
-            last_active,
-            lease_ms,
-            last_request: last_active,
-            lists_leases,
-            timeouts,
-            resumes_since: may_resume.then_some(last_active),
-        };
-        table.workers.insert(id, known);
-        Ok(worker)
-    }
-}
-
-/// Returns whether another worker may register, given `count` workers of which `own` use the same token.
-fn has_room(whose: &Principal, count: usize, own: usize) -> bool {
-    let own_max = match whose {
-        Principal::Token(_) => WORKERS_PER_TOKEN_MAX,
-        // Clients without a named token all share one principal, so only the total limit applies.
-        _ => limits::HTTP_WORKERS_MAX,
-    };
-    count < limits::HTTP_WORKERS_MAX && own < own_max
 }
 
 fn unknown_worker(id: WorkerId) -> ApiError {
@@ -587,31 +450,7 @@ fn check(fetch: &FetchJobs) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Builds the worker's details and client name for the worker registry.
-fn hello(id: WorkerId, info: HttpWorkerInfo) -> (WorkerHello, String) {
-    let HttpWorkerInfo { name, host, pid, client, kinds, .. } = info;
-    let name = if name.is_empty() { format!("http-{id}") } else { name };
-    let client = if client.is_empty() { "http".to_owned() } else { client };
-    (WorkerHello { id, name, host, pid, kinds, gossip_id: String::new() }, client)
-}
-
 /// Returns the error for a waiting request whose worker was lost or whose server is shutting down.
 fn wait_interrupted() -> ApiError {
     ApiError::new(ErrorCode::Unavailable, "the request was interrupted while it was waiting; send it again")
-}
-
-#[cfg(test)]
-mod tests {
-    use windlass_core::access::AccessTokenId;
-
-    use super::*;
-
-    #[test]
-    fn one_access_token_cannot_use_all_http_worker_slots() {
-        let (token, most) = (Principal::Token(AccessTokenId(1)), limits::HTTP_WORKERS_MAX);
-        assert!(has_room(&token, WORKERS_PER_TOKEN_MAX - 1, WORKERS_PER_TOKEN_MAX - 1));
-        assert!(!has_room(&token, WORKERS_PER_TOKEN_MAX, WORKERS_PER_TOKEN_MAX));
-        assert!(has_room(&token, WORKERS_PER_TOKEN_MAX, 0));
-        assert!(has_room(&Principal::Anyone, most - 1, most - 1) && !has_room(&Principal::Anyone, most, 0));
-    }
 }
