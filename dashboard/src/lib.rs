@@ -42,6 +42,7 @@ mod trace_context;
 mod ui;
 mod workflow_graph;
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
 use windlass_core::namespace::{NamespaceName, no_namespace};
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobAct, JobView, LengthView, Request, Response, WorkRequest, WorkResponse,
+    ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkRequest, WorkResponse,
 };
 use windlass_core::time::{Timestamp, millis};
 
@@ -204,6 +205,12 @@ pub trait Backend: Send + Sync + 'static {
     /// does. The default returns `None`.
     fn delay_ms_of(&self, _queue: &QueueName) -> Option<u64> {
         None
+    }
+
+    /// Returns the milliseconds for which the jobs of these queues may wait without a worker. The default
+    /// uses [`delay_ms_of`](Self::delay_ms_of).
+    fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
+        queues.iter().filter_map(|queue| Some((queue.name.clone(), self.delay_ms_of(&queue.name)?))).collect()
     }
 
     /// Returns the exclusive, auto-delete and expiring queues. The default returns none. Like the next two

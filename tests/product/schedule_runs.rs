@@ -47,6 +47,17 @@ fn slow_run_that_fails_after_later_ones_have_succeeded_raises_the_alert() {
 }
 
 #[test]
+fn list_of_schedules_can_be_searched_for_a_command() {
+    let site = Site::new();
+    for (name, command) in [("line-1", "pg_dump shop"), ("line-2", "logrotate")] {
+        let schedule = json!({"every_ms": HOUR_MS, "kind": "shell", "payload": command});
+        site.ok(&format!("PUT /schedules/{name}"), &schedule);
+    }
+    let (_, page) = windlass_tests::http::get(site.server.http, "/schedules?search=PG_DUMP").unwrap();
+    assert_eq!((page.contains("line-1"), page.contains("line-2")), (true, false));
+}
+
+#[test]
 fn waiting_runs_do_not_push_out_the_last_outcome() {
     let site = Site::new();
     site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "workflow": {"nodes": {"a": {"kind": "k"}}}}));

@@ -82,7 +82,8 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);
     length_series(&mut text, &queues, |queue| dashboard.inner.backend.limited_length(queue));
     let temporary = dashboard.inner.backend.temporary_queues().into_iter().collect();
-    let delay_ms_of = |queue: &_| dashboard.inner.backend.delay_ms_of(queue);
+    let delays = dashboard.inner.backend.acceptable_delays(&queues);
+    let delay_ms_of = |queue: &_| delays.get(queue).copied();
     queue_series(&mut text, (queues, &temporary), delay_ms_of, patterns, &dashboard.inner.other_queues);
     let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
     totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));

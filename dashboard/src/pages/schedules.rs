@@ -141,8 +141,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let mut listing = Listing::of(&shell, &["name", "next", "last"])?;
     let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
     views.retain(|view| {
-        let command = super::firings::command(view).unwrap_or_default();
-        listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str(), &command])
+        listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str()])
+            || listing.matches(super::firings::command(view).as_deref())
     });
     match listing.sort {
         "next" => views

@@ -10,7 +10,7 @@ pub(super) mod sender;
 mod workflows;
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -210,12 +210,14 @@ impl DispatcherParts {
     }
 
     /// Returns how long the jobs of a queue without workers may wait, for the metrics.
-    pub(super) fn acceptable_delay_ms(&self, name: &QueueName) -> Option<u64> {
-        // Most queues are empty, and the search for dead-letter queues reads the whole routing table.
-        self.registry.find(name).filter(|queue| queue.figures().ready.load(Ordering::Relaxed) > 0)?;
-        let rules = self.history.alerts.rules().of(name);
-        let needs_no_worker = rules.off || self.dead_letter_queues().contains(name);
-        needs_no_worker.then_some(u64::MAX).or(rules.max_wait_ms).or_else(|| self.delay_ms_of(name))
+    pub(super) fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
+        let (rules, letter_queues) = (self.history.alerts.rules(), self.dead_letter_queues());
+        let delay = |QueueView { name, .. }: &QueueView| {
+            let rules = rules.of(name);
+            let unlimited = (rules.off || letter_queues.contains(name)).then_some(u64::MAX);
+            Some((name.clone(), unlimited.or(rules.max_wait_ms).or_else(|| self.delay_ms_of(name))?))
+        };
+        queues.iter().filter(|queue| queue.workers == 0 && ready(queue) > 0).filter_map(delay).collect()
     }
 
     /// Returns the number of jobs that have succeeded since the start. Work queues and delay queues can be

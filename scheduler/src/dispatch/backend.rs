@@ -1,5 +1,6 @@
 //! Serves the dashboard and the HTTP API from a [`Dispatcher`].
 
+use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +8,9 @@ use std::time::Duration;
 
 use windlass_core::access::{Attempt, Caller};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{ApiError, JobAct, LengthView, NodeState, Request, Response, WorkRequest};
+use windlass_core::requests::{
+    ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkRequest,
+};
 use windlass_core::time::Timestamp;
 use windlass_dashboard::{
     AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, WorkResponseFuture,
@@ -115,7 +118,11 @@ impl Backend for Dispatcher {
     }
 
     fn delay_ms_of(&self, queue: &QueueName) -> Option<u64> {
-        self.parts.upgrade()?.acceptable_delay_ms(queue)
+        self.parts.upgrade()?.router.delay_ms_of(queue)
+    }
+
+    fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
+        self.parts.upgrade().map(|parts| parts.acceptable_delays(queues)).unwrap_or_default()
     }
 
     fn temporary_queues(&self) -> Vec<QueueName> {

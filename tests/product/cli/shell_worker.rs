@@ -223,6 +223,16 @@ fn follow_prints_the_lines_of_a_command_with_live_log() {
 }
 
 #[test]
+fn import_of_a_crontab_reports_the_differences_from_cron() {
+    let (server, file) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "MAILTO=ops\n@daily /bin/serve &\n@daily /bin/a && /bin/b\n").unwrap();
+    let report =
+        server.run(&["import", "crontab", file.path().to_str().unwrap(), "--zone", "UTC", "--json"]).ok().out;
+    let notes = ["MAILTO sends no mail", "line 2: the job waits", "line 3: the job waits"];
+    assert_eq!(notes.map(|note| report.contains(note)), [true, true, false], "{report}");
+}
+
+#[test]
 fn imported_crontab_runs_and_can_be_imported_again() {
     let (server, dir) = (Server::start(), tempfile::tempdir().unwrap());
     let file = dir.path().join("jobs");

@@ -146,8 +146,7 @@ pub(super) fn queue_series(
             rows.push(Sums { name: OTHER.to_owned(), ..Sums::default() });
         }
         let row = rows.last_mut().expect("the list has at least one row");
-        // The delay is costly to find, and matters only without workers.
-        let only_delays = queue.workers == 0 && queue.only_delays(delay_ms_of(&queue.name));
+        let only_delays = queue.only_delays(delay_ms_of(&queue.name));
         row.add(queue, temporary.contains(&queue.name), only_delays);
     }
     let counted = others.count(patterns, &queues);
