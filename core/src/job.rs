@@ -23,11 +23,11 @@ pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use flags::{KEEP_EXPIRY, LIVE_LOG, REDELIVER, redeliver_in};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
-pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
 pub use membership::{
-    Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEPS, WOKEN_BY, WORKFLOW, signals_awaited_in,
-    steps_in, waits_in,
+    CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEPS, WOKEN_BY, WORKFLOW,
+    signals_awaited_in, steps_in, waits_in,
 };
+pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
@@ -307,6 +307,7 @@ impl JobOptions {
             (OUTPUT, Some(crate::output::stored::HEADER_BYTES_MAX)),
             (PROGRESS, Some(limits::HEADERS_BYTES_MAX)),
             (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
+            (CANCELLED_AT, Some(u64::MAX.ilog10() as usize + 1)),
             (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),
             (WORKFLOW, Some(Membership::BYTES_MAX)),

@@ -24,6 +24,7 @@ use windlass_core::id::WorkerId;
 use windlass_core::requests::Subscribe;
 use windlass_core::wire::{Subscription, WorkerHello};
 
+pub(crate) use builder::BLOCKING_GRACE_DEFAULT;
 pub use builder::{CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, STOP_DEADLINE_DEFAULT, WorkerBuilder};
 pub use running::RunningWorker;
 

@@ -15,6 +15,8 @@ pub const STEPS: &str = "windlass-steps";
 
 /// The header of a job whose handler has asked to be woken by a cancellation. See [`OnCancel`].
 pub const ON_CANCEL: &str = "windlass-on-cancel";
+/// The header with the time at which a job was woken to compensate, in milliseconds since the Unix epoch.
+pub const CANCELLED_AT: &str = "windlass-cancelled-at";
 /// The header of a job that is suspended until the first of several signals. It lists them as JSON.
 const AWAITS: &str = "windlass-awaits";
 /// The header of a job that is suspended at several waits. It lists all but the first as JSON, each as a pair
@@ -35,6 +37,7 @@ pub(crate) fn is_set_by_server(header: &str) -> bool {
         WORKFLOW,
         STEPS,
         ON_CANCEL,
+        CANCELLED_AT,
         AWAITS,
         OTHER_WAITS,
         WOKEN_BY,

@@ -8,11 +8,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::job::{OnCancel, clip};
+use windlass_core::job::{CANCELLED_AT, OnCancel, clip};
 use windlass_core::limits::DELAY_MS_MAX;
 use windlass_core::requests::{Forgotten, Request, StepKind};
 use windlass_core::step::StepFailure;
-use windlass_core::time::millis;
+use windlass_core::time::{Timestamp, millis};
 
 use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
 use super::run_state::RunState;
@@ -205,6 +205,8 @@ impl JobCtx {
             Some(OnCancel::Woken) => {
                 // The server suspends the job until its earlier children have ended.
                 ask.await?;
+                let cancelled_at = self.header(CANCELLED_AT).and_then(|ms| ms.parse().ok());
+                state.replay().pass_handler(Timestamp(cancelled_at.unwrap_or(0)));
                 let outcome = undo().await;
                 state.compensation.get_or_init(|| outcome.is_ok());
                 outcome.and(Err(Error::Cancelled))

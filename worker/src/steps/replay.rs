@@ -8,6 +8,7 @@ use windlass_core::job::{OnCancel, Payload};
 use windlass_core::requests::calls::OpenWait;
 use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::Timestamp;
+use windlass_core::workflow::END_SIGNAL_PREFIX;
 
 use super::decode;
 use super::loops::{forget_if_older_than_turn, name_of_step};
@@ -57,6 +58,12 @@ impl Replay {
     pub(super) fn pass_wait(&mut self, name: &str) {
         self.reached = self.reached.max(self.awaited.remove(name));
         self.awaited.clear();
+    }
+
+    /// Passes the handler's records and the wait for its children, which a compensation never reaches.
+    pub(super) fn pass_handler(&mut self, cancelled_at: Timestamp) {
+        self.reached = self.reached.max(Some((cancelled_at.plus_ms(1), false)));
+        self.ahead[StepKind::Wait as usize].retain(|name, _| !name.starts_with(END_SIGNAL_PREFIX));
     }
 
     fn any_ahead(&self, kind: StepKind) -> Option<String> {

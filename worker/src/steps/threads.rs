@@ -7,9 +7,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::{CURRENT_STEP, loops};
-
-/// How long a step that has timed out waits for its blocking work.
-const THREAD_WAIT_MAX: Duration = Duration::from_secs(30);
+use crate::worker::BLOCKING_GRACE_DEFAULT;
 
 tokio::task_local! {
     /// The place from which this thread was started.
@@ -57,5 +55,5 @@ pub(super) async fn with_timeout<F: Future>(limit: Duration, work: F) -> Result<
         Ok(output) => return Ok(output),
         Err(elapsed) => elapsed,
     };
-    timeout(THREAD_WAIT_MAX, ended.recv()).await.and(Err(elapsed))
+    timeout(BLOCKING_GRACE_DEFAULT, ended.recv()).await.and(Err(elapsed))
 }

@@ -42,7 +42,7 @@ pub const STOP_DEADLINE_DEFAULT: Duration = Duration::from_secs(25);
 pub const CANCEL_GRACE_DEFAULT: Duration = Duration::from_secs(5);
 /// Default time for which a retry waits for blocking work that has timed out. The server takes a job back
 /// after twice as long.
-const BLOCKING_GRACE_DEFAULT: Duration = Duration::from_secs(30);
+pub(crate) const BLOCKING_GRACE_DEFAULT: Duration = Duration::from_secs(30);
 /// A longer stop deadline counts as this one, which can be added to the current time.
 const STOP_DEADLINE_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3_600);
 

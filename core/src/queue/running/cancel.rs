@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::leases::LeaseNo;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobState, OnCancel, Stepping};
+use crate::job::{CANCELLED_AT, Job, JobState, OnCancel, Stepping};
 use crate::limits::WORKFLOW_RETENTION_MS_DEFAULT;
 use crate::queue::admin::{Attempts, HELD_MS_MIN, RemovedJob};
 use crate::queue::admission::replace::replaced_reason;
@@ -154,6 +154,7 @@ impl Queue {
         options.headers.retain(|(name, _)| name != unique::HEADER);
         options.set_steps(Stepping::Active);
         options.set_on_cancel(OnCancel::Woken);
+        options.set_header(CANCELLED_AT, now.wall.0.to_string());
         options.expires_at = None;
         // Otherwise a crash could undo the cancellation after the compensation has run.
         self.commits.hold_deliveries();

@@ -168,10 +168,10 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
     const { job, steps, output } = jobs.get(running) as Entry;
     if (running.isSuspended) return;
     if (!outcome.ok && steps?.wakeIfCancelled()) return;
+    if (outcome.ok) output.close();
     if (outcome.ok && steps?.onCancel === "woken") {
       Object.assign(job, { state: "cancelled", reason: "" });
     } else if (outcome.ok) {
-      output.close();
       const { json, note } = encodeResult(running, outcome.result, handler.source.producer.log);
       Object.assign(job, { state: "succeeded", result: decode(wellFormedJson(json)), reason: note });
     } else {
@@ -202,6 +202,7 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
     ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
+    ...(steps?.cancelledAt && { "windlass-cancelled-at": String(steps.cancelledAt) }),
   };
   const headers = {
     ...Object.fromEntries(own),

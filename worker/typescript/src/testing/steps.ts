@@ -53,6 +53,8 @@ export class MemorySteps {
   onCancel: "wake" | "woken" | undefined;
   /** The header `windlass-woken-by`. */
   wokenBy: string | undefined;
+  /** The header `windlass-cancelled-at`. */
+  cancelledAt: number | undefined;
   readonly #job: JobJson;
   readonly #clock: { now: number };
   readonly #saved = new Map<string, Step>();
@@ -176,6 +178,7 @@ export class MemorySteps {
   wakeIfCancelled(): boolean {
     if (!this.#isCancelRequested || this.onCancel !== "wake") return false;
     this.onCancel = "woken";
+    this.cancelledAt = this.#stamp();
     this.#job.attempt = 0;
     this.#makeReady();
     return true;

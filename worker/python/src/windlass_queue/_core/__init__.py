@@ -15,6 +15,7 @@ from .ids import time_ordered_id
 from .leftovers import LEFTOVER_POLL, Leftovers
 from .logs import log, warn_once
 from .options import (
+    CANCELLED_AT_HEADER,
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
     KEEP_EXPIRY_HEADER,

@@ -24,6 +24,7 @@ KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by
 LIVE_LOG_HEADER = "windlass-live-log"
 #: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
 ON_CANCEL_HEADER = "windlass-on-cancel"
+CANCELLED_AT_HEADER = "windlass-cancelled-at"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
 

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from .._core import (
+    CANCELLED_AT_HEADER,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     REDELIVER_HEADER,
@@ -55,6 +56,7 @@ _HIDDEN_HEADERS = (
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     WOKEN_BY_HEADER,
+    CANCELLED_AT_HEADER,
     "windlass-waits",
     "windlass-output",
     "windlass-progress",

@@ -5,7 +5,15 @@ import threading
 from collections.abc import Iterable
 from typing import Any, Literal, NamedTuple
 
-from .._core import WOKEN_BY_HEADER, RunningJob, UnreadSignals, encode_json, positions_in, warn_once
+from .._core import (
+    CANCELLED_AT_HEADER,
+    WOKEN_BY_HEADER,
+    RunningJob,
+    UnreadSignals,
+    encode_json,
+    positions_in,
+    warn_once,
+)
 from .._transport import persist
 
 #: The member of the value that `try_step` saves in place of a result.
@@ -82,6 +90,13 @@ class StepTable:
         """Moves to the end of a wait that returns, unless the handler has gone on without it."""
         self._reached = max(self._reached, self._awaited.get(key, self._reached))
         self._awaited.clear()
+
+    def pass_handler(self) -> None:
+        """Passes the handler's entries and the wait for its children, which a compensation never reaches."""
+        cancelled_at = float(self._job.headers.get(CANCELLED_AT_HEADER, 0))
+        for key, (at, _) in self._unvisited.copy().items():
+            if at <= cancelled_at or (key.space == "waits" and key.name.startswith("end of ")):
+                self._unvisited.pop(key, None)
 
     def ahead(self) -> list[Key]:
         """Returns the entries which show that an earlier run has come further than this one."""

@@ -213,7 +213,7 @@ class Store:
                 return
             state, ended = ("succeeded", "succeeded") if outcome.action == "ack" else ("dead", "failed")
             state = "cancelled" if state == "succeeded" and stored.on_cancel == "woken" else state
-            if state == "succeeded":
+            if outcome.action == "ack":
                 stored.output.close(None)
             attempt = {"worker": "fake", "started_at": _now_ms(), "outcome": ended, "error": body.get("error", "")}
             stored.view.update(state=state, attempts=[*stored.view["attempts"], attempt], ended_at=_now_ms())
@@ -344,6 +344,7 @@ class Store:
             stored.view.update(state="cancelled", ended_at=_now_ms())
             return
         stored.on_cancel, stored.due_ms = "woken", self.advanced_ms
+        stored.steps.cancel(self.advanced_ms)
         stored.view.update(state="ready", attempt=0, reason="", ended_at=None)
         self._waiting.append(stored)
         self._flows.cancel_children(stored)

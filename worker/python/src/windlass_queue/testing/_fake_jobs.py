@@ -8,7 +8,15 @@ import threading
 from typing import Any, Protocol
 
 from .._client import Backend, Receipt
-from .._core import ON_CANCEL_HEADER, THROTTLES_HEADER, WOKEN_BY_HEADER, Flows, OutgoingJob, RunningJob
+from .._core import (
+    CANCELLED_AT_HEADER,
+    ON_CANCEL_HEADER,
+    THROTTLES_HEADER,
+    WOKEN_BY_HEADER,
+    Flows,
+    OutgoingJob,
+    RunningJob,
+)
 from .._execution import runs_alone
 from ._fake_output import FakeOutput
 from ._fake_steps import FakeSteps
@@ -50,6 +58,7 @@ class StoredJob:
         steps = {"windlass-steps": ""} if self.steps.entries else {}
         steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
         steps |= {THROTTLES_HEADER: str(self.throttles), WOKEN_BY_HEADER: self.steps.woken_by}
+        steps[CANCELLED_AT_HEADER] = str(self.steps.cancelled_at)
         group = {"windlass-group": body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}
         return RunningJob(defaults | self.view | body | {"headers": body.get("headers", {}) | group | steps}, flows)

@@ -21,6 +21,7 @@ class FakeSteps:
     awaited: Sequence[str] = ()
     #: The wait whose signal has last woken the job.
     woken_by: str = ""
+    cancelled_at: float = 0
     #: The names and idempotency keys of the signals so far. The name of a series ends with `#`.
     receipts: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     #: The highest number that each series has used.
@@ -31,6 +32,9 @@ class FakeSteps:
         """The fake's clock stands still, but the times of entries must show their order."""
         self._last_time = math.nextafter(max(self._last_time, now_ms), math.inf)
         return self._last_time
+
+    def cancel(self, now_ms: int) -> None:
+        self.cancelled_at = self._time(now_ms)
 
     def get(self, wait: str) -> dict[str, Any]:
         return self.entries.get(Key("waits", wait), {"state": None})

@@ -40,6 +40,7 @@ async function compensate(run: StepRun, operation: Operation, undo: () => unknow
   try {
     // The server suspends a woken job until its earlier children have ended.
     await run.maySuspend(operation, () => run.backend.wakeOnCancel().then(() => false));
+    await run.values.passHandler(Number(run.job.headers["windlass-cancelled-at"] ?? 0));
     const error = errorIn(await run.calls.within(operation, { isCompensation: true }, undo));
     if (error) throw error;
     await run.finish(true, true);

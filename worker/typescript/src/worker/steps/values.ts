@@ -80,6 +80,14 @@ export class StepValues {
     this.#awaited.clear();
   }
 
+  /** Passes the handler's entries and the wait for its children, which a compensation never reaches. */
+  async passHandler(cancelledAt: number): Promise<void> {
+    await this.load();
+    for (const [name, known] of [...this.steps, ...this.waits])
+      if (Number(known.at) <= cancelledAt || (known.state !== "saved" && name.startsWith("end of ")))
+        this.#ahead.delete(known);
+  }
+
   /** Returns the name of an entry which shows that an earlier run has come further than this one. */
   unreached(table: Table): string | undefined {
     for (const [name, known] of this[table]) if (this.#ahead.has(known) && !this.#isPassed(known)) return name;
