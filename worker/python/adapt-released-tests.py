@@ -46,6 +46,8 @@ NAMES = {
     r"\.encode\((.*), refuses_used=True\)": r".encode_payload(\1, None)[0]",
     # The imitation of an older server must also lack the routes that were added after the release.
     r"/wake-on-cancel\$\|": "/wake-on-cancel$|/waits$|",
+    # The scripted server has a race with its test.
+    r"(connection.sendall\(script.response\)\s+if) script.closes": r"closes = script.closes; \1 closes",
     r"_warned_kinds": "_warned",
     r"job\._flows\.steps\(job\)": "job._run.flows.steps(job._run)",
     r"job\._steps\.": "job._durable().run.",

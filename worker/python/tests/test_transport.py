@@ -122,8 +122,10 @@ def scripted():
                     script.accepted += 1
                     while head := b"".join(iter(lambda: stream.readline().strip(b"\r\n").replace(b" ", b"|"), b"")):
                         script.heads.append(head)
+                        # The test may change the script as soon as it has the response.
+                        closes = script.closes
                         connection.sendall(script.response)
-                        if script.closes:
+                        if closes:
                             break
                 script.closed += 1
 
