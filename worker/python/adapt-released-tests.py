@@ -48,6 +48,10 @@ NAMES = {
     r"/wake-on-cancel\$\|": "/wake-on-cancel$|/waits$|",
     # The scripted server has a race with its test.
     r"(connection.sendall\(script.response\)\s+if) script.closes": r"closes = script.closes; \1 closes",
+    # A slow server would get copies of the counted requests.
+    r"(by_queue_while_it_reads\(proxy, server)\):": (
+        r'\1, monkeypatch):\n    monkeypatch.setattr("windlass_queue._transport.connection.SILENCE", DEADLINE)'
+    ),
     r"_warned_kinds": "_warned",
     r"job\._flows\.steps\(job\)": "job._run.flows.steps(job._run)",
     r"job\._steps\.": "job._durable().run.",

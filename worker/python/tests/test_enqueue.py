@@ -60,7 +60,9 @@ def test_unique_key_returns_the_existing_job(jobs):
     assert (same.id, same.duplicate, other.duplicate) == (first.id, True, False)
 
 
-def test_enqueue_many_sends_bounded_batches_by_queue_while_it_reads(proxy, server):
+def test_enqueue_many_sends_bounded_batches_by_queue_while_it_reads(proxy, server, monkeypatch):
+    # A slow server would get copies of the counted requests.
+    monkeypatch.setattr("windlass_queue._transport.connection.SILENCE", DEADLINE)
     jobs = Windlass(proxy.url, timeout=DEADLINE)
     job_type = jobs.job(double)
     queues = [job_type.using(queue="even"), job_type.using(queue="odd")]
