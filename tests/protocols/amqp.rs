@@ -105,18 +105,20 @@ fn upstream_test_suites_of_py_amqp_kombu_and_celery_pass() -> Result<()> {
     suite(python, CLIENTS[2], &["-p", "celery.contrib.pytest", "t/integration/test_inspect.py"])
 }
 
+/// `WINDLASS_JOBS` sets the number of tasks, up to 1,000.
 #[test]
 #[ignore = "installs third-party clients"]
 fn celery_eta_tasks_do_not_start_early_or_block_other_tasks() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients");
+    let count = std::env::var("WINDLASS_JOBS").unwrap_or_else(|_| "40".to_owned());
     for mode in ["worker", "quorum", "hold"] {
         let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let (mut server, port) = server(data.path())?;
         let mut celery = python.command();
         celery.arg(scripts.join("with_eta.py")).current_dir(&scripts);
         celery.env("BROKER", format!("amqp://127.0.0.1:{port}//")).env("DONE", done.path());
-        celery.env("API", format!("http://{}/api/v1", server.http)).env("MODE", mode).env("COUNT", "40");
+        celery.env("API", format!("http://{}/api/v1", server.http)).env("MODE", mode).env("COUNT", &count);
         println!("{}", run(&mut celery)?);
         server.stop()?;
     }
