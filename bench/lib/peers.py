@@ -16,6 +16,8 @@ from .sizing import Sizer
 BENCH = Path(__file__).resolve().parent.parent
 ROOT = BENCH.parent
 WORK = ROOT / "target" / "rivals"
+# Builds the server as the packages have it. Without -p, its dependencies would get the features of the tests.
+BUILD = "cargo build --profile dist -p windlass-scheduler"
 # Seconds that a server has to open its port, and to stop.
 START_S = 90
 STOP_S = 15
@@ -317,7 +319,7 @@ class Windlass(Peer):
 
     def prepare(self, sizes):
         if not Path(self.binary).exists():
-            raise Missing(f"{self.binary} is not there; `cargo build --profile dist` makes it")
+            raise Missing(f"{self.binary} is not there; `{BUILD}` makes it")
 
     def version(self):
         return sh([self.binary, "--version"]).split()[1]
