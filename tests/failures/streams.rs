@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use windlass_tests::process::{Server, cycles};
+use windlass_tests::process::{Server, cycles, job_count};
 use windlass_tests::wait::until;
 use windlass_worker::{Client, JobCtx, JobId, Message, State, StreamChange, StreamStart, Worker};
 
@@ -76,7 +76,7 @@ async fn read(client: Client, consumer: Option<&'static str>, total: u64) -> Res
 
 /// `kill` kills a server and returns when another process serves requests.
 async fn run(address: String, kills: u64, mut kill: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-    let (total, started) = (crate::workflows::job_count(30_000)? as u64, Instant::now());
+    let (total, started) = (job_count(30_000)? as u64, Instant::now());
     let connect = || Client::builder(address.clone()).give_up_after(TIMEOUT).connect();
     let client = connect().await?;
     client.stream("log").set(StreamChange::default().topics(["n.*"]).max_bytes(None)).await?;

@@ -13,12 +13,6 @@ use windlass_scheduler::fault::{self, Point};
 use windlass_tests::api::{Api, TIMEOUT, text, workflow};
 use windlass_tests::process::{Server, Setting};
 
-/// Returns the value of `WINDLASS_JOBS`, or else `default`.
-pub(crate) fn job_count(default: usize) -> Result<usize> {
-    std::env::var("WINDLASS_JOBS")
-        .map_or(Ok(default), |count| count.parse().context("WINDLASS_JOBS must be a number"))
-}
-
 pub(crate) fn crash(server: &mut Server) -> Result<()> {
     server.kill()?;
     server.restart()

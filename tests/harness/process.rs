@@ -411,6 +411,15 @@ fn launch(setting: Setting, data_dir: &Path, extra: &[String], addresses: Listen
     })
 }
 
+/// Returns how many jobs a test should use: the value of `WINDLASS_JOBS`, or else `default`.
+///
+/// # Errors
+/// Fails if the value is not a number.
+pub fn job_count(default: usize) -> Result<usize> {
+    std::env::var("WINDLASS_JOBS")
+        .map_or(Ok(default), |count| count.parse().context("WINDLASS_JOBS must be a number"))
+}
+
 /// Returns how often a test should repeat its faults: the value of `WINDLASS_CHAOS`, or else `default`.
 #[must_use]
 pub fn cycles(default: u32) -> u32 {

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use windlass_tests::clients::{pip, ready, run, virtual_environment};
-use windlass_tests::process::{ReservedPort, Server, Setting, cycles};
+use windlass_tests::process::{ReservedPort, Server, Setting, cycles, job_count};
 
 const CLIENTS: [&str; 5] = ["amqp==5.4.2", "kombu==5.7.0", "celery==5.7.0", "pika==1.5.2", "pytest<9"];
 /// Additional Python packages that the clients' test suites need, such as the pytest plugin that reruns flaky
@@ -111,7 +111,7 @@ fn upstream_test_suites_of_py_amqp_kombu_and_celery_pass() -> Result<()> {
 fn celery_eta_tasks_do_not_start_early_or_block_other_tasks() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients");
-    let count = std::env::var("WINDLASS_JOBS").unwrap_or_else(|_| "40".to_owned());
+    let count = job_count(40)?.to_string();
     for mode in ["worker", "quorum", "hold"] {
         let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let (mut server, port) = server(data.path())?;

@@ -14,7 +14,7 @@ use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{BatchAddition, NodeRef, Request};
 use windlass_tests::api::{Api, node};
-use windlass_tests::process::Server;
+use windlass_tests::process::{Server, job_count};
 use windlass_tests::wait::until;
 use windlass_worker::{Client, JobCtx, State, Verdict, Worker};
 
@@ -72,7 +72,7 @@ async fn produce(client: Client, progress: Arc<Progress>) -> Result<()> {
 
 /// Runs the batch. `kill` kills a server and returns when another process serves requests.
 async fn run_batch(api: Api, address: String, mut kill: impl AsyncFnMut() -> Result<()>) -> Result<()> {
-    let (total, started) = (super::job_count(20_000)?, Instant::now());
+    let (total, started) = (job_count(20_000)?, Instant::now());
     let callback = |on: &str| json!({"queue": "callbacks", "after": [{"node": "mails", "on": on}]});
     let [party, report, alarm] = ["success", "end", "death"].map(callback);
     api.start("w", json!({"mails": {"batch": {}}, "party": party, "report": report, "alarm": alarm}));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use windlass_core::requests::Request;
 use windlass_core::wire::LeaseRef;
 use windlass_tests::api::Api;
-use windlass_tests::process::Server;
+use windlass_tests::process::{Server, job_count};
 use windlass_tests::wait::until;
 use windlass_worker::{Client, Job, JobCtx, State, Worker};
 
@@ -60,7 +60,7 @@ async fn measure(count: usize, are_suspended: bool) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement"]
 async fn manual_memory_of_suspended_and_delayed_jobs() -> Result<()> {
-    let count = super::job_count(1_000_000)?;
+    let count = job_count(1_000_000)?;
     measure(count, false).await?;
     measure(count, true).await
 }
