@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
@@ -42,6 +42,8 @@ pub(super) struct Claim {
     /// The leader row that the claim must compare.
     pub(super) row: ShardRow,
     pub(super) why: String,
+    /// When this node last saw a sign of the previous owner.
+    pub(super) unowned_since: Option<Instant>,
     /// Cancelled when the node should release the shard gracefully.
     pub(super) release: CancellationToken,
 }
@@ -116,7 +118,8 @@ impl SharedNode {
         let writer = StoreWriter::bounded(Arc::clone(&store) as _, waiting_bytes).map_err(|e| failed(&e))?;
         let (editor, edits) = CatalogEditor::new();
         let (clock, own_editor) = (host.config.clock.fork(), is_default.then(|| editor.clone()));
-        let plan = TermPlan { record, writer: writer.clone(), clock, editor: own_editor };
+        let unowned_since = claim.unowned_since;
+        let plan = TermPlan { record, writer: writer.clone(), clock, editor: own_editor, unowned_since };
         let (started, ()) =
             tokio::join!(Term::start(host, plan), self.owners.read(claim.shard, &claim.database));
         let (term, access) = started.map_err(|error| failed(&error))?;

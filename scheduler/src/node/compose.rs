@@ -4,7 +4,7 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -72,6 +72,8 @@ pub(super) struct Setup {
     pub(super) shares: ConnectionShares,
     pub(super) tls: Option<Tls>,
     pub(super) joined: JoinedCluster,
+    /// When the node last saw a sign of the previous owner. `None` with an embedded store.
+    pub(super) unowned_since: Option<Instant>,
 }
 
 /// The cluster as seen by the node.
@@ -160,6 +162,7 @@ impl LocalNode {
             shares,
             tls: None,
             joined,
+            unowned_since: None,
         };
         let (mut node, sessions) = LocalNode::compose(&config, setup, writer).await?;
         node.listeners.push(native::open(listener, sessions));
@@ -169,9 +172,10 @@ impl LocalNode {
     /// Starts all components except the listeners. Also returns the parts that the native listener needs.
     pub(super) async fn compose(
         config: &NodeConfig,
-        Setup { node, scope, outboxes, celery_failures, alerts, clock_reference, shares, tls, joined }: Setup,
+        setup: Setup,
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
+        let Setup { node, scope, outboxes, alerts, clock_reference, shares, tls, joined, .. } = setup;
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
         task::guarded("check the clock", clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
@@ -181,7 +185,9 @@ impl LocalNode {
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
         crate::amqp::forward_dead_letters(&router);
-        hold_leases_during_outages(&registry, scope.catalog.clone(), clock.clone(), config.lease_ms);
+        let catalog = scope.catalog.clone();
+        hold_leases_during_outages(&registry, catalog, clock.clone(), config.lease_ms, setup.unowned_since)
+            .map_err(unreadable)?;
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
         let JoinedCluster { cluster, seats, traffic, .. } = joined;
@@ -231,7 +237,7 @@ impl LocalNode {
                 connections,
                 phases,
                 outbox_relays,
-                celery_failures,
+                celery_failures: setup.celery_failures,
             },
             sessions,
         ))

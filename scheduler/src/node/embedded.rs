@@ -115,7 +115,8 @@ async fn serve(
 ) -> Result<(), StartError> {
     let (editor, edits) = CatalogEditor::new();
     let (record, clock) = (NamespaceRecord::default(), host.config.clock.fork());
-    let plan = TermPlan { record, writer: writer.clone(), clock, editor: Some(editor.clone()) };
+    let plan =
+        TermPlan { record, writer: writer.clone(), clock, editor: Some(editor.clone()), unowned_since: None };
     let (term, access) = Term::start(host, plan).await?;
     let others = Rc::new(Others { host: Rc::clone(host), started: RefCell::default() });
     let storage = EmbeddedCatalog { writer: writer.clone(), others: Rc::clone(&others) };
@@ -249,7 +250,13 @@ async fn serve_once(
     let writer = StoreWriter::bounded(store, memory_of(&host.config, record).waiting_bytes());
     let writer = writer.map_err(|error| error.to_string())?;
     kept.clock = kept.clock.fork();
-    let plan = TermPlan { record: record.clone(), writer, clock: kept.clock.clone(), editor: None };
+    let plan = TermPlan {
+        record: record.clone(),
+        writer,
+        clock: kept.clock.clone(),
+        editor: None,
+        unowned_since: None,
+    };
     let (term, access) = Term::start(host, plan).await.map_err(|error| error.to_string())?;
     // The tokens refer to the store, which must be released before it can be opened again.
     drop(access);

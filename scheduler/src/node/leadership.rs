@@ -228,7 +228,8 @@ impl SharedNode {
                 Some(ShardOrder::Claim { shard, database, row, why }) => {
                     let release = CancellationToken::new();
                     self.releases.borrow_mut().insert(shard, release.clone());
-                    let claim = Claim { shard, database, row: *row, why, release };
+                    let unowned_since = known.beat_at.get(&shard).copied();
+                    let claim = Claim { shard, database, row: *row, why, unowned_since, release };
                     self.host.tasks.spawn_local(Rc::clone(self).own(claim));
                 }
                 Some(ShardOrder::Release { shard, why }) => {

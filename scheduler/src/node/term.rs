@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use windlass_core::namespace::NamespaceRecord;
@@ -50,6 +51,8 @@ pub(super) struct TermPlan {
     pub(super) clock: Clock,
     /// Only `default` has an editor.
     pub(super) editor: Option<CatalogEditor>,
+    /// See [`Setup::unowned_since`].
+    pub(super) unowned_since: Option<Instant>,
 }
 
 /// A namespace that is being served. Dropping the term kills it, and blocks until its store is closed.
@@ -218,7 +221,7 @@ impl Drop for Term {
 
 fn thread_parts(
     host: &Host,
-    TermPlan { record, writer, clock, editor }: TermPlan,
+    TermPlan { record, writer, clock, editor, unowned_since }: TermPlan,
     (native, amqp): (mpsc::Receiver<RoutedConnection>, mpsc::Receiver<RoutedConnection>),
 ) -> Result<ThreadParts, StartError> {
     let is_default = record.name.is_default();
@@ -239,6 +242,7 @@ fn thread_parts(
         shares: host.shares,
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),
+        unowned_since,
         scope: Scope {
             record,
             catalog,

@@ -1,5 +1,5 @@
-//! Goal: a database outage or an owner that hangs costs a job neither an attempt nor a second run. Method:
-//! jobs with one attempt count their runs, while the database is killed or the owner is suspended.
+//! Goal: a database outage, or an owner that hangs or is missing, costs a job neither an attempt nor a second
+//! run. Method: jobs with one attempt count their runs, while the database or the owner is stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,10 +9,12 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use windlass_tests::api::{Api, Leased};
 use windlass_tests::http;
 use windlass_worker::{Client, Job, JobCtx, Worker, Workflow};
 
 use crate::cluster::fleet::Fleet;
+use crate::cluster::maintenance::windlass;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -49,6 +51,32 @@ async fn running_job_keeps_its_lease_when_the_owner_hangs() -> Result<()> {
     Client::connect(&servers).await?.wait::<()>(id, TIMEOUT).await?;
     ensure!(runs.load(Ordering::SeqCst) == 1, "the job ran again");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn leases_wait_for_unreachable_workers_after_a_long_time_without_an_owner() -> Result<()> {
+    let default_grace = ["--grace", "3s"].map(String::from);
+    let Some(mut fleet) = Fleet::start_with(&["n1", "n2"], false, &default_grace)? else { return Ok(()) };
+    // A node in maintenance takes over only after 10 s, and hands back as soon as the other one returns.
+    windlass(&fleet, "node maintenance n2")?;
+    let api = Api::new(fleet.nodes["n2"].http);
+    let [returning, lost] = ["returning", "lost"].map(|kind| {
+        api.ok("POST /jobs", &json!({"kind": kind, "max_attempts": 1}));
+        // `Api::take` would ask for a long lease.
+        Leased::of(&api, api.ok("POST /fetch", &json!({"wait_ms": 5_000}))["jobs"][0].take())
+    });
+    fleet.node("n1").kill()?;
+    fleet.wait_for_new_owner("n1", TIMEOUT).await?;
+    // The request waits until n2 serves the queues.
+    let _ = api.get("/queues");
+    fleet.node("n1").restart()?;
+    fleet.wait_for_new_owner("n2", TIMEOUT).await?;
+    // A load balancer needs this long to take the nodes back.
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    returning.ack(Value::Null);
+    let is_dead = async || lost.view()["state"] == "dead";
+    windlass_tests::wait::until("the lease of the lost worker ends", TIMEOUT, is_dead).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -87,6 +87,7 @@ impl Poller {
         let mut tick = tokio::time::interval(Duration::from_millis(limits::LEADER_ROW_READ_MS));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut main = self.name.is_none().then(|| MainDatabase::new(Arc::clone(&self.shared)));
+        let mut last_read = None;
         loop {
             tick.tick().await;
             let (asked, asked_at) = (self.shared.now(), Instant::now());
@@ -103,6 +104,7 @@ impl Poller {
             };
             self.keep_own(&namespaces, &mut rows);
             let live = self.note_beats(&rows);
+            let previous_read = last_read.replace(asked_at).unwrap_or(asked_at);
             // Publish before ordering a claim, so that the node finds the namespace in the view.
             self.shared.view.send_modify(|view| {
                 let view = Arc::make_mut(view);
@@ -113,8 +115,14 @@ impl Poller {
                 let active = Arc::clone(&view.namespaces);
                 let elsewhere =
                     |shard: &ShardNo| active.active().any(|n| n.shard == *shard && n.database != self.name);
+                for (shard, row) in &rows {
+                    if view.rows.get(shard).is_none_or(|known| known.seat.beat != row.seat.beat) {
+                        view.beat_at.insert(*shard, previous_read);
+                    }
+                }
                 view.rows.retain(|shard, _| elsewhere(shard));
                 view.rows.extend(rows.clone());
+                view.beat_at.retain(|shard, _| view.rows.contains_key(shard));
                 view.live.retain(elsewhere);
                 view.live.extend(live);
                 view.problems.retain(|shard, _| elsewhere(shard));
