@@ -86,8 +86,8 @@ pub struct ClusterView {
     pub rows: BTreeMap<ShardNo, ShardRow>,
     /// The shards for which this node has seen another node's heartbeat since it last owned them.
     pub live: BTreeSet<ShardNo>,
-    /// For each row, the earliest time at which its last heartbeat can have been sent, or when this node first
-    /// read the row.
+    /// For each row, the earliest time at which its last heartbeat can have been sent, or when this node
+    /// first read the row.
     pub(crate) beat_at: BTreeMap<ShardNo, Instant>,
     /// Why the leader rows of active namespaces could not be read.
     pub(crate) problems: BTreeMap<ShardNo, &'static str>,
