@@ -64,6 +64,14 @@ def test_timeout_does_not_replace_an_outcome_while_its_process_ends(server, star
     assert (dead.status().state, retried.status().state) == ("dead", "retrying")
 
 
+def test_slow_sentry_does_not_use_the_timeout_of_the_next_job_in_a_process(server, start_worker):
+    pytest.importorskip("sentry_sdk")
+    start_worker(server, "apps.closing:jobs", "--concurrency", "1", SLOW_SENTRY="1")
+    for handle in [closing.keep_process.enqueue(), closing.keep_process.enqueue()]:
+        until(lambda handle=handle: handle.status().state in {"dead", "retrying"})
+        assert "no such patient" in server.history(handle)[0][1]
+
+
 def test_stop_does_not_replace_an_outcome_while_its_process_ends(server, start_worker, gate):
     worker = start_worker(server, "apps.closing:jobs", "--stop-timeout", "0")
     handle = closing.give_up.using(timeout="1h").enqueue(gate)

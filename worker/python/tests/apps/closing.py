@@ -42,3 +42,8 @@ async def come_back(closing: Path) -> None:
     markers.append(closing)
     threading.Thread(target=time.sleep, args=[600], daemon=True).start()
     raise Retry("the clinic is closed", after="1d")
+
+
+@jobs.job(isolate=True, timeout="2s", backoff="fixed:1h")
+def keep_process() -> None:
+    raise Dead("no such patient")

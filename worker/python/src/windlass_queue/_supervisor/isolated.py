@@ -153,21 +153,19 @@ class _Process:
             if any(outcome.action == "fail" for outcome in outcomes):
                 call.is_unclean = self._has_work_since(earlier)
             _capture_failures(call, outcomes)
-            has_events = any(job.is_captured for job in call.jobs)
-            # An interrupted process is killed once it has reported. In any other, Sentry must not use up the timeout.
-            is_interrupted = any(job.stop.is_set() or job.has_timed_out() for job in call.jobs)
-            if is_interrupted:
+            # An interrupted process is killed once it has reported. In any other, Sentry sends in the background, so
+            # that it uses up neither this job's timeout nor that of the next.
+            if any(job.stop.is_set() or job.has_timed_out() for job in call.jobs):
                 cancel_statements()
-            if has_events and is_interrupted:
-                sentry.flush()
+                if any(job.is_captured for job in call.jobs):
+                    sentry.flush()
             call.flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
             # An exception may be impossible to pickle, and the worker does not need it.
             self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
             if call.flushes:
                 wait(call.flushes)
                 self._worker.send(True)
-            if has_events and not is_interrupted:
-                sentry.flush()
+        sentry.flush()
 
     def _activities(self) -> set[object]:
         """Returns the tasks and the threads, except those of this package and those that are idle in a pool."""
