@@ -40,7 +40,15 @@ jobs:
             ~/.cache/windlass-ci
             target
           key: cargo-${{ runner.os }}${{ matrix.steps }}-${{ hashFiles('Cargo.lock') }}
-      - run: .ci/run ${{ matrix.steps }}
+      # It installs the S3 servers for the tests of the backup.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /home/runner/.local/bin/micromamba
+      # The tests of power cuts, full disks, networks and memory limits need root, and fail without it.
+      - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.steps }}
+      # The cache is saved without root.
+      - run: sudo chown --recursive "$USER" ~/.cargo ~/.cache target
 
   # The README's commands on a Mac, with a debug build. The test suite needs Linux.
   macos:

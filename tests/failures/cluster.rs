@@ -1,8 +1,8 @@
 //! Tests several servers that share one PostgreSQL database. The servers and the database are real processes,
 //! which the tests kill and suspend.
 //!
-//! The tests are skipped if PostgreSQL is not installed. With `WINDLASS_REQUIRE_POSTGRES=1`, as in CI, they
-//! fail instead. `WINDLASS_CHAOS=50` repeats each failure 50 times.
+//! The tests are skipped if PostgreSQL is not installed, except in CI. `WINDLASS_CHAOS=50` repeats each
+//! failure 50 times.
 
 mod catalog;
 mod certificates;

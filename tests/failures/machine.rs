@@ -2,7 +2,7 @@
 //! and lossy networks. In each case no confirmed job may be lost, no refused job may appear, errors must have
 //! the documented type, and the server must recover without help where the manual promises that.
 //!
-//! A test that needs root or a missing tool prints `SKIP` with the reason and passes.
+//! A test that needs root or a missing tool is skipped, except in CI.
 
 mod account;
 pub(crate) mod clock;

@@ -1,5 +1,4 @@
-//! Runs the single-file clients in `examples/clients`. If their interpreter is missing, the test is skipped,
-//! unless `WINDLASS_REQUIRE_CLIENTS` is set, as in CI.
+//! Runs the single-file clients in `examples/clients`. If their interpreter is missing, the test is skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,25 +11,10 @@ pub fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
-/// Returns whether a missing client is a failure instead of a skip.
-fn required() -> bool {
-    std::env::var_os("WINDLASS_REQUIRE_CLIENTS").is_some()
-}
-
-/// Unwraps the result `prepared`. If it is an error, prints a skip message and returns `None`.
-///
-/// # Panics
-/// Panics instead of skipping if `prepared` is an error and `WINDLASS_REQUIRE_CLIENTS` is set.
+/// Unwraps the result `prepared`. If it is an error, calls [`skip`](crate::skip) and returns `None`.
 #[must_use]
 pub fn ready<T>(what: &str, prepared: Result<T>) -> Option<T> {
-    match prepared {
-        Ok(prepared) => Some(prepared),
-        Err(error) if required() => panic!("{what}: {error:#}"),
-        Err(error) => {
-            crate::skip(format_args!("{what}: {error:#}"));
-            None
-        }
-    }
+    prepared.inspect_err(|error| crate::skip(format_args!("{what}: {error:#}"))).ok()
 }
 
 /// Runs a command and returns its stdout and stderr.
@@ -65,8 +49,7 @@ pub fn pip(python: &Path) -> Command {
     pip
 }
 
-/// Returns whether the command runs successfully. Panics instead of returning `false` if
-/// `WINDLASS_REQUIRE_CLIENTS` is set.
+/// Returns whether the command runs successfully. If not, calls [`skip`](crate::skip).
 #[must_use]
 pub fn has(program: &str, args: &[&str]) -> bool {
     has_version(program, args, program)
@@ -75,7 +58,6 @@ pub fn has(program: &str, args: &[&str]) -> bool {
 /// Like [`has`], where `needed` names what the user has to install.
 fn has_version(program: &str, args: &[&str], needed: &str) -> bool {
     let there = Command::new(program).args(args).output().is_ok_and(|output| output.status.success());
-    assert!(there || !required(), "{program} {args:?} does not run here");
     if !there {
         crate::skip(format_args!("this test needs {needed}"));
     }

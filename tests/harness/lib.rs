@@ -30,8 +30,13 @@ pub mod wait;
 
 /// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` repeats these lines
 /// at its end.
+///
+/// # Panics
+/// Panics if `WINDLASS_REQUIRE_ALL=1` is set, as in CI, where no test may pass without running.
 pub fn skip(reason: impl std::fmt::Display) {
     let reason = reason.to_string().replace('\n', " ");
+    let is_required = std::env::var_os("WINDLASS_REQUIRE_ALL").is_some_and(|value| value == "1");
+    assert!(!is_required, "this test cannot run, and WINDLASS_REQUIRE_ALL=1 forbids skipping it: {reason}");
     let line = format!("\nSKIP({}): {reason}\n", std::thread::current().name().unwrap_or("a test"));
     // The test runner hides the output of `eprintln!` for a test that passes.
     let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());

@@ -38,8 +38,7 @@ impl Wire {
     /// Creates both machines and the link between them.
     ///
     /// # Errors
-    /// If the system cannot create namespaces, returns an error that marks the test as skipped. In CI a
-    /// missing tool is a failure.
+    /// If the system cannot create namespaces, returns an error that marks the test as skipped.
     pub fn create() -> Result<Wire> {
         static CREATED: AtomicU32 = AtomicU32::new(0);
         probe::tools(&[("ip", "iproute2"), ("nft", "nftables"), ("tc", "iproute2")])?;

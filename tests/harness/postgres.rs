@@ -38,18 +38,13 @@ pub fn programs() -> Option<PathBuf> {
 }
 
 impl Postgres {
-    /// Creates and starts a server with one database, `windlass`. If PostgreSQL is not installed, prints a
-    /// note to stderr and returns `None`.
+    /// Creates and starts a server with one database, `windlass`. If PostgreSQL is not installed, calls
+    /// [`skip`](crate::skip) and returns `None`.
     ///
     /// # Errors
     /// Fails if the server cannot be created or started.
-    ///
-    /// # Panics
-    /// Panics if PostgreSQL is not installed and `WINDLASS_REQUIRE_POSTGRES=1` is set, as in CI.
     pub fn start() -> Result<Option<Postgres>> {
         let Some(programs) = programs() else {
-            let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
-            assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and there is no PostgreSQL in {PROGRAMS}");
             crate::skip(format_args!("there is no PostgreSQL in {PROGRAMS} (apt install postgresql)"));
             return Ok(None);
         };
@@ -306,18 +301,13 @@ pub struct Pooler {
 
 impl Postgres {
     /// Starts PgBouncer in transaction mode with a pool of two sessions. If PgBouncer is not installed,
-    /// prints a note to stderr and returns `None`.
+    /// calls [`skip`](crate::skip) and returns `None`.
     ///
     /// # Errors
     /// Fails if PgBouncer cannot be started.
-    ///
-    /// # Panics
-    /// Panics if PgBouncer is not installed and `WINDLASS_REQUIRE_POSTGRES=1` is set.
     pub fn pooler(&self) -> Result<Option<Pooler>> {
         let program = Path::new("/usr/sbin/pgbouncer");
         if !program.exists() {
-            let must = std::env::var("WINDLASS_REQUIRE_POSTGRES").is_ok_and(|value| value == "1");
-            assert!(!must, "WINDLASS_REQUIRE_POSTGRES=1, and there is no PgBouncer at {}", program.display());
             crate::skip("there is no PgBouncer (apt install pgbouncer)");
             return Ok(None);
         }

@@ -1,5 +1,5 @@
 //! Checks that the machine has what a test needs, such as a tool or root privileges. If not, the test is
-//! skipped with a message. In CI, where `.ci/run` installs the tools, a missing tool is a failure.
+//! [skipped](crate::skip).
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -13,12 +13,6 @@ pub struct Skip(pub String);
 
 /// Directories of system tools that are usually not in a normal user's `PATH`.
 const SYSTEM_DIRS: [&str; 2] = ["/usr/sbin", "/sbin"];
-
-/// Returns whether the tests are running in CI.
-#[must_use]
-pub fn in_ci() -> bool {
-    std::env::var_os("CI").is_some_and(|value| !value.is_empty() && value != "false" && value != "0")
-}
 
 /// Ends the test as skipped.
 ///
@@ -39,15 +33,11 @@ pub fn has(tool: &str) -> bool {
 /// Checks that tools are installed. Each entry is a tool and the package that provides it.
 ///
 /// # Errors
-/// Returns a [`Skip`] if a tool is missing, or an ordinary error in CI.
+/// Returns a [`Skip`] if a tool is missing.
 pub fn tools(wanted: &[(&str, &str)]) -> Result<()> {
     for (tool, package) in wanted {
         if !has(tool) {
-            let text = format!("{tool} is missing; install {package}");
-            if in_ci() {
-                bail!("{text}, or let .ci/run do it");
-            }
-            skip(text)?;
+            skip(format!("{tool} is missing; install {package}"))?;
         }
     }
     Ok(())

@@ -19,7 +19,7 @@ class Browser:
     def __init__(self, shell):
         binary = next(filter(None, map(shutil.which, PROGRAMS)), None)
         if not binary or not shutil.which("chromedriver"):
-            end = pytest.fail if os.environ.get("WINDLASS_REQUIRE_BROWSER") == "1" else pytest.skip
+            end = pytest.fail if os.environ.get("WINDLASS_REQUIRE_ALL") == "1" else pytest.skip
             end("chromium or chromedriver is not installed")
         port = free_port()
         shell.start(f"chromedriver --port={port}", port)

@@ -1,9 +1,9 @@
 //! Tests the dashboard in Chromium, against a real server with real jobs.
 //!
 //! The tests need `chromium` and `chromedriver` (on Debian: `apt-get install chromium chromium-driver`). If
-//! these are missing, the tests print a note and pass, unless `WINDLASS_REQUIRE_BROWSER=1` is set, as in CI.
-//! The same applies to axe-core: set `WINDLASS_AXE` to the path of its `axe.min.js` from npm. Installing
-//! `chromium-headless-shell` as well halves the running time.
+//! these are missing, the tests are skipped, except in CI. The same applies to axe-core: set `WINDLASS_AXE`
+//! to the path of its `axe.min.js` from npm. Installing `chromium-headless-shell` as well halves the running
+//! time.
 
 mod actions;
 mod appearance;

@@ -2,8 +2,7 @@
 //! languages, and failures of servers, workers and connections.
 //!
 //! Third-party clients (Node, Python and the Rust client's own suite) are installed from their registries
-//! into a test directory. If that fails, the test prints `SKIP` and passes, unless
-//! `WINDLASS_REQUIRE_CLIENTS=1` is set, as in CI.
+//! into a test directory. If that fails, the test is skipped, except in CI.
 //!
 //! The Rust client and `faktory-client` have tests of their own. Those that use a server run too, except
 //! three that need the standard port or start their own server.

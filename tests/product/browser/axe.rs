@@ -28,12 +28,10 @@ fn findings(rules: &str) -> String {
 
 /// Returns the source of axe-core, or `None` if the test should be skipped.
 fn source() -> Option<String> {
-    let must = std::env::var("WINDLASS_REQUIRE_BROWSER").is_ok_and(|value| value == "1");
     match std::env::var("WINDLASS_AXE") {
         Ok(path) => {
             Some(std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("WINDLASS_AXE={path}: {e}")))
         }
-        Err(_) if must => panic!("WINDLASS_REQUIRE_BROWSER=1, and WINDLASS_AXE does not name axe.min.js"),
         Err(_) => {
             windlass_tests::skip("WINDLASS_AXE does not name axe.min.js (npm install axe-core)");
             None

@@ -1,5 +1,5 @@
 //! Runs the single-file clients of `examples/clients` against a real server. A language that is not installed
-//! is skipped, unless `WINDLASS_REQUIRE_CLIENTS` is set, as in CI.
+//! is skipped, except in CI.
 
 use std::path::PathBuf;
 use std::process::Command;
