@@ -36,7 +36,7 @@ pub struct Patroni {
 
 impl Patroni {
     /// Starts the members, and waits until the primary has a synchronous standby and a further replica. If
-    /// Patroni or PostgreSQL is not installed, prints a note to stderr and returns `None`.
+    /// Patroni or PostgreSQL is not installed, calls [`skip`](crate::skip) and returns `None`.
     ///
     /// # Errors
     /// Fails if the cluster does not come up. The error contains the members' logs.
@@ -128,7 +128,7 @@ impl Patroni {
         let mut command = as_account(&self.program);
         command.arg(config).env("HOME", self.dir.path()).current_dir(self.dir.path());
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.members[index].patroni = Some(Process::spawn(&mut command)?);
+        self.members[index].patroni = Some(Process::adopt(command.spawn()?));
         Ok(())
     }
 

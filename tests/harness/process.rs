@@ -1,12 +1,13 @@
 //! Runs the `windlass` binary as child processes on free loopback ports. Tests can kill, stop and restart
 //! them.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::OnceLock;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -15,6 +16,9 @@ use socket2::{Domain, Socket, Type};
 
 /// The ports for gossip. They are below the ephemeral range, which the system uses for port 0.
 const UDP_PORTS: Range<u16> = 10_000..32_768;
+
+/// How long a dropped [`Process`] waits for the end of its output, which its children may keep open.
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Returns the path of the `windlass` binary: `WINDLASS_BINARY` if it is set, or else the binary that cargo
 /// built with these tests.
@@ -62,10 +66,22 @@ pub struct Setting {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
+    /// The threads that copy the process's output to that of the test.
+    printers: Vec<JoinHandle<()>>,
+}
+
+/// Copies the output of a child to that of the current test. The test runner then shows it only if the test
+/// fails, which it cannot do for an inherited stream.
+fn print_lines(pipe: impl Read + Send + 'static) -> JoinHandle<()> {
+    std::thread::spawn(|| {
+        for line in BufReader::new(pipe).split(b'\n').map_while(Result::ok) {
+            eprintln!("{}", String::from_utf8_lossy(&line));
+        }
+    })
 }
 
 impl Process {
-    /// Starts the binary with these arguments. Its log goes to stderr.
+    /// Starts the binary with these arguments. Its log becomes a part of the test's output.
     ///
     /// # Errors
     /// Returns any error from the operating system.
@@ -95,26 +111,30 @@ impl Process {
             .env("WINDLASS_LOG", std::env::var("WINDLASS_LOG").unwrap_or_else(|_| "warn".to_owned()))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
             .spawn()
             .with_context(|| format!("cannot start {}", binary.display()))?;
         let stdout = child.stdout.take().context("stdout is piped")?;
-        Ok((Process { child }, BufReader::new(stdout)))
+        Ok((Process::adopt(child), BufReader::new(stdout)))
     }
 
-    /// Starts any command.
+    /// Starts any command. Both of its streams become a part of the test's output.
     ///
     /// # Errors
     /// Returns any error from the operating system.
     pub fn spawn(command: &mut Command) -> Result<Process> {
-        let child =
-            command.spawn().with_context(|| format!("cannot start {}", command.get_program().display()))?;
-        Ok(Process { child })
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+        Ok(Process::adopt(
+            child.with_context(|| format!("cannot start {}", command.get_program().display()))?,
+        ))
     }
 
-    /// Wraps an existing child process, so that it is killed on drop.
+    /// Wraps an existing child process, so that it is killed on drop. Any piped stream that the caller has not
+    /// taken becomes a part of the test's output.
     #[must_use]
-    pub fn adopt(child: Child) -> Process {
-        Process { child }
+    pub fn adopt(mut child: Child) -> Process {
+        let printers = [child.stdout.take().map(print_lines), child.stderr.take().map(print_lines)];
+        Process { child, printers: printers.into_iter().flatten().collect() }
     }
 
     /// Returns the process id.
@@ -197,6 +217,11 @@ impl Drop for Process {
         // Ignore the error, because the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        // The last lines often explain why the test has failed.
+        let end = Instant::now() + OUTPUT_TIMEOUT;
+        while !self.printers.iter().all(JoinHandle::is_finished) && Instant::now() < end {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 }
 
@@ -278,7 +303,7 @@ impl Server {
     /// Starts a server with this data directory on free ports, and waits until it is ready.
     ///
     /// # Errors
-    /// Fails if the server exits before it is ready. Its log is on stderr.
+    /// Fails if the server exits before it is ready. Its log is in the test's output.
     pub fn start(data_dir: &Path, extra: &[&str]) -> Result<Server> {
         Server::start_in(Setting::default(), data_dir, extra)
     }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use windlass_tests::clients::{pip, ready, run, virtual_environment};
-use windlass_tests::process::{ReservedPort, Server, Setting, cycles, job_count};
+use windlass_tests::process::{Process, ReservedPort, Server, Setting, cycles, job_count};
 
 const CLIENTS: [&str; 5] = ["amqp==5.4.2", "kombu==5.7.0", "celery==5.7.0", "pika==1.5.2", "pytest<9"];
 /// Additional Python packages that the clients' test suites need, such as the pytest plugin that reruns flaky
@@ -167,9 +167,9 @@ fn pika_and_celery_work_and_lose_nothing_when_the_server_is_killed() -> Result<(
     let done = tempfile::tempdir()?;
     let mut celery = python.command();
     celery.arg(scripts.join("with_celery.py")).env("BROKER", &url).env("DONE", done.path());
-    let mut celery = celery.current_dir(&scripts).spawn()?;
+    let mut celery = Process::spawn(celery.current_dir(&scripts))?;
     // The script creates `begun` once it no longer needs task results, and exits when all tasks have run.
-    while !done.path().join("begun").exists() && celery.try_wait()?.is_none() {
+    while !done.path().join("begun").exists() && celery.is_running()? {
         std::thread::sleep(Duration::from_millis(50));
     }
     for _ in 0..cycles(3) {
@@ -178,7 +178,7 @@ fn pika_and_celery_work_and_lose_nothing_when_the_server_is_killed() -> Result<(
         server.restart()?;
     }
     std::fs::write(done.path().join("enough"), "")?;
-    let status = celery.wait()?;
+    let status = celery.wait(Duration::from_secs(600))?;
     ensure!(status.success(), "Celery: {status}");
     server.stop()
 }

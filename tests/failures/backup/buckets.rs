@@ -1,6 +1,6 @@
 //! Tests the continuous backup with two S3 servers on loopback, always with explicit keys and an endpoint.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
@@ -95,7 +95,7 @@ fn garage_serves_as_a_target() -> Result<()> {
     std::fs::write(dir.path().join("garage.toml"), config)?;
     let garage = |line: &str| {
         let mut command = Command::new("garage");
-        command.args(["-c", "garage.toml"]).args(line.split(' ')).current_dir(&dir).stderr(Stdio::null());
+        command.args(["-c", "garage.toml"]).args(line.split(' ')).current_dir(&dir);
         command
     };
     let service = Process::spawn(&mut garage("server"))?;

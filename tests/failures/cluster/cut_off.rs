@@ -116,11 +116,11 @@ async fn change_is_audited_although_its_client_has_left() -> Result<()> {
     wait_for_owner(&admin, "shop", "a").await?;
     fleet.postgres.kill()?;
     let mut command = std::process::Command::new(windlass_tests::process::binary());
-    let mut command =
-        command.args(["namespace", "create", "late", "--server", &fleet.nodes["a"].address()]).spawn()?;
+    command.args(["namespace", "create", "late", "--server", &fleet.nodes["a"].address()]);
+    let mut command = windlass_tests::process::Process::spawn(&mut command)?;
     // Nothing shows that the request has arrived. If it has not, the command below creates the namespace.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    command.kill().and_then(|()| command.wait())?;
+    command.kill()?;
     fleet.postgres.go()?;
     until("the catalog is written", TIMEOUT, async || put(&admin, "other", json!({})).await.is_ok()).await?;
     if !windlass(&fleet, "namespace list")?.contains("late") {

@@ -106,7 +106,7 @@ impl LoggedNode {
         command.args(["server", "--store", &postgres.url(), "--name", name, "--http", &http.to_string()]);
         command.args(["--native", "127.0.0.1:0", "--faktory", "off", "--gossip", "off"]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?).current_dir(dir);
-        Ok(LoggedNode { http, log, _process: Process::spawn(&mut command)?, _port: port })
+        Ok(LoggedNode { http, log, _process: Process::adopt(command.spawn()?), _port: port })
     }
 
     fn until(&self, path: &str, status: u16) -> Result<()> {

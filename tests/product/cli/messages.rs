@@ -113,6 +113,7 @@ fn message_tail_prints_messages_without_removing_them_from_queues() {
     let native = server.process.address("native");
     let mut tail = windlass(&["message", "tail", "orders.#", "--count", "2", "--server", &native])
         .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()
         .expect("the command starts");
     let routes = || server.run(&["message", "route", "orders.new"]).ok().out.lines().count();
@@ -123,7 +124,8 @@ fn message_tail_prints_messages_without_removing_them_from_queues() {
     let lines: Vec<_> =
         BufReader::new(tail.stdout.take().expect("piped")).lines().map(|line| line.expect("text")).collect();
     assert_eq!(lines, ["orders.new  1", "orders.new  2"]);
-    assert!(tail.wait().expect("the command exits").success());
+    let ended = tail.wait_with_output().expect("the command exits");
+    assert!(ended.status.success(), "{ended:?}");
     let jobs = server.run(&["job", "list", "--queue", "billing", "--json"]).ok().json();
     assert_eq!(jobs["jobs"].as_array().map(Vec::len), Some(2));
 }

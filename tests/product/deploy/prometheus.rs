@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use anyhow::Result;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn start(dir: &Path, target: SocketAddr, address: SocketAddr) -> Result<Option<P
     std::fs::write(dir.join("prometheus.yml"), config.to_string())?;
     let mut command = Command::new("prometheus");
     command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]).current_dir(dir);
-    command.arg(format!("--web.listen-address={address}")).stderr(Stdio::null());
+    command.arg(format!("--web.listen-address={address}"));
     Ok(Process::spawn(&mut command).ok())
 }
 
