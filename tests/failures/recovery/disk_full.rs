@@ -6,9 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use windlass_core::store::{Batch, CommitError, Space, Store, Write};
 use windlass_scheduler::store::{StoreConfig, open};
+use windlass_tests::probe::run;
 use windlass_tests::wait::until_blocking;
 
-use crate::recovery::support::{Mount, run};
+use crate::recovery::support::Mount;
 
 /// Jobs per batch.
 const JOBS: u64 = 20;

@@ -7,11 +7,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Result, ensure};
 use windlass_scheduler::store::open;
 use windlass_tests::inject::Injected;
-use windlass_tests::probe;
+use windlass_tests::probe::{self, run};
 
-use crate::recovery::support::{Mount, Random, from_env, run};
+use crate::machine::repeat;
+use crate::recovery::support::{Mount, Random, from_env};
 use crate::recovery::writer::{Plan, Writer};
 
 /// Payload sizes, used in turn.
@@ -22,7 +24,7 @@ const DISK: &str = "1500M";
 /// Progress is printed after this many cuts.
 const PROGRESS: u64 = 10;
 
-/// The combined results of all power cuts.
+/// The combined results of the power cuts of one disk.
 #[derive(Debug, Default)]
 struct Tally {
     cuts: u64,
@@ -33,6 +35,12 @@ struct Tally {
     /// The number of stores with unexpected content.
     wrong: u64,
     unopened: u64,
+}
+
+impl Tally {
+    fn has_losses(&self) -> bool {
+        self.lost + self.wrong + self.unopened > 0
+    }
 }
 
 impl std::fmt::Display for Tally {
@@ -47,111 +55,95 @@ impl std::fmt::Display for Tally {
 
 #[test]
 #[ignore = "long"]
-fn power_cut_loses_no_confirmed_data() {
-    let mut random = Random::new("power cut");
-    let dir = tempfile::tempdir().unwrap();
-    let rounds = from_env("WINDLASS_POWER_CUTS").unwrap_or(6).div_ceil(PAYLOADS.len() as u64);
-    let mut total = Tally::default();
-    for payload in PAYLOADS {
-        let image = dir.path().join(format!("disk-{payload}"));
-        let mut tally = Tally::default();
-        let mut run = || {
-            make_disk(&image)?;
-            let mut confirmed = 0;
+fn power_cut_loses_no_confirmed_data() -> Result<()> {
+    repeat(|| {
+        skip_without_power_cuts()?;
+        let mut random = Random::new("power cut");
+        let rounds = from_env("WINDLASS_POWER_CUTS").unwrap_or(6).div_ceil(PAYLOADS.len() as u64);
+        for payload in PAYLOADS {
+            let dir = tempfile::tempdir()?;
+            make_disk(dir.path())?;
+            let (mut tally, mut confirmed) = (Tally::default(), 0);
             for round in 1..=rounds {
-                cut(
-                    &image,
-                    &dir.path().join("mount"),
-                    Plan { payload },
-                    &mut random,
-                    &mut confirmed,
-                    &mut tally,
-                    |_| Ok(()),
-                )?;
-                if round % PROGRESS == 0 && round < rounds {
-                    println!("power cut: payload {payload}, so far {tally}");
+                cut(dir.path(), Plan { payload }, &mut random, &mut confirmed, &mut tally, |_| Ok(()))?;
+                if round % PROGRESS == 0 || round == rounds {
+                    println!("power cut: payload {payload}: {tally}");
                 }
             }
-            Ok::<_, String>(())
-        };
-        let outcome = run();
-        println!("power cut: payload {payload}: {tally}");
-        total.cuts += tally.cuts;
-        total.confirmed += tally.confirmed;
-        total.lost += tally.lost;
-        total.wrong += tally.wrong;
-        total.unopened += tally.unopened;
-        if let Err(reason) = outcome {
-            windlass_tests::skip(format_args!(
-                "no power cuts with payloads of {payload} bytes or more: {reason}"
-            ));
-            break;
+            ensure!(!tally.has_losses(), "{tally}");
+            // The writer confirms at least one job before each cut.
+            ensure!(tally.cuts == rounds && tally.confirmed >= rounds, "too little was tested: {tally}");
         }
-    }
-    println!("power cut: payloads of {PAYLOADS:?} bytes: {total}");
-    assert_eq!((total.lost, total.wrong, total.unopened), (0, 0, 0), "{total}");
+        Ok(())
+    })
 }
 
 /// Shows that the power cut test can fail. If syncs report success without writing, confirmed data is lost,
 /// and the test must detect it.
 #[test]
-fn power_cut_checker_detects_data_loss_on_a_disk_that_ignores_fsync() {
+fn power_cut_checker_detects_data_loss_on_a_disk_that_ignores_fsync() -> Result<()> {
     /// The maximum number of cuts. Several may be needed, because a cut can come too early to lose anything.
-    const TRIES: u32 = 5;
+    const TRIES: u64 = 5;
     const LIE: [&str; 1] = ["fdatasync,fsync,sync_file_range,syncfs,sync:retval=0"];
-    if let Err(missing) = probe::tools(&[("strace", "strace")]) {
-        assert!(missing.is::<probe::Skip>(), "{missing}");
-        windlass_tests::skip(format_args!("{missing}"));
-        return;
-    }
-    let mut random = Random::new("lying disk");
-    let dir = tempfile::tempdir().unwrap();
-    let image = dir.path().join("disk");
-    let mut tally = Tally::default();
-    let mut run = || {
-        make_disk(&image)?;
-        let mut confirmed = 0;
-        for _ in 0..TRIES {
+    repeat(|| {
+        skip_without_power_cuts()?;
+        let mut random = Random::new("lying disk");
+        let dir = tempfile::tempdir()?;
+        make_disk(dir.path())?;
+        let (mut tally, mut confirmed) = (Tally::default(), 0);
+        while !tally.has_losses() {
+            ensure!(tally.cuts < TRIES, "the ignored syncs were not detected: {tally}");
             let mut lies = None;
-            let plan = Plan { payload: PAYLOADS[0] };
-            let (mount, confirmed) = (dir.path().join("mount"), &mut confirmed);
-            cut(&image, &mount, plan, &mut random, confirmed, &mut tally, |writer| {
-                lies = Some(Injected::into(writer.pid(), &LIE).map_err(|error| error.to_string())?);
-                std::thread::sleep(Duration::from_millis(300));
-                Ok(())
-            })?;
-            if tally.lost + tally.wrong + tally.unopened > 0 {
-                break;
-            }
+            cut(
+                dir.path(),
+                Plan { payload: PAYLOADS[0] },
+                &mut random,
+                &mut confirmed,
+                &mut tally,
+                |writer| {
+                    lies = Some(Injected::into(writer.pid(), &LIE)?);
+                    std::thread::sleep(Duration::from_millis(300));
+                    Ok(())
+                },
+            )?;
         }
-        Ok::<_, String>(())
-    };
-    if let Err(reason) = run() {
-        windlass_tests::skip(format_args!("no disk that ignores fdatasync: {reason}"));
-        return;
-    }
-    println!("lying disk: {tally}");
-    assert!(tally.lost + tally.wrong + tally.unopened > 0, "the ignored syncs were not detected: {tally}");
+        println!("lying disk: {tally}");
+        Ok(())
+    })
 }
 
-fn make_disk(image: &Path) -> Result<(), String> {
-    let image = image.to_str().expect("the temporary path is UTF-8");
+/// Skips the test if this machine cannot shut down an empty file system. Any later error is a failure.
+fn skip_without_power_cuts() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    make_disk(dir.path())
+        .and_then(|()| shut_down(&mount(dir.path())?.dir))
+        .or_else(|error| probe::skip(format!("power cuts cannot be emulated here: {error}")))
+}
+
+fn image_in(dir: &Path) -> String {
+    format!("{}/disk", dir.display())
+}
+
+fn mount(dir: &Path) -> Result<Mount> {
+    Mount::new(&dir.join("mount"), &["-o", "loop", &image_in(dir)])
+}
+
+fn make_disk(dir: &Path) -> Result<()> {
+    let image = &image_in(dir);
     run("truncate", &["-s", DISK, image])?;
     run("mkfs.ext4", &["-q", "-F", image])
 }
 
 /// Runs a writer, cuts the power, and checks the store afterwards.
 fn cut(
-    image: &Path,
-    mount: &Path,
+    dir: &Path,
     plan: Plan,
     random: &mut Random,
     confirmed: &mut u64,
     tally: &mut Tally,
-    meanwhile: impl FnOnce(&Writer) -> Result<(), String>,
-) -> Result<(), String> {
-    let file = image.to_str().expect("the temporary path is UTF-8");
-    let mut disk = Mount::new(mount, &["-o", "loop", file])?;
+    meanwhile: impl FnOnce(&Writer) -> Result<()>,
+) -> Result<()> {
+    let mut disk = mount(dir)?;
     let data = disk.dir.join("data");
     let before = *confirmed;
     let writer = Writer::start(&data, plan);
@@ -164,7 +156,7 @@ fn cut(
     shut_down(&disk.dir)?;
     drop(writer);
     disk.unmount();
-    let mut disk = Mount::new(mount, &["-o", "loop", file])?;
+    let mut disk = mount(dir)?;
     tally.cuts += 1;
     tally.confirmed += *confirmed - before;
     let found = open(&plan.config(&data)).map(|store| {
@@ -185,7 +177,7 @@ fn cut(
     disk.unmount();
     if tally.wrong + tally.unopened > 0 {
         // The next round needs an intact store.
-        make_disk(image)?;
+        make_disk(dir)?;
         *confirmed = 0;
     }
     Ok(())
@@ -193,7 +185,7 @@ fn cut(
 
 /// Shuts down an ext4 file system as in a power cut. Nothing more is written to the device, not even ext4's
 /// own journal.
-fn shut_down(mount: &Path) -> Result<(), String> {
+fn shut_down(mount: &Path) -> Result<()> {
     // Call the ioctl `EXT4_IOC_SHUTDOWN` with `EXT4_GOING_FLAGS_NOLOGFLUSH`. Use Perl, which is installed
     // everywhere, because an ioctl would need unsafe code in Rust.
     const SCRIPT: &str = r#"open(my $f, "<", $ARGV[0]) or die $!; my $how = pack("I", 2); ioctl($f, 0x8004587d, $how) or die "ioctl: $!";"#;

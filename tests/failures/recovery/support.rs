@@ -1,8 +1,10 @@
 //! Helpers for the recovery tests: a seeded random number generator and mounted file systems.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
+
+use anyhow::Result;
+use windlass_tests::probe::run;
 use windlass_tests::wait::until_blocking;
 
 /// A small random number generator (xorshift); the suites print its seed.
@@ -47,16 +49,6 @@ pub(crate) fn from_env(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-/// Runs a program. If it fails, the error contains its stderr.
-pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let output =
-        Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    Err(format!("{program} {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
-}
-
 /// A mounted file system; unmounted when dropped.
 pub(crate) struct Mount {
     pub(crate) dir: PathBuf,
@@ -65,8 +57,8 @@ pub(crate) struct Mount {
 
 impl Mount {
     /// Runs `mount` with these arguments, followed by `dir`.
-    pub(crate) fn new(dir: &Path, arguments: &[&str]) -> Result<Mount, String> {
-        std::fs::create_dir_all(dir).map_err(|error| error.to_string())?;
+    pub(crate) fn new(dir: &Path, arguments: &[&str]) -> Result<Mount> {
+        std::fs::create_dir_all(dir)?;
         let text = dir.to_str().expect("the temporary path is UTF-8");
         run("mount", &[arguments, &[text]].concat())?;
         Ok(Mount { dir: dir.to_owned(), mounted: true })

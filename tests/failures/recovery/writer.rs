@@ -129,9 +129,10 @@ impl Writer {
         let (sender, acks) = sync_channel(WAITING_MAX);
         std::thread::spawn(move || {
             for line in output.lines().map_while(Result::ok) {
-                let number = line.strip_prefix("acked ").and_then(|number| number.parse().ok());
-                if number.is_some_and(|number| sender.send(number).is_err()) {
-                    break;
+                match line.strip_prefix("acked ").and_then(|number| number.parse().ok()) {
+                    Some(number) if sender.send(number).is_err() => break,
+                    Some(_) => {}
+                    None => println!("{line}"),
                 }
             }
         });
@@ -190,7 +191,7 @@ fn the_writer_process() {
         for result in store.commit(batches) {
             if let Err(error) = result {
                 // A simulated power cut makes commits fail.
-                eprintln!("the writer stops: {error}");
+                writeln!(out, "the writer stops: {error}").unwrap();
                 return;
             }
             job += 1;
