@@ -37,7 +37,9 @@ fn survives_an_outage_and_a_lost_disk(service: &Process, port: &ReservedPort, bu
     let mut site = BackedUp::start(Some(bucket), setting(port, &format!("{SECRET}\r\n")))?;
     site.run("store check s3://missing/jobs", 5, "NoSuchBucket")?;
     service.signal(Signal::STOP)?;
-    enqueue(&site.api, 200);
+    enqueue(&site.api, 100);
+    site.until_uploads_fail();
+    enqueue(&site.api, 100);
     service.signal(Signal::CONT)?;
     site.lose_the_disk()?;
     ensure!(site.api.jobs("default", "ready").len() == 200);

@@ -73,6 +73,14 @@ impl BackedUp {
         Clock::system().now().wall.to_rfc3339()
     }
 
+    pub(super) fn until_uploads_fail(&self) {
+        until_blocking("an upload fails", TIMEOUT, || {
+            // The timeouts take half a minute, and each poll renders a page.
+            std::thread::sleep(Duration::from_millis(200));
+            http::get(self.server.http, "/cluster").ok().filter(|page| page.1.contains("Failing"))
+        });
+    }
+
     fn objects(&self, folder: &str) -> Result<Vec<PathBuf>> {
         let mut paths =
             Vec::from_iter(fs::read_dir(Path::new(&self.target).join(folder))?.flatten().map(|it| it.path()));
