@@ -1,9 +1,6 @@
 //! Goal: memory does not grow with the backlog, and a restart recovers the whole backlog. Method: the test
-//! enqueues 100,000 small jobs (or `WINDLASS_BACKLOG`) and measures the server's resident memory. It then
+//! compares the server's resident memory with two backlogs that are both larger than `--memory`. It then
 //! kills and restarts the server, counts the jobs and runs some of them.
-//!
-//! `WINDLASS_BINARY=target/release/windlass WINDLASS_BACKLOG=10000000 cargo test -p windlass-tests --test
-//! failures crashes::backlog -- --include-ignored --nocapture`
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,10 +11,13 @@ use windlass_tests::ledger::Ledger;
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Job, JobCtx, RawPayload, State, Worker};
 
-/// The documented memory limit for ten million waiting jobs of 100 bytes.
-const RESIDENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const RESTART_MAX: Duration = Duration::from_secs(30);
-const DRAINED: usize = 50_000;
+const PAYLOAD_BYTES: usize = 4_096;
+/// The numbers of jobs in the two backlogs, which have 64 and 256 MiB of payloads.
+const SMALL: u64 = 16_384;
+const LARGE: u64 = 65_536;
+/// A third of the payloads that the larger backlog adds.
+const GROWTH_MIB_MAX: u64 = 64;
 /// The smallest allowed value of `--memory`.
 const MEMORY_MIB: u64 = 32;
 
@@ -34,32 +34,51 @@ async fn ready(client: &Client) -> Result<u64> {
     Ok(client.list_queues().await?.first().map_or(0, |queue| queue.counts[&JobState::Ready]))
 }
 
+/// Enqueues the small backlog and then the rest of the large one. Returns the resident MiB after each.
+async fn fill(server: &mut Server, client: &Client) -> Result<[u64; 2]> {
+    let payload = Payload::json(vec![b'1'; PAYLOAD_BYTES]);
+    let mut resident = [0; 2];
+    for (jobs, resident) in [SMALL, LARGE - SMALL].into_iter().zip(&mut resident) {
+        // Small requests keep the memory for requests in flight out of the comparison.
+        for _ in 0..jobs / 512 {
+            client.enqueue_many((0..512).map(|_| Job::raw("record", payload.clone()))).await?;
+        }
+        *resident = mib(server.process().resident_bytes()?);
+    }
+    println!("{resident:?} MiB resident with {SMALL} and {LARGE} jobs");
+    Ok(resident)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn memory_does_not_grow_with_the_backlog() -> Result<()> {
-    let jobs: u64 =
-        std::env::var("WINDLASS_BACKLOG").ok().and_then(|text| text.parse().ok()).unwrap_or(100_000);
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-    let mut server = Server::start(dir.path(), &[])?;
+    let dir = tempfile::tempdir()?;
+    let mut server = Server::start(dir.path(), &[&format!("--memory={MEMORY_MIB}MiB")])?;
     let client = Client::connect(server.address()).await?;
-    let started = Instant::now();
-    let payload = "x".repeat(98);
-    client.enqueue_many((0..jobs).map(|_| Job::new("record", &payload))).await?;
-    let took = started.elapsed();
-    let resident = server.process().resident_bytes()?;
-    #[expect(clippy::cast_precision_loss, reason = "the rate is only printed")]
-    let rate = jobs as f64 / took.as_secs_f64();
-    println!("{jobs} jobs of 100 bytes waiting: {rate:.0} jobs/s, {} MiB resident", mib(resident));
-    ensure!(resident < RESIDENT_BYTES_MAX, "{} MiB resident", mib(resident));
-    ensure!(ready(&client).await? == jobs, "some jobs are not ready");
+    let [small, large] = fill(&mut server, &client).await?;
+    ensure!(large < small + GROWTH_MIB_MAX, "memory grew from {small} to {large} MiB");
+    ensure!(ready(&client).await? == LARGE, "some jobs are not ready");
     server.kill()?;
     let killed = Instant::now();
     server.restart()?;
-    println!("restarted in {:?}, {} MiB resident", killed.elapsed(), mib(server.process().resident_bytes()?));
     ensure!(killed.elapsed() < RESTART_MAX, "the restart took {:?}", killed.elapsed());
     client.connected().await;
-    ensure!(ready(&client).await? == jobs, "the restart lost jobs");
-    drain_some(&server, DRAINED.min(usize::try_from(jobs)?)).await?;
-    ensure!(server.process().resident_bytes()? < RESIDENT_BYTES_MAX, "draining took too much memory");
+    ensure!(ready(&client).await? == LARGE, "the restart lost jobs");
+    drain_some(&server, usize::try_from(LARGE / 2)?).await?;
+    let drained = mib(server.process().resident_bytes()?);
+    ensure!(drained < small + GROWTH_MIB_MAX, "memory grew from {small} to {drained} MiB after the restart");
+    server.stop()
+}
+
+/// Shows that the test above can fail.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn comparison_of_the_backlogs_detects_a_store_that_keeps_them_in_memory() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut server = Server::start(dir.path(), &["--store=memory"])?;
+    let client = Client::connect(server.address()).await?;
+    let [small, large] = fill(&mut server, &client).await?;
+    ensure!(large >= small + GROWTH_MIB_MAX, "memory grew only from {small} to {large} MiB");
     server.stop()
 }
 
