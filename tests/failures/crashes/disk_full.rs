@@ -2,38 +2,14 @@
 //! the server recovers by itself once there is space. Method: the data directory is on a small tmpfs, which
 //! the test fills with a file. The test is skipped if no tmpfs can be mounted.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use windlass_tests::disk::Disk;
 use windlass_tests::ledger::Ledger;
 use windlass_tests::process::Server;
 use windlass_worker::{Client, ErrorCode, Job, JobCtx, State, Worker};
-
-/// A tmpfs, unmounted when it goes out of scope.
-struct Tmpfs {
-    at: PathBuf,
-}
-
-impl Tmpfs {
-    fn mount(at: &Path, megabytes: u32) -> Result<Tmpfs> {
-        std::fs::create_dir_all(at)?;
-        let size = format!("size={megabytes}m");
-        let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(at).output()?;
-        if !output.status.success() {
-            bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        Ok(Tmpfs { at: at.to_owned() })
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.at).status();
-    }
-}
 
 async fn hold(
     _payload: u64,
@@ -47,16 +23,14 @@ async fn hold(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> {
-    let dir = tempfile::tempdir()?;
-    let mount = dir.path().join("small");
-    let _tmpfs = match Tmpfs::mount(&mount, 192) {
-        Ok(tmpfs) => tmpfs,
+    let disk = match Disk::mount(192) {
+        Ok(disk) => disk,
         Err(why) => {
             windlass_tests::skip(format_args!("no small disk: {why}"));
             return Ok(());
         }
     };
-    let mut server = Server::start(&mount.join("data"), &[])?;
+    let mut server = Server::start(&disk.path().join("data"), &[])?;
     let client = Client::connect(server.address()).await?;
     let (ledger, gate) = (Arc::new(Ledger::default()), Arc::new(tokio::sync::Semaphore::new(0)));
     let worker = Worker::builder(server.address())
@@ -73,8 +47,7 @@ async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> 
     }
     let api = windlass_tests::api::Api::new(server.http);
     api.ok("PUT /schedules/clean", &serde_json::json!({"cron": "@yearly", "kind": "clean", "queue": "tidy"}));
-    let filler = mount.join("filler");
-    fill(&filler)?;
+    disk.fill()?;
     let refused = refusal(&client).await?;
     ensure!(refused == ErrorCode::StoreFull, "expected StoreFull, got {refused:?}");
     // A schedule may have one job in the reserve.
@@ -92,7 +65,7 @@ async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> 
         ensure!(waiting.elapsed() < Duration::from_secs(10), "acks are not accepted while the disk is full");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    std::fs::remove_file(&filler)?;
+    disk.free()?;
     let freed = Instant::now();
     while client.enqueue(Job::new("hold", &0)?).await.is_err() {
         ensure!(
@@ -105,19 +78,6 @@ async fn enqueue_fails_while_the_disk_is_full_and_then_recovers() -> Result<()> 
     worker.stop().await?;
     server.stop()?;
     server.restart()
-}
-
-/// Writes until the disk is full.
-fn fill(file: &Path) -> Result<()> {
-    use std::io::Write;
-    let mut file = std::fs::File::create(file)?;
-    let block = vec![0u8; 1 << 20];
-    loop {
-        if let Err(error) = file.write_all(&block) {
-            ensure!(error.kind() == std::io::ErrorKind::StorageFull, "{error}");
-            return Ok(());
-        }
-    }
 }
 
 /// Enqueues jobs until the server refuses one, and returns the error code.
