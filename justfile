@@ -64,7 +64,7 @@ rabbitmq *args:
 budget *args:
     tests/checks/budget/check {{args}}
 
-# Checks that programs written against a release still compile. The default is each one in tests/releases.
+# Checks that programs written against a release still compile. The default is the newest one.
 semver release="":
     .ci/semver {{release}}
 

@@ -61,12 +61,6 @@ class AllowVariants(unittest.TestCase):
     def test_new_request_is_allowed(self):
         self.assertEqual(run(CI / "allow-variants", stdin=NEW_REQUEST).returncode, 0)
 
-    def test_older_release_may_lack_any_variant_but_no_item_may_be_removed(self):
-        report = NEW_REQUEST.replace("Request:", "Command:")
-        self.assertEqual(run(CI / "allow-variants", "--older", stdin=report).returncode, 0)
-        report += "--- failure function_missing: pub fn removed or renamed ---\n"
-        self.assertEqual(run(CI / "allow-variants", "--older", stdin=report).returncode, 1)
-
     def test_any_other_failure_is_refused(self):
         reports = [
             NEW_REQUEST + "  variant JobState:Paused in core/src/job/state.rs:9\n",

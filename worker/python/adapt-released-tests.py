@@ -1,4 +1,4 @@
-"""Updates the private names in the tests of a release: `python adapt-released-tests.py FILE...`.
+"""Updates the private names in the tests of 0.1.1 and 0.1.2: `python adapt-released-tests.py FILE...`.
 
 Some tests import private modules, for example to lower a limit. Their assertions are not changed.
 """
