@@ -52,7 +52,7 @@ spec:
       initContainers:
         # Creates or upgrades the tables. If it fails, the update stops, and the other nodes go on.
         - name: migrate
-          image: windlass:0.1.3
+          image: windlass:0.1.4
           args: [store, migrate]
           env:
             - { name: WINDLASS_STORE_FILE, value: /etc/windlass/migration/store }
@@ -68,7 +68,7 @@ spec:
             - { name: migration, mountPath: /etc/windlass/migration, readOnly: true }
       containers:
         - name: windlass
-          image: windlass:0.1.3
+          image: windlass:0.1.4
           args:
             - server
             - --name=$(POD_NAME)
