@@ -50,6 +50,9 @@ def test_tutorial_works_as_pasted(language, tmp_path):
                     running[port].stop()
                     until(lambda port=port: not port or not is_open(port), running[port].log)
                 running[port] = shell.start(text, port)
+            elif "deploy/dist" in text:
+                # The script `check` has packed an existing server.
+                continue
             elif block.language == "sh":
                 check_output(shell, text, following.text if following.language == "text" else "")
             else:
