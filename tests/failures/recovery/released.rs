@@ -1,18 +1,20 @@
 //! Checks that this version reads all data that released versions have stored. Each directory in `released/`
-//! contains one version's data directory, database dump and API responses. `released/make` creates it at a
-//! release.
+//! contains one version's data directory, database dump and API responses, and since 0.1.3 a continuous
+//! backup. `released/make` creates it at a release.
 //!
 //! If `WINDLASS_PREVIOUS` names a released binary, the downgrade is tested too. That binary must read the
 //! data after this version has opened and closed it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use liblzma::read::XzDecoder;
 use serde_json::{Value, json};
 use windlass_tests::api::{Api, text};
+use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
-use windlass_tests::process::Server;
+use windlass_tests::process::{Server, binary};
 
 /// The names of the API response fields that reflect stored data. Other fields, such as rates, ages and
 /// counters since start-up, are not compared.
@@ -45,6 +47,7 @@ const STORED: &[&str] = &[
     "id",
     "kind",
     "kinds",
+    "last_progress",
     "limits",
     "max_age_ms",
     "max_attempts",
@@ -76,10 +79,12 @@ const STORED: &[&str] = &[
     "states",
     "succeeded_ms",
     "tags",
+    "text",
     "time",
     "timeout_ms",
     "topic",
     "topics",
+    "type",
     "value",
     "zone",
 ];
@@ -116,8 +121,36 @@ fn postgres_databases_written_by_released_versions_are_fully_readable() {
 }
 
 #[test]
+fn continuous_backups_written_by_released_versions_are_fully_restored() {
+    let versions = Vec::from_iter(versions().into_iter().filter(|it| it.join("backup.tar.xz").exists()));
+    assert!(!versions.is_empty());
+    for version in versions {
+        let dir = tempfile::tempdir().unwrap();
+        unpack(&version.join("backup.tar.xz"), dir.path());
+        for command in [["store", "check", "backup", "--verify"], ["backup", "restored", "--from", "backup"]]
+        {
+            run(Command::new(binary()).args(command).current_dir(&dir)).unwrap();
+        }
+        let server = Server::start(&dir.path().join("restored"), &["--require-store"]).unwrap();
+        compare(&server, &version.join("sled.facts.xz"));
+    }
+}
+
+#[test]
+fn job_with_output_and_several_waits_of_a_released_version_continues() {
+    with_store_of("ff90968", |api| {
+        let suspended = api.jobs("agents", "scheduled").remove(0);
+        api.ok(&format!("POST /jobs/{}/signals/finance", text(&suspended["id"])), &json!("approved"));
+        let run = api.take_from("agents", "agent");
+        assert_eq!(run.steps()["finance"], json!(["signalled", "approved"]));
+        assert_eq!(run.steps()["plan"], json!(["saved", [1, 2]]));
+        assert_eq!(api.get(&format!("{}/output?offset=0", run.path()))["events"][0]["value"], "Grüße");
+    });
+}
+
+#[test]
 fn workflow_suspended_job_and_stream_of_a_released_version_continue() {
-    for version in ["cf8fa63", "6fc9b10"] {
+    for version in ["cf8fa63", "6fc9b10", "ff90968"] {
         with_store_of(version, continue_work);
     }
 }
@@ -273,7 +306,7 @@ fn without_new_fields(now: Value, before: &Value) -> Value {
 
 /// Returns the [`STORED`] fields of each record in a response.
 fn stored<'a>(answer: &'a Value) -> Vec<Vec<(&'static str, &'a Value)>> {
-    let records = ["jobs", "messages", "steps", "workflows"]
+    let records = ["events", "jobs", "messages", "steps", "workflows"]
         .iter()
         .find_map(|list| answer.get(list).filter(|list| list.is_array()))
         .unwrap_or(answer);
