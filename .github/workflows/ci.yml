@@ -44,7 +44,6 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-          micromamba-binary-path: /home/runner/.local/bin/micromamba
       # The tests of power cuts, full disks, networks and memory limits need root, and fail without it.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run ${{ matrix.steps }}
       # The cache is saved without root.
