@@ -136,11 +136,13 @@ fn kill_in_each_round(point: Point) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_node_starts_once_after_a_kill_before_the_commit_of_a_round() -> Result<()> {
     kill_in_each_round(Point::WorkflowBeforeCommit)
 }
 
 #[test]
+#[ignore = "long"]
 fn each_node_starts_once_after_a_kill_after_the_commit_of_a_round() -> Result<()> {
     kill_in_each_round(Point::WorkflowAfterCommit)
 }

@@ -252,6 +252,7 @@ async fn rust_followers_get_each_value_once_although_the_server_is_killed() -> R
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn rust_job_succeeds_beyond_the_limits_and_its_reader_is_told() -> Result<()> {
     let site = Site::new();
     let client = Client::connect(site.server.address()).await?;

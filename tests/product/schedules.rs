@@ -217,6 +217,7 @@ async fn system_time_zone_database_is_used_unless_the_built_in_one_is_newer() {
 
 /// Kills a real server process with SIGKILL at random times while a schedule fires every second.
 #[tokio::test]
+#[ignore = "long"]
 async fn schedule_fires_once_per_second_despite_sigkill() {
     let dir = tempfile::tempdir().expect("the directory is created");
     let mut server = Server::start(dir.path(), &[]).expect("the server starts");

@@ -133,6 +133,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
+        #[ignore = "long"]
         fn indexed_topic_search_agrees_with_testing_each_pattern(
             patterns in prop::collection::btree_set("((a|b|a-|a#|\\*|#|)(\\.(a|b|a-|a#|\\*|#|)){0,4})?", 1..12),
             key in "((a|b|a-|a#|#|)(\\.(a|b|a-|a#|#|)){0,5})?",

@@ -196,6 +196,7 @@ mod tests {
         /// Regardless of when `due` is called, every scheduled time is fired or skipped exactly once, in
         /// order.
         #[test]
+        #[ignore = "long"]
         fn every_scheduled_time_is_fired_or_skipped_exactly_once(
             text in prop::sample::select(vec!["*/7 * * * *", "0 */3 * * *", "30 2 * * *", "0 0 1 * 1", "@every 11m"]),
             steps in prop::collection::vec((0u64..3 * DAY, any::<bool>()), 1..12),

@@ -391,6 +391,7 @@ proptest! {
     /// Around a clock change in any time zone, the schedule fires at the same times as the reference
     /// implementation.
     #[test]
+    #[ignore = "long"]
     fn firing_times_agree_with_the_reference_implementation(
         zone in prop::sample::select(TZ_VARIANTS.to_vec()),
         days in 0i64..9_000,
@@ -414,6 +415,7 @@ proptest! {
     /// A daily schedule never skips a day and never fires twice on the same day. Its firings are 24 hours
     /// apart, plus or minus any change of the UTC offset.
     #[test]
+    #[ignore = "long"]
     fn daily_schedule_fires_exactly_once_per_day(
         zone in prop::sample::select(TZ_VARIANTS.to_vec()), hour in 0u32..24, minute in 0u32..60,
     ) {

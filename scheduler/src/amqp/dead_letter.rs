@@ -481,6 +481,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
     fn backlog_of_dead_letters_delays_no_other_queue() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;

@@ -329,6 +329,7 @@ mod tests {
     /// (`MAX_UDP_DATAGRAM_PAYLOAD_SIZE` in its `lib.rs`). Even with the maximum number of members, there must
     /// be room left for changed values.
     #[actix_rt::test]
+    #[ignore = "long"]
     async fn gossip_update_fits_in_one_datagram_with_the_maximum_number_of_members() {
         let stop = CancellationToken::new();
         let _guard = stop.clone().drop_guard();

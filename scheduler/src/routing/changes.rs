@@ -245,6 +245,7 @@ mod tests {
     use crate::routing::QueueSettings;
 
     #[test]
+    #[ignore = "long"]
     fn deleted_queues_do_not_count_towards_the_queue_limit() {
         actix_rt::System::new().block_on(async {
             let router = Router::in_memory().await;

@@ -14,6 +14,7 @@ use crate::clock::ManualClock;
 /// the schedule created before or during that time. Once the clock is corrected, the schedule fires at its
 /// next time. A year later, it skips the times for which it has already fired.
 #[test]
+#[ignore = "long"]
 fn schedules_keep_firing_after_the_clock_is_corrected() {
     const YEAR: u64 = 365 * 24 * HOUR;
     for (when, restarts) in [

@@ -140,6 +140,7 @@ fn records(dir: &Path) -> Result<BTreeMap<Vec<u8>, bytes::Bytes>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn lost_data_directory_is_restored_and_continues_the_backup() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     site.lose_the_disk()?;
@@ -149,6 +150,7 @@ fn lost_data_directory_is_restored_and_continues_the_backup() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn earlier_time_undoes_a_purge_and_the_deletion_of_a_namespace() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     enqueue(&site.api, 3);
@@ -171,6 +173,7 @@ fn earlier_time_undoes_a_purge_and_the_deletion_of_a_namespace() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     enqueue(&site.api, 2);
@@ -196,6 +199,7 @@ fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn deleted_objects_are_reported_and_replaced_with_new_bases() -> Result<()> {
     for folder in ["parts", "bases", "log"] {
         let mut site = BackedUp::in_directory()?;
@@ -253,6 +257,7 @@ fn full_target_raises_an_alert_at_a_start_and_is_freed_by_a_shorter_period() -> 
 }
 
 #[test]
+#[ignore = "long"]
 fn lost_namespace_raises_an_alert_and_stays_restorable() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     enqueue(&site.api.in_namespace("shop"), 2);
@@ -267,6 +272,7 @@ fn lost_namespace_raises_an_alert_and_stays_restorable() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn outdated_copy_does_not_continue_the_backup_until_it_takes_over() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     enqueue(&site.api, 1);

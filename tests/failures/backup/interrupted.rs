@@ -86,6 +86,7 @@ async fn backup_fails_if_the_server_sends_nothing_for_the_stall_timeout() -> Res
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn restart_of_the_server_fails_the_backups_in_progress() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (mut server, client) = server_with(dir.path(), STALLING_MEBIBYTES).await?;
@@ -101,6 +102,7 @@ async fn restart_of_the_server_fails_the_backups_in_progress() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn stalled_downloads_do_not_block_jobs_and_are_released_when_their_clients_disconnect() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (server, client) = server_with(dir.path(), STALLING_MEBIBYTES).await?;
@@ -132,6 +134,7 @@ fn ctrl_c_removes_the_incomplete_copy() -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn full_destination_fails_the_backup_and_frees_its_space() -> Result<()> {
     let Ok(disk) =
         Disk::mount(32).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")))

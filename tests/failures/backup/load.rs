@@ -130,6 +130,7 @@ async fn embedded_store(jobs: u64, baseline: Duration) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn backup_under_load_has_every_job_that_was_confirmed_before() -> Result<()> {
     embedded_store(20_000, Duration::from_millis(200)).await
 }

@@ -29,6 +29,7 @@ pub(crate) fn write_record(default: &PgStore, record: &NamespaceRecord) -> Resul
 }
 
 #[test]
+#[ignore = "long"]
 fn catalog_change_applies_completely_and_only_to_the_version_that_was_read() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());

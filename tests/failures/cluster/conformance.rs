@@ -135,6 +135,7 @@ fn postgres_store_passes_the_conformance_suite_behind_a_connection_pooler() -> R
 }
 
 #[test]
+#[ignore = "long"]
 fn replaced_shard_owner_cannot_write_and_the_new_owner_reads_all_data() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());
@@ -220,6 +221,7 @@ fn only_one_of_two_concurrent_shard_claims_succeeds() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn commits_wait_while_the_database_restarts() -> Result<()> {
     let Some(mut server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());

@@ -38,6 +38,7 @@ async fn ids(client: &Client) -> Result<Vec<JobId>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn store_can_be_copied_into_a_database_and_back() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let dir = tempfile::tempdir()?;

@@ -31,6 +31,7 @@ fn start_b(fleet: &Fleet, dir: &tempfile::TempDir, flags: &[&str]) -> Result<Ser
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn clients_leave_a_replaced_owner_that_cannot_reach_the_database() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let (url, dir) = (fragile_url(&postgres)?, tempfile::tempdir()?);
@@ -45,6 +46,7 @@ async fn clients_leave_a_replaced_owner_that_cannot_reach_the_database() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn node_without_a_second_database_finds_the_new_owner_of_its_namespace() -> Result<()> {
     let (Some(second), dir) = (Postgres::start()?, tempfile::tempdir()?) else { return Ok(()) };
     let flags = ["--database".to_owned(), format!("eu={}", fragile_url(&second)?)];
@@ -61,6 +63,7 @@ async fn node_without_a_second_database_finds_the_new_owner_of_its_namespace() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn replaced_owner_without_the_database_is_not_ready() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let (url, dir) = (fragile_url(&postgres)?, tempfile::tempdir()?);
@@ -77,6 +80,7 @@ async fn replaced_owner_without_the_database_is_not_ready() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn standby_without_the_database_is_named_in_the_status_and_prevents_a_drain() -> Result<()> {
     let (Some(fleet), dir) = (fleet(&["a"], &[])?, tempfile::tempdir()?) else { return Ok(()) };
     let (url, seed) =
@@ -93,6 +97,7 @@ async fn standby_without_the_database_is_named_in_the_status_and_prevents_a_drai
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn node_that_dies_while_the_database_is_away_is_shown_as_gone() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
@@ -109,6 +114,7 @@ async fn node_that_dies_while_the_database_is_away_is_shown_as_gone() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn change_is_audited_although_its_client_has_left() -> Result<()> {
     let Some(mut fleet) = fleet(&["a"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;

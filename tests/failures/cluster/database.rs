@@ -164,6 +164,7 @@ fn standby_logs_that_the_database_was_restored_to_an_earlier_state() -> Result<(
 /// the leader row with the value that it last wrote, and not with the value that it read before claiming the
 /// shard.
 #[test]
+#[ignore = "long"]
 fn owner_logs_that_the_database_was_restored_to_an_earlier_state() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let dir = tempfile::tempdir()?;

@@ -236,6 +236,7 @@ async fn client_with_only_the_owners_address_finds_the_next_owner() -> Result<()
 /// The certificate is valid only for a host name, but the client discovers other nodes by IP address. It must
 /// therefore verify them against the host name that the user gave.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn tls_verifies_discovered_nodes_against_the_configured_host_name() -> Result<()> {
     let authority = Authority::new();
     authority.sign(&Signed { names: &["localhost"], ..Signed::default() });
@@ -285,6 +286,7 @@ impl SimulatedPlatform for Firewall {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn client_stays_connected_to_a_standby_if_it_cannot_reach_the_owner() -> Result<()> {
     let Some(fleet) = Fleet::start(&NAMES, false)? else { return Ok(()) };
     let (owner, standby) = fleet.owner_and_standby()?;

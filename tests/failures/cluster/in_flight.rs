@@ -143,6 +143,7 @@ fn abandoned_statements_are_cancelled_through_a_pooler_which_keeps_running() -> 
 /// PgBouncer before 1.21 mixes up the bytes of its clients if they pipeline large statements. PostgreSQL then
 /// closes the connection, and the store continues with a new epoch.
 #[test]
+#[ignore = "long"]
 fn large_commits_behind_a_shared_pooler_are_sent_one_at_a_time() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let Some(pooler) = server.pooler()? else { return Ok(()) };

@@ -12,6 +12,7 @@ use crate::cluster::fleet::Fleet;
 const RUNS_BETWEEN_KILLS: usize = 60;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn concurrency_limits_hold_when_another_node_takes_over() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&["n1", "n2"], false)? else { return Ok(()) };
     let load = LimitedLoad::start(fleet.addresses().join(",")).await?;

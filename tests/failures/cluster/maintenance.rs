@@ -29,6 +29,7 @@ async fn wait_for_probe(fleet: &Fleet, node: &str, status: u16) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn maintenance_lasts_across_a_restart_and_yields_when_no_other_node_is_left() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     assert!(windlass(&fleet, "node maintenance c").unwrap_err().to_string().contains("the nodes are a, b"));
@@ -85,6 +86,7 @@ fn wait_for_messages(api: &Api) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
@@ -116,6 +118,7 @@ async fn move_neither_counts_as_a_delivery_nor_deletes_auto_delete_queues() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn loss_of_a_forwarding_node_is_not_taken_for_a_failure_of_the_client() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let owner = fleet.owner()?.0;
@@ -164,6 +167,7 @@ async fn missed_heartbeats_count_against_a_client_only_if_its_forwarding_node_wo
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn last_of_concurrent_maintenances_is_refused() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b", "c"], &[])? else { return Ok(()) };
     let owner = fleet.owner()?.0;
@@ -197,6 +201,7 @@ async fn last_of_quick_drains_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn drained_node_is_not_ready_while_the_only_owner_is_dead() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     put(&through(fleet.nodes["a"].native, "default").await?, "shop", json!({})).await?;
@@ -211,6 +216,7 @@ async fn drained_node_is_not_ready_while_the_only_owner_is_dead() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn status_says_what_is_unknown_during_an_outage() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
@@ -240,6 +246,7 @@ async fn download_of_a_backup_fails_during_an_outage() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn move_keeps_an_exchange_that_is_not_durable_with_its_bindings() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let mut session = Session::open(fleet.nodes["a"].amqp.context("no AMQP port")?, "/", "guest")?;

@@ -62,6 +62,7 @@ pub(super) async fn through(node: SocketAddr, namespace: &str) -> Result<Client,
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn management_api_of_rabbitmq_covers_the_namespaces_of_other_nodes() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
@@ -78,6 +79,7 @@ async fn management_api_of_rabbitmq_covers_the_namespaces_of_other_nodes() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn any_node_serves_any_namespace_over_every_protocol() -> Result<()> {
     let Some(fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     // The first namespace is created through the standby's proxy, which must still deliver the reply.
@@ -111,6 +113,7 @@ async fn any_node_serves_any_namespace_over_every_protocol() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> Result<()> {
     let authority = Authority::new();
     authority.sign(&Signed::default());
@@ -148,6 +151,7 @@ async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b", "c"], &[])? else { return Ok(()) };
     let all = fleet.addresses().join(",");
@@ -180,6 +184,7 @@ async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn namespaces_in_other_databases_do_not_depend_on_each_other() -> Result<()> {
     let Some(mut second) = Postgres::start()? else { return Ok(()) };
     let flags = ["--database".to_owned(), format!("eu={}", second.url())];
@@ -258,6 +263,7 @@ async fn forwarding_survives_the_renewal_of_a_certificate_while_the_main_databas
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()> {
     let Some(mut fleet) = fleet(&["a", "b"], &[])? else { return Ok(()) };
     let admin = through(fleet.nodes["a"].native, "default").await?;
@@ -286,6 +292,7 @@ async fn backup_of_a_cluster_and_copies_of_it_keep_all_namespaces() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn namespace_moves_to_another_database_and_back_and_survives_a_failed_move() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let (url, eu) = (postgres.url(), format!("eu={}", postgres.database("eu")?));

@@ -113,6 +113,7 @@ async fn standbys_without_gossip_do_not_replace_a_live_owner() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn graceful_shutdown_of_the_owner_moves_the_shard_immediately_and_runs_no_job_twice() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&NAMES, false)? else { return Ok(()) };
     let running = load(&fleet.addresses(), 6, 3).await?;

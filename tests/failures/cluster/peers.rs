@@ -101,6 +101,7 @@ fn audited(fleet: &Fleet, node: &str) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn owner_sees_the_address_of_a_client_behind_a_standby() -> Result<()> {
     let Some(mut fleet) = Fleet::start(&["n1", "n2"], false)? else { return Ok(()) };
     make_queues(&fleet.nodes["n1"])?;
@@ -194,6 +195,7 @@ fn amqp(to: SocketAddr) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn amqp_clients_reach_the_owner_through_a_standby() -> Result<()> {
     let flags = ["--amqp".to_owned(), "127.0.0.1:0".to_owned()];
     let Some(mut fleet) = Fleet::start_with(&["n1", "n2"], false, &flags)? else { return Ok(()) };

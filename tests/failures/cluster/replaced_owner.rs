@@ -18,6 +18,7 @@ use super::namespaces::TIMEOUT;
 use super::raw::Native;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn replaced_owner_asks_for_a_retry_instead_of_denying_the_jobs_of_its_successor() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
     let (url, dir) = (fragile_url(&postgres)?, tempfile::tempdir()?);

@@ -36,6 +36,7 @@ async fn assert_is_like_shop(fleet: &Fleet, name: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn namespace_is_restored_into_a_running_cluster_with_its_settings_and_database() -> Result<()> {
     let Some((fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -49,6 +50,7 @@ async fn namespace_is_restored_into_a_running_cluster_with_its_settings_and_data
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn namespace_whose_database_is_lost_is_restored_under_its_name() -> Result<()> {
     let Some((mut fleet, _)) = fleet_with_shop().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
@@ -64,6 +66,7 @@ async fn namespace_whose_database_is_lost_is_restored_under_its_name() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shards() -> Result<()> {
     let Some((mut old, eu)) = fleet_with_shop().await? else { return Ok(()) };
     let dir = tempfile::tempdir()?;

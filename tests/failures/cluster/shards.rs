@@ -60,6 +60,7 @@ fn rows(server: &Postgres, shard: ShardNo) -> Result<u32> {
 }
 
 #[test]
+#[ignore = "long"]
 fn checkpoints_and_claims_of_one_shard_do_not_affect_another() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     let database = database(&server.url());

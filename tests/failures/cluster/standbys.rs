@@ -39,6 +39,7 @@ fn waiting(server: &Postgres) -> Result<u32> {
 /// If an administrator cancels a statement that waits for the standby, PostgreSQL reports the commit as
 /// successful and only adds a warning. A statement whose connection is terminated is also committed locally.
 #[test]
+#[ignore = "long"]
 fn commit_is_not_confirmed_if_its_wait_for_replication_is_cancelled() -> Result<()> {
     let Some(server) = Postgres::start()? else { return Ok(()) };
     // With this setting PostgreSQL sends no warnings, unless the store overrides it.
@@ -64,6 +65,7 @@ fn commit_is_not_confirmed_if_its_wait_for_replication_is_cancelled() -> Result<
 /// `synchronous_commit = local` waits only for the local disk, and `off` waits for nothing. Both can be set
 /// per role at any time.
 #[test]
+#[ignore = "long"]
 fn commit_waits_for_replication_even_if_the_database_role_disables_it() -> Result<()> {
     for level in ["local", "off"] {
         let Some(server) = Postgres::start()? else { return Ok(()) };

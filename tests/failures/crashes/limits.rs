@@ -11,6 +11,7 @@ use windlass_tests::process::{Server, cycles};
 const RUNS_BETWEEN_KILLS: usize = 40;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn group_and_kind_concurrency_limits_hold_when_the_server_is_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &[])?;

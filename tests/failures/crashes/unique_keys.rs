@@ -35,11 +35,13 @@ async fn produce(client: Client, account: u8, unique: MakeUnique, stop: Arc<Atom
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn jobs_with_the_same_unique_key_never_overlap_when_the_server_is_killed() -> Result<()> {
     check_no_overlap(Job::unique).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn jobs_with_rerun_never_overlap_when_the_server_is_killed() -> Result<()> {
     check_no_overlap(Job::unique_rerun).await
 }

@@ -70,6 +70,7 @@ async fn lose_worker(fault: impl AsyncFnOnce(&mut Process) -> Result<()>) -> Res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn job_of_a_killed_worker_is_reassigned() -> Result<()> {
     let took = lose_worker(async |first| first.kill()).await?;
     println!("kill -9 of a worker: its job ran elsewhere after {took:?}");

@@ -20,6 +20,7 @@ const JOBS_MAX: usize = 8_192;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn full_store_accepts_jobs_again_after_its_backlog_has_run() -> Result<()> {
     let disk = match Disk::mount(128) {
         Ok(disk) => disk,

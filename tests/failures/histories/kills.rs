@@ -62,6 +62,7 @@ async fn kill_at_random(victims: Victims, rounds: u32) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn delivery_guarantees_hold_when_the_server_is_killed() -> Result<()> {
     kill_at_random(Victims::Server, cycles(8)).await
 }

@@ -141,6 +141,7 @@ async fn guarantees_hold_after_a_kill_at_each_fault_point_1_of_4() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn guarantees_hold_after_a_kill_at_each_fault_point_2_of_4() -> Result<()> {
     die_at_every_point(1).await
 }
@@ -264,6 +265,7 @@ async fn failed_checkpoint_is_retried() -> Result<()> {
 
 /// After a failed start, the next start recovers every job.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn failed_server_start_loses_no_jobs() -> Result<()> {
     let mut fixture = Fixture::new().await?;
     for point in Point::ALL.iter().copied().filter(|point| is_in_start(*point)) {

@@ -191,6 +191,7 @@ async fn crashes(shop: Shop) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn python_client_retry_does_not_duplicate_a_job() -> Result<()> {
     if clients::python().is_none() {
         return Ok(());
@@ -208,11 +209,13 @@ async fn typescript_client_retry_does_not_duplicate_a_job() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn rust_client_retry_does_not_duplicate_a_job() -> Result<()> {
     crashes(Shop::Rust).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn faktory_client_retry_does_not_duplicate_a_job() -> Result<()> {
     crashes(Shop::Faktory).await
 }

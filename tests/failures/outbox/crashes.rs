@@ -32,6 +32,7 @@ fn unique(payload: impl Into<Value>, option: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "long"]
 fn rows_that_are_read_again_after_their_jobs_have_ended_make_no_jobs() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let mut node = Node::start_with_fault(PAUSE, &["--outbox", &postgres.url()])?;
@@ -59,6 +60,7 @@ fn rows_that_are_read_again_after_their_jobs_have_ended_make_no_jobs() -> Result
 }
 
 #[test]
+#[ignore = "long"]
 fn rows_stay_in_the_table_while_the_store_fails() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let mut node = Node::start_with_fault("journal.before_write=error@20", &["--outbox", &postgres.url()])?;

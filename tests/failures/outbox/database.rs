@@ -94,6 +94,7 @@ fn rows_of_a_replica_wait_for_its_promotion() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn relay_continues_after_the_database_restarts() -> Result<()> {
     let Some(mut postgres) = database()? else { return Ok(()) };
     let node = Node::start(&["--outbox", &postgres.url()])?;

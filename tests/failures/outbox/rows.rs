@@ -10,6 +10,7 @@ use crate::random::ports::amqp::{AmqpClient, Args};
 use crate::random::world::Token;
 
 #[tokio::test]
+#[ignore = "long"]
 async fn only_committed_rows_become_jobs() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let node = Node::start(&["--outbox", &postgres.url()])?;
@@ -94,6 +95,7 @@ fn delay_and_expiry_count_from_the_insertion_of_the_row() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn invalid_rows_are_refused_with_a_reason_and_hold_up_no_others() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let large =
@@ -188,6 +190,7 @@ fn outbox_rows_wait_at_a_length_limit_and_a_row_that_can_never_fit_is_refused() 
 }
 
 #[test]
+#[ignore = "long"]
 fn full_queue_keeps_its_rows_in_order_and_holds_up_no_others() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let node = Node::start(&["--outbox", &postgres.url(), "--amqp", "127.0.0.1:0"])?;

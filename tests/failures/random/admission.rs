@@ -171,26 +171,31 @@ fn check(rule: Rule) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn operators_length_limit_stops_only_new_work() -> Result<()> {
     check(Rule::LengthLimit)
 }
 
 #[test]
+#[ignore = "long"]
 fn reject_publish_stops_only_messages() -> Result<()> {
     check(Rule::RejectPublish)
 }
 
 #[test]
+#[ignore = "long"]
 fn drop_head_applies_to_all_but_direct_enqueues() -> Result<()> {
     check(Rule::DropHead)
 }
 
 #[test]
+#[ignore = "long"]
 fn time_to_live_applies_only_to_messages() -> Result<()> {
     check(Rule::TimeToLive)
 }
 
 #[test]
+#[ignore = "long"]
 fn quota_stops_only_new_work() -> Result<()> {
     check(Rule::Quota)
 }

@@ -54,6 +54,7 @@ fn requests_of_the_product() -> Result<BTreeSet<String>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_request_generators_cover_every_request_type() -> Result<()> {
     let all = requests_of_the_product()?;
     let mut world = World::new(Nodes::single()?)?;

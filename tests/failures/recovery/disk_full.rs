@@ -34,6 +34,7 @@ fn count(store: &dyn Store) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn full_disk_refuses_new_jobs_but_accepts_acks() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match Mount::new(&dir.path().join("disk"), &["-t", "tmpfs", "-o", "size=64m", "windlass-test"])

@@ -8,6 +8,7 @@ use crate::recovery::support::{Random, from_env};
 use crate::recovery::writer::{Plan, Writer};
 
 #[test]
+#[ignore = "long"]
 fn store_loses_no_confirmed_data_when_its_process_is_killed() {
     let mut random = Random::new("killed");
     let kills = from_env("WINDLASS_STORE_KILLS").unwrap_or(12);

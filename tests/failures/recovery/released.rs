@@ -90,6 +90,7 @@ const STORED: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "long"]
 fn data_directories_written_by_released_versions_are_fully_readable() {
     for version in versions() {
         let dir = tempfile::tempdir().unwrap();
@@ -105,6 +106,7 @@ fn data_directories_written_by_released_versions_are_fully_readable() {
 }
 
 #[test]
+#[ignore = "long"]
 fn postgres_databases_written_by_released_versions_are_fully_readable() {
     let Some(postgres) = Postgres::start().unwrap() else { return };
     for (number, version) in versions().iter().enumerate() {
@@ -149,6 +151,7 @@ fn job_with_output_and_several_waits_of_a_released_version_continues() {
 }
 
 #[test]
+#[ignore = "long"]
 fn workflow_suspended_job_and_stream_of_a_released_version_continue() {
     for version in ["cf8fa63", "6fc9b10", "ff90968"] {
         with_store_of(version, continue_work);

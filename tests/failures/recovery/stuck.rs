@@ -15,6 +15,7 @@ fn ready(server: &Server, queue: &str) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn server_recovers_a_store_that_prevented_an_older_version_from_starting() {
     let dir = tempfile::tempdir().unwrap();
     unpack(

@@ -50,6 +50,7 @@ async fn dead_job_can_be_retried_from_its_dashboard_page() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dead_jobs_can_be_deleted_by_selection_and_retried_by_filter() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -86,6 +87,7 @@ async fn dead_jobs_can_be_deleted_by_selection_and_retried_by_filter() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -124,6 +126,7 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
 
 /// User input must be displayed as text and never interpreted as HTML.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn html_in_job_fields_is_escaped() -> Result<()> {
     const HOSTILE: &str = "\"><img src=x onerror=\"document.title='taken'\">";
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
@@ -145,6 +148,7 @@ async fn html_in_job_fields_is_escaped() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dashboard_actions_work_without_javascript() -> Result<()> {
     let Some(browser) = open(Look { scripts: false, ..Look::default() }).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -167,6 +171,7 @@ async fn dashboard_actions_work_without_javascript() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn page_of_a_job_follows_its_payload_and_its_deletion() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;

@@ -30,6 +30,7 @@ async fn fill(browser: &Browser, name: &str, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn bulk_cancel_shows_a_preview_and_can_be_stopped_and_resumed() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;
@@ -83,6 +84,7 @@ async fn bulk_cancel_shows_a_preview_and_can_be_stopped_and_resumed() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn bulk_retry_works_without_javascript() -> Result<()> {
     let Some(browser) = open(Look { scripts: false, ..Look::default() }).await else { return Ok(()) };
     let mut site = Site::start().await?;

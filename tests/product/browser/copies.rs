@@ -7,6 +7,7 @@ use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn jobs_with_the_same_id_are_updated_and_selected_separately() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;

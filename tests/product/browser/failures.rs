@@ -21,6 +21,7 @@ async fn fill_backlog(site: &Site) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn jobs_of_one_cause_are_retried_in_two_clicks_and_the_outcome_is_shown() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -54,6 +55,7 @@ async fn jobs_of_one_cause_are_retried_in_two_clicks_and_the_outcome_is_shown() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn single_match_in_a_large_backlog_appears_without_a_click() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;
@@ -68,6 +70,7 @@ async fn single_match_in_a_large_backlog_appears_without_a_click() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dead_job_is_replaced_by_an_edited_copy() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;

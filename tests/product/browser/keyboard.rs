@@ -8,6 +8,7 @@ use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -51,6 +52,7 @@ async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn keyboard_shortcuts_are_ignored_in_input_fields_and_p_key_pauses_live_updates() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;

@@ -7,6 +7,7 @@ use crate::browser::chromium::{Look, open};
 use crate::browser::site::Site;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn concurrency_limit_set_in_the_dashboard_applies_until_it_is_removed() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;

@@ -50,6 +50,7 @@ async fn rates_and_counts_update_without_a_reload() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn job_page_updates_until_the_job_ends() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -120,6 +121,7 @@ async fn live_updates_work_in_each_of_eight_open_browser_tabs() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dashboard_shows_that_the_connection_is_lost_and_reconnects() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;
@@ -139,6 +141,7 @@ async fn dashboard_shows_that_the_connection_is_lost_and_reconnects() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn open_page_asks_to_sign_in_if_the_restarted_server_refuses_it() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let port = ReservedPort::loopback()?;

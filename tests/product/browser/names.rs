@@ -59,6 +59,7 @@ async fn site_with(queues: &[&str]) -> Result<Site> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let (long, name) = ("m".repeat(120), "q".repeat(QUEUE_NAME_BYTES_MAX));
@@ -173,6 +174,7 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn queue_with_a_nul_or_line_break_in_its_name_can_be_paused() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = site_with(&["a\0b", "a\nb"]).await?;

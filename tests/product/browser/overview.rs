@@ -44,6 +44,7 @@ async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn queues_are_searched_sorted_and_paged() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;

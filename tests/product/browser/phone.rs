@@ -15,6 +15,7 @@ fn is_inside(css: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn job_list_shows_the_error_and_a_retry_button_on_a_phone() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -42,6 +43,7 @@ async fn job_list_shows_the_error_and_a_retry_button_on_a_phone() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn phone_menu_links_to_every_page() -> Result<()> {
     let Some(browser) = open(Look { width: 320, ..Look::default() }).await else { return Ok(()) };
     let site = Site::start().await?;

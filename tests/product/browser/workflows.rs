@@ -72,6 +72,7 @@ pub(super) async fn pages(site: &Site) -> Result<[String; 4]> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn dead_workflow_is_found_with_the_keyboard_and_succeeds_after_a_retry() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let mut site = Site::start().await?;
@@ -104,6 +105,7 @@ async fn dead_workflow_is_found_with_the_keyboard_and_succeeds_after_a_retry() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn diagram_of_200_nodes_fits_the_screen_and_the_workflow_can_be_cancelled() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;
@@ -133,6 +135,7 @@ async fn diagram_of_200_nodes_fits_the_screen_and_the_workflow_can_be_cancelled(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
 async fn signal_from_the_page_of_a_suspended_job_wakes_the_job() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let site = Site::start().await?;

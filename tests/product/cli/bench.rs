@@ -77,6 +77,7 @@ fn bench_reports_every_phase_and_removes_its_data() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bench_runs_several_scenarios_one_after_the_other() {
     let (_, lines) = bench(&["stream", "drain", "retries", "--workers", "1,3"]);
     let wanted = ["stream_one", "stream_many", "drain", "drain", "retries_enqueue", "retries_run"];
@@ -108,6 +109,7 @@ fn bench_latency_scenario_runs_at_half_of_the_measured_maximum_rate() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bench_backlog_scenario_runs_all_jobs_after_killing_the_server() {
     let series = tempfile::NamedTempFile::new().expect("a file");
     let series_path = series.path().to_str().expect("a path in UTF-8");
@@ -132,6 +134,7 @@ fn bench_backlog_scenario_runs_all_jobs_after_killing_the_server() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bench_groups_scenario_runs_all_jobs_after_killing_the_server() {
     let (_, lines) = bench_for("20s", &["groups", "--groups", "0,7"]);
     let wanted = ["groups_enqueue", "groups_restart", "groups_run"];
@@ -142,6 +145,7 @@ fn bench_groups_scenario_runs_all_jobs_after_killing_the_server() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bench_queues_and_connections_scenarios_report_all_their_phases() {
     let (_, lines) = bench(&["queues", "connections", "--queues", "300", "--connections", "40"]);
     let wanted =

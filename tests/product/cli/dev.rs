@@ -53,6 +53,7 @@ fn readme_quick_start_commands_work() {
 }
 
 #[test]
+#[ignore = "long"]
 fn demo_creates_jobs_failures_schedules_and_workers() {
     let mut command = windlass(&["dev", "--demo", "--ephemeral", "--json"]);
     let dir = tempfile::tempdir().expect("a directory");

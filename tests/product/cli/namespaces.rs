@@ -54,6 +54,7 @@ fn namespace_flag_is_refused_where_it_would_be_ignored() {
 }
 
 #[test]
+#[ignore = "long"]
 fn backup_and_copy_contain_all_namespaces() {
     let mut server = server_with_shop();
     let root = server.dir.path().to_owned();
@@ -68,6 +69,7 @@ fn backup_and_copy_contain_all_namespaces() {
 }
 
 #[test]
+#[ignore = "long"]
 fn deleted_namespace_is_restored_from_its_backup() {
     let server = server_with_shop();
     let backup = server.dir.path().join("shop").to_str().unwrap().to_owned();

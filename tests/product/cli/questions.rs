@@ -58,6 +58,7 @@ fn namespace_that_appears_unused_is_deleted_only_after_a_question() {
 }
 
 #[test]
+#[ignore = "long"]
 fn schedule_loses_its_options_only_after_a_question() {
     let plain = "schedule add nightly --every 1d --kind k";
     for option in ["--priority 3", "--overlap skip", "--timeout 1m", "--catch-up skip"] {

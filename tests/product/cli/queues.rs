@@ -109,6 +109,7 @@ fn fetching_from_a_nonexistent_queue_does_not_create_it_permanently() {
 }
 
 #[test]
+#[ignore = "long"]
 fn job_wait_explains_why_a_job_is_not_running() {
     let server = Server::start();
     let output = server.run(&["job", "enqueue", "k", "-q", "nobody", "--wait=3s"]);

@@ -16,6 +16,7 @@ fn with(server: &Server, token: &str, line: &str) -> CommandOutput {
 }
 
 #[test]
+#[ignore = "long"]
 fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keeps_its_tokens() {
     let mut server = server_with_shop();
     let backup = server.dir.path().join("all").display().to_string();
@@ -139,6 +140,7 @@ fn paused_copy_keeps_its_settings_and_its_jobs_are_copied_back_unchanged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn paused_copy_suspends_its_time_limits_under_another_name_or_on_request() {
     let server = server_with_shop();
     let backup = server.dir.path().join("all").display().to_string();

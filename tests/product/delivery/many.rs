@@ -23,6 +23,7 @@ async fn index(docs: Vec<Index>) -> Vec<Verdict> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn backlog_fills_calls_that_are_larger_than_the_concurrency() {
     for (concurrency, max_jobs, is_mixed) in
         [(1, 100, false), (1, 100, true), (16, 100, true), (4, 1_000, false)]

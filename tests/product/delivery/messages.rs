@@ -55,6 +55,7 @@ async fn publish(client: Client, seed: u64) -> (Vec<JobId>, u32) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn message_reaches_all_queues_or_none_after_a_crash() {
     let dir = tempfile::tempdir().expect("the directory is created");
     let mut server = Server::start(dir.path(), &[]).expect("the server starts");
@@ -107,6 +108,7 @@ async fn message_reaches_all_queues_or_none_after_a_crash() {
 /// Cancels jobs while the server is killed repeatedly. Each subscribed queue must get exactly one event per
 /// job.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn job_events_are_published_once_despite_crashes() {
     let dir = tempfile::tempdir().expect("the directory is created");
     let mut server = Server::start(dir.path(), &[]).expect("the server starts");

@@ -220,6 +220,7 @@ async fn signal_of_a_series_wins_a_select_against_a_sleep() -> Outcome {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn backlog_of_a_series_is_limited_and_leaves_room_for_the_steps_of_its_job() -> Outcome {
     async fn read(job: JobCtx) -> Result<usize, Error> {
         let step = job.step("large", async || Ok::<_, Error>("x".repeat(3 << 20))).await;

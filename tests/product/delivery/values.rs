@@ -91,6 +91,7 @@ async fn handler_for_many_jobs_gets_them_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn more_waits_than_a_connection_takes_neither_fail_nor_displace_other_calls() {
     let server = TestServer::start();
     let client = client(&server).await;

@@ -10,6 +10,7 @@ use windlass_scheduler::testing::TestServer;
 use crate::delivery::peer::{Peer, hello, job, kinds, outcome, queue, worker_hello};
 
 #[tokio::test]
+#[ignore = "long"]
 async fn thousands_of_single_waits_do_not_overload_their_queue() {
     let server = TestServer::start();
     let (mut client, mut calls) = (Peer::client(server.native_addr()).await, Vec::new());

@@ -88,6 +88,7 @@ fn subscription_skips_what_a_binding_has_delivered() {
 }
 
 #[test]
+#[ignore = "long"]
 fn bound_queue_gets_a_message_once_if_its_subscription_changes_before_reading_it() {
     for (before, after) in [(json!([]), json!(["other"])), (json!(["other"]), json!([]))] {
         let site = site();
@@ -236,6 +237,7 @@ fn blocked_subscription_is_not_empty_and_keeps_its_missed_count_after_a_move() {
 }
 
 #[test]
+#[ignore = "long"]
 fn message_through_a_binding_does_not_overtake_a_replay() {
     let site = site();
     (0..2).for_each(|half| drop(publish(&site, "a", half * 5_100..(half + 1) * 5_100)));

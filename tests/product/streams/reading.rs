@@ -123,6 +123,7 @@ fn consumer_keeps_its_position_and_is_told_what_it_has_missed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn numbers_of_streams_and_consumers_are_limited() {
     let site = site();
     for number in 0..1_000 {

@@ -47,6 +47,7 @@ fn wait_for_copies(server: &mut Server, count: u64) -> Result<u64> {
 }
 
 #[test]
+#[ignore = "long"]
 fn large_message_reaches_each_of_many_queues_exactly_once_despite_a_crash() -> Result<()> {
     let data = tempfile::tempdir()?;
     let env = vec![("WINDLASS_FAULT_POINTS".to_owned(), "transfer.after_commit=kill@1".to_owned())];

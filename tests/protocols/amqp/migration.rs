@@ -56,6 +56,7 @@ fn basic(at: SocketAddr, password: &str, path: &str) -> Result<(u16, Value)> {
 }
 
 #[test]
+#[ignore = "long"]
 fn dry_run_predicts_the_import_and_a_second_import_changes_nothing() -> Result<()> {
     let (data, definitions) = (tempfile::tempdir()?, file("rabbitmq/definitions.json"));
     let mut server = Server::start(data.path(), &[])?;

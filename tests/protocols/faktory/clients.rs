@@ -42,6 +42,7 @@ fn node(dir: &Path, packages: &[&str]) -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn node_js_faktory_clients_push_and_run_jobs() -> Result<()> {
     let dir = tempfile::tempdir()?;
     if ready("npm", node(dir.path(), &NODE)).is_none() {

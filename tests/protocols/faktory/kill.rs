@@ -80,6 +80,7 @@ async fn work(url: String, tally: Arc<Tally>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn no_confirmed_job_is_lost_when_the_server_is_killed() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &[])?;

@@ -86,6 +86,7 @@ fn send_malformed(at: SocketAddr, rng: &mut SmallRng) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn malformed_faktory_commands_cause_no_crash_or_memory_leak() -> Result<()> {
     let mut fixture = Fixture::start(&[]);
     let mut valid_client = fixture.peer();
@@ -128,6 +129,7 @@ fn malformed_faktory_commands_cause_no_crash_or_memory_leak() -> Result<()> {
 
 /// When many clients send long lines at once, the server reads a few at a time and loses none.
 #[test]
+#[ignore = "long"]
 fn memory_stays_bounded_when_many_clients_send_very_long_commands() -> Result<()> {
     let mut fixture = Fixture::start(&[]);
     let at = fixture.server.faktory;

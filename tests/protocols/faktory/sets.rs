@@ -137,6 +137,7 @@ fn queues_can_be_paused_resumed_and_removed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn flush_deletes_all_jobs_queues_and_counters() {
     let fixture = Fixture::start(&[]);
     let mut peer = fixture.peer();

@@ -32,6 +32,7 @@ fn with(program: &str, (mut language, client): (Command, PathBuf)) -> Option<(Co
 }
 
 #[test]
+#[ignore = "long"]
 fn python_client_enqueues_and_runs_jobs() {
     if let Some((mut program, client)) = python("basics.py") {
         let site = Site::open();

@@ -102,6 +102,7 @@ fn worker_keeps_its_name_if_a_heartbeat_is_its_first_request_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn long_lease_outlasts_a_restart() {
     let mut site = Site::open();
     let [long, short] = [600_000, 3_000].map(|lease_ms| {

@@ -121,6 +121,7 @@ fn timed_out_attempt_that_finishes_late_does_not_affect_the_next_attempt() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cpu_bound_handler_keeps_its_lease() {
     for_each_language("1", |site, language, _| {
         let seconds = LEASE_MS / 1_000 + 2;

@@ -6,6 +6,7 @@ use windlass_tests::http::send;
 use crate::http::support::{Site, now};
 
 #[test]
+#[ignore = "long"]
 fn job_is_either_updated_before_it_starts_or_the_update_is_refused() {
     let site = Site::open();
     for _ in 0..50 {

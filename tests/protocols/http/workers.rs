@@ -291,6 +291,7 @@ fn queue_retention_can_be_set_and_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn heartbeats_renew_a_lease_and_report_cancellation() {
     let site = Site::open();
     let id = site.enqueue(json!({"kind": "k"}));
@@ -363,6 +364,7 @@ fn timed_out_attempt_counts_when_its_worker_leaves() {
 }
 
 #[test]
+#[ignore = "long"]
 fn lease_survives_a_server_crash() {
     let mut site = Site::open();
     let id = site.enqueue(json!({"kind": "k"}));

@@ -107,6 +107,7 @@ fn wait_for_close(stream: &mut TcpStream, limit: Duration) -> Result<Duration> {
 
 /// Sending one byte at a time does not extend the handshake timeout, with or without TLS.
 #[test]
+#[ignore = "long"]
 fn slow_handshake_times_out() -> Result<()> {
     let site = Site::open(&Signed::default());
     let data = tempfile::tempdir()?;

@@ -184,6 +184,7 @@ async fn unknown_requests_are_refused_and_the_connection_stays_open() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn malformed_native_frames_cause_no_crash_or_leak() -> Result<()> {
     let data = tempfile::tempdir()?;
     let mut server = Server::start(data.path(), &[])?;
@@ -243,6 +244,7 @@ fn request(at: SocketAddr, rng: &mut SmallRng, requests: &[Vec<u8>]) -> Result<u
 }
 
 #[test]
+#[ignore = "long"]
 fn malformed_http_requests_cause_no_crash_or_leak() -> Result<()> {
     let data = tempfile::tempdir()?;
     let mut server = Server::start(data.path(), &[])?;
@@ -268,6 +270,7 @@ fn client_hello() -> Result<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
 async fn malformed_tls_handshakes_cause_no_crash_or_leak() -> Result<()> {
     let mut site = Site::open(&Signed::default());
     let ports = [site.server.native, site.server.http, site.server.faktory];

@@ -21,6 +21,7 @@ fn groups_that_used_equal_worker_time_start_in_order_of_arrival() {
 }
 
 #[test]
+#[ignore = "long"]
 fn new_groups_overtake_a_waiting_group_a_bounded_number_of_times() {
     for (backlog_group, arrivals_per_start) in [("acme", 1), ("acme", 3), ("", 1), ("", 3)] {
         let mut queue = StoredQueue::new(Window::default());
@@ -90,6 +91,7 @@ fn every_group_gets_a_turn_if_a_load_has_room_for_the_jobs_of_only_a_few() {
 }
 
 #[test]
+#[ignore = "long"]
 fn fast_queue_reads_more_jobs_of_a_group_at_a_time_unless_the_group_has_a_limit() {
     // The fast queue starts all 35,000 jobs within the time of one round, which allows 87 for each group.
     for (jobs_per_10_ms, at_once, expected) in

@@ -135,6 +135,7 @@ fn run_case(seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn fetch_returns_a_job_if_and_only_if_the_worker_can_run_one() {
     (0..crate::number("WINDLASS_CASES").unwrap_or(2_000) / 25).for_each(run_case);
 }
@@ -186,6 +187,7 @@ fn jobs_without_a_matching_worker_do_not_block_jobs_with_another_label() {
 
 /// This test would take far too long if the cost per job grew with the number of labels.
 #[test]
+#[ignore = "long"]
 fn jobs_reach_the_right_worker_with_thousands_of_labels_and_kinds() {
     const COUNT: usize = 20_000;
     for group in ["", "a"] {

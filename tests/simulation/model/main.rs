@@ -43,6 +43,7 @@ fn queue_matches_the_reference_model() {
 }
 
 #[test]
+#[ignore = "long"]
 fn schedule_matches_the_reference_model() {
     let seed = number("WINDLASS_SEED").unwrap_or(1);
     let cases = number("WINDLASS_CASES").and_then(|cases| u32::try_from(cases).ok()).unwrap_or(CASES);

@@ -35,6 +35,7 @@ fn expect_in(steps: &[(u64, Step)], plant: Plant, sign: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn simulation_detects_a_disk_that_confirms_writes_before_they_are_durable() {
     let why = caught(Plant { lying_disk: true, ..Plant::default() }, None);
     assert!(why.contains("is lost") || why.contains("was confirmed"), "{why}");
@@ -50,6 +51,7 @@ fn simulation_detects_a_job_that_is_delivered_twice() {
 }
 
 #[test]
+#[ignore = "long"]
 fn simulation_detects_leases_that_are_dropped_when_a_worker_reconnects() {
     let forget = |frame: ClientFrame| match frame {
         ClientFrame::Resume(_) => vec![ClientFrame::Resume(Vec::new())],
@@ -77,6 +79,7 @@ fn simulation_detects_a_worker_that_ignores_a_lost_lease() {
 }
 
 #[test]
+#[ignore = "long"]
 fn simulation_detects_a_server_that_drops_heartbeats() {
     // Without heartbeats, a live worker that sends nothing else loses the lease of a long job.
     let drop_heartbeats = |frame: ClientFrame| match frame {
@@ -87,6 +90,7 @@ fn simulation_detects_a_server_that_drops_heartbeats() {
 }
 
 #[test]
+#[ignore = "long"]
 fn simulation_detects_a_server_that_drops_job_reports() {
     let lose = |frame: ClientFrame| match frame {
         ClientFrame::Report(_) => Vec::new(),

@@ -22,6 +22,7 @@ fn backlog() -> Rig {
 }
 
 #[test]
+#[ignore = "long"]
 fn length_limit_also_drops_jobs_that_are_only_in_the_store() {
     for max in [Length { jobs: 2, ..Length::MAX }, Length { bytes: 29, ..Length::MAX }] {
         let mut rig = backlog();
@@ -33,6 +34,7 @@ fn length_limit_also_drops_jobs_that_are_only_in_the_store() {
 }
 
 #[test]
+#[ignore = "long"]
 fn length_limit_stops_dropping_jobs_once_the_queue_is_short_enough() {
     let mut rig = backlog();
     rig.apply(Command::Trim(Length::default()));

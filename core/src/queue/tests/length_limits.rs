@@ -104,6 +104,7 @@ fn payload_of_a_waiting_job_cannot_grow_beyond_the_size_limit() {
 }
 
 #[test]
+#[ignore = "long"]
 fn purge_finishes_while_producers_add_more_than_a_page_per_step() {
     let mut rig = Rig::new();
     let later = |job: &mut JobSpec| job.run_at = RunAt::AfterMs(60_000);

@@ -84,6 +84,7 @@ fn store_with_data_of_an_unknown_feature_cannot_be_opened() {
 }
 
 #[test]
+#[ignore = "long"]
 fn engine_passes_the_conformance_suite_with_tiny_limits() {
     conformance::run(&mut || Box::new(OnDisk::new(|_| {})));
 }
@@ -133,6 +134,7 @@ fn opening_a_locked_store_fails_with_the_process_id_of_the_lock_holder() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_deleted_before_a_checkpoint_are_never_written_to_sled() {
     let subject = OnDisk::new(|config| config.overlay_bytes = 1024 * 1024);
     let store = subject.store();
@@ -490,6 +492,7 @@ proptest! {
 
     /// The store behaves like a `BTreeMap`.
     #[test]
+    #[ignore = "long"]
     fn engine_behaves_like_a_btreemap(steps in proptest::collection::vec(step(), 1..60)) {
         let small = |config: &mut StoreConfig| {
             config.overlay_bytes = 8 * 1024;

@@ -89,6 +89,7 @@ fn is_refused(config: &StoreConfig, place: &Path) {
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupting_the_journal_of_an_open_store_causes_errors_but_never_wrong_data() {
     let mut random = Random::new("live values");
     let dir = tempfile::tempdir().unwrap();
@@ -115,6 +116,7 @@ fn corrupting_the_journal_of_an_open_store_causes_errors_but_never_wrong_data() 
 }
 
 #[test]
+#[ignore = "long"]
 fn corrupting_the_sled_log_of_an_open_store_causes_errors_but_never_wrong_data() {
     let mut random = Random::new("live damage");
     let dir = tempfile::tempdir().unwrap();

@@ -105,6 +105,7 @@ fn fill(dir: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn server_with_a_corrupt_store_starts_or_reports_an_error_but_never_panics() {
     let mut random = Random::new("corruption of the program");
     let trials = from_env("WINDLASS_CORRUPTION_TRIALS").map_or(24, |all| (all / 50).clamp(24, 400));

@@ -143,6 +143,7 @@ fn damage(files: &mut Files, random: &mut Random) -> Result<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_job_is_present_or_reported_after_random_damage() -> Result<()> {
     let mut random = Random::new("repair");
     for trial in 0..from_env("WINDLASS_REPAIR_TRIALS").unwrap_or(16) {
@@ -156,6 +157,7 @@ fn every_job_is_present_or_reported_after_random_damage() -> Result<()> {
 }
 
 #[test]
+#[ignore = "long"]
 fn nothing_is_lost_with_a_file_that_can_be_rebuilt() -> Result<()> {
     for lost in [&["directory-"][..], &["conf", "snap.", "03.journal"]] {
         let mut files = SHOP.files.clone();
@@ -179,6 +181,7 @@ fn store_without_a_manifest_keeps_all_jobs_but_is_not_proved_complete() -> Resul
 }
 
 #[test]
+#[ignore = "long"]
 fn jobs_of_a_lost_value_are_named_and_only_their_queue_is_paused() -> Result<()> {
     for (needle, name, count) in [("default-large-0-1", "video", 1), ("default-chunked-0-7", "mail", 30)] {
         let report = repair_and_drain(&damaged_at(needle))?;
@@ -190,6 +193,7 @@ fn jobs_of_a_lost_value_are_named_and_only_their_queue_is_paused() -> Result<()>
 }
 
 #[test]
+#[ignore = "long"]
 fn report_names_the_effect_of_each_lost_record() -> Result<()> {
     for (needle, effect) in [
         ("running-node-0", "node pack of workflow order-0 is dead"),

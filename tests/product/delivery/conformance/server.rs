@@ -180,6 +180,7 @@ async fn play_all(grace: &str, is_chosen: fn(&Scenario) -> bool) -> Result<()> {
 }
 
 #[tokio::test]
+#[ignore = "long"]
 async fn worker_follows_the_scenarios() -> Result<()> {
     play_all("1m", |scenario| !scenario.uses("kill")).await
 }

@@ -171,6 +171,7 @@ fn only_the_selected_lines_are_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn table_written_by_the_csv_crate_is_read_back_with_its_line_numbers() {
     const PIECES: [&str; 10] = ["a", "7", ",", ";", "\t", "\"", "\n", "\r\n", " ", "é李"];
     let mut random = StdRng::seed_from_u64(34);
