@@ -221,9 +221,14 @@ impl World {
     /// Chooses one of `requests` at random. The coverage run prefers requests that have not been sent yet.
     /// `name` returns the name under which [`crate::random::coverage`] counts a request.
     pub(crate) fn pick_request<T: Clone>(&mut self, requests: &[T], name: impl Fn(&T) -> String) -> T {
-        let is_wanted = |request: &&T| self.seeks_coverage && !self.covered.contains(&name(request));
-        let wanted: Vec<T> = requests.iter().filter(is_wanted).cloned().collect();
+        let wanted: Vec<T> = requests.iter().filter(|request| self.seeks(&name(request))).cloned().collect();
         self.dice.pick(if wanted.is_empty() { requests } else { &wanted })
+    }
+
+    /// Returns whether this is the coverage run and it has not sent `request` yet. A generator then takes a
+    /// rare path at once.
+    pub(crate) fn seeks(&self, request: &str) -> bool {
+        self.seeks_coverage && !self.covered.contains(request)
     }
 
     /// Returns a random node, which may be the owner or the standby.

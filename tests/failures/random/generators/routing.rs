@@ -48,7 +48,7 @@ fn filter(world: &mut World) -> String {
 pub(super) fn exchange(world: &mut World) -> Result<()> {
     let (exchange, kind) = (exchange_name(world), world.dice.pick(&ExchangeKind::ALL));
     send(world, &Request::PutExchange { exchange: exchange.clone(), kind })?;
-    if world.dice.chance(0.3) {
+    if world.dice.chance(0.3) || world.seeks("native DeleteExchange") {
         send(world, &Request::DeleteExchange { exchange })?;
     }
     Ok(())

@@ -18,6 +18,7 @@ use crate::random::ports::{native, send_or};
 use crate::random::world::{Outcome, World};
 
 const SIGNALS: [&str; 3] = ["go", "go", "stop/now"];
+const RESET_STEP: &str = "DELETE /api/v1/jobs/{id}/steps/{name}";
 
 /// A running job with its lease in the forms of both protocols.
 struct Run {
@@ -56,6 +57,14 @@ pub(super) fn run_handler(world: &mut World) -> Result<()> {
     let Some((job, text)) = jobs.first() else { return Ok(()) };
     let run =
         Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
+    if world.seeks("native AppendSignal") {
+        append_signal(world, job.id)?;
+    }
+    if [RESET_STEP, "button step:reset"].iter().any(|it| world.seeks(it)) && world.dice.chance(0.5) {
+        save(world, &run)?;
+        wait(world, &run, "go".to_owned())?;
+        return repair(world, job.id);
+    }
     for _ in 0..world.dice.size(6) {
         let is_suspended = match world.dice.below(10) {
             7 => end_turn(world, &run).map(|()| false)?,
@@ -169,9 +178,10 @@ fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
 /// Appends a signal to a series of a job in any state, or repairs that job.
 pub(super) fn steer(world: &mut World) -> Result<()> {
     let id = world.some_job()?.id;
-    if world.dice.chance(0.5) {
-        return repair(world, id);
-    }
+    if world.dice.chance(0.5) { repair(world, id) } else { append_signal(world, id) }
+}
+
+fn append_signal(world: &mut World, id: JobId) -> Result<()> {
     let (name, text, key) =
         (name(world, &["a", "go", "notes"]), value(world), world.dice.pick(&["k0", "k1", "k2"]));
     let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&id.to_string(), &name]).json(&text);
@@ -191,7 +201,7 @@ fn repair(world: &mut World, id: JobId) -> Result<()> {
     }
     for (name, kind) in steps {
         let (route, action) = match kind {
-            StepKind::Step => ("DELETE /api/v1/jobs/{id}/steps/{name}", "step:reset"),
+            StepKind::Step => (RESET_STEP, "step:reset"),
             StepKind::Wait => ("DELETE /api/v1/jobs/{id}/signals/{name}", "signal:reset"),
         };
         let form =

@@ -262,10 +262,13 @@ pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
 
 /// Cancels, retries or deletes a workflow.
 pub(super) fn steer(world: &mut World) -> Result<()> {
-    if world.dice.chance(0.2) {
+    const DELETE: &str = "DELETE /api/v1/workflows/{workflow}";
+    let is_sought =
+        [DELETE, "native DeleteWorkflow", "button workflow:delete"].iter().any(|it| world.seeks(it));
+    if world.dice.chance(if is_sought { 0.6 } else { 0.2 }) {
         let state = world.dice.maybe(0.7, &[WorkflowState::Cancelled, WorkflowState::Succeeded]);
         let name = some_name(world, state);
-        let api = Call::new("DELETE /api/v1/workflows/{workflow}", &[&name]);
+        let api = Call::new(DELETE, &[&name]);
         let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
         let calls = [api, Call::new("POST /do", &[]).form(&fields)];
         return send_or(world, &Request::DeleteWorkflow { workflow: name }, calls).map(drop);
