@@ -31,7 +31,7 @@ fn damaged_message_fails_its_readers_and_doctor_but_not_the_start() -> Result<()
     server.stop()?;
     let damage = |entry: std::fs::DirEntry| {
         let mut bytes = std::fs::read(entry.path()).ok()?;
-        let at = bytes.windows(MARK.len()).position(|window| window == MARK.as_bytes())?;
+        let at = memchr::memmem::find(&bytes, MARK.as_bytes())?;
         bytes[at] ^= 1;
         std::fs::write(entry.path(), bytes).ok()
     };

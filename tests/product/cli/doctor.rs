@@ -63,8 +63,7 @@ fn doctor_reports_a_corrupt_store_and_the_server_refuses_to_start() {
     let mut damaged = 0;
     for path in files(&dir.path().join("data")) {
         let mut bytes = fs::read(&path).expect("the file can be read");
-        let at = bytes.windows(13).position(|window| window == b"findme-findme");
-        if let Some(at) = at {
+        if let Some(at) = memchr::memmem::find(&bytes, b"findme-findme") {
             bytes[at + 3] ^= 0x40;
             fs::write(&path, &bytes).expect("the file is written");
             damaged += 1;

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,16 +26,13 @@ fn key(n: u64) -> Bytes {
     Bytes::copy_from_slice(&n.to_be_bytes())
 }
 
+/// Returns a part of a random text, which begins at another place for each key.
 fn value(n: u64, bytes: usize) -> Bytes {
-    let mut word = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut value = Vec::with_capacity(bytes);
-    while value.len() < bytes {
-        word ^= word << 13;
-        word ^= word >> 7;
-        word ^= word << 17;
-        value.extend_from_slice(&word.to_le_bytes());
-    }
-    value.into()
+    static TEXT: LazyLock<Bytes> = LazyLock::new(|| {
+        let mut random = Random::of_trial(0, 0);
+        (0..KEYS as usize + LEFT_BYTES).map(|_| random.below(256) as u8).collect()
+    });
+    TEXT.slice(n as usize..n as usize + bytes)
 }
 
 /// Reads every key, and returns the number of errors. Each error must name `place`.

@@ -35,8 +35,7 @@ fn damaged_at(needle: &str) -> Files {
     for (_, bytes) in
         files.iter_mut().filter(|(path, _)| path.starts_with("journal") || path.starts_with("rest-000001"))
     {
-        let places: Vec<_> =
-            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(needle.as_bytes())).collect();
+        let places: Vec<_> = memchr::memmem::find_iter(bytes, needle).collect();
         places.into_iter().for_each(|at| bytes[at + 1] ^= 0x55);
     }
     assert!(files != SHOP.files, "{needle:?} is not stored");
