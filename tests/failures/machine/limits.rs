@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use windlass_core::job::JobState;
 use windlass_core::requests::ErrorCode;
+use windlass_scheduler::store::{self, StoreConfig};
 use windlass_tests::http;
 use windlass_tests::probe;
 use windlass_tests::process::{Server, Setting};
@@ -226,12 +227,15 @@ fn backlog_larger_than_memory_causes_no_oom_kill() -> Result<()> {
 fn server_refuses_jobs_at_the_file_size_limit_and_then_recovers() -> Result<()> {
     repeat_async(async || {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
-        let mut server = Server::start(dir.path(), &[])?;
+        // With small segments and little memory, fewer jobs reach the limit.
+        store::open(&StoreConfig { segment_bytes: Some(2 << 20), ..StoreConfig::sled(dir.path()) })?
+            .close()?;
+        let mut server = Server::start(dir.path(), &["--memory", "32MiB"])?;
         let account = Arc::new(Account::default());
         let pid = server.process().pid();
         // A journal segment fits within this limit, but sled's file soon exceeds it. The jobs are small
         // because large values would stay in the journal.
-        set_limit(pid, &format!("--fsize={}:unlimited", 40 << 20))?;
+        set_limit(pid, &format!("--fsize={}:unlimited", 3 << 20))?;
         let producers = Producers::start(&server.address(), &account, 16, 3_500).await?;
         let full = async || account.refusals().contains_key(&ErrorCode::StoreFull);
         let refused = until("producers receive StoreFull", Duration::from_secs(60), full).await;
