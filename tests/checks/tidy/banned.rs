@@ -58,12 +58,12 @@ fn check(rule: &str, bans: &[(&str, &str)], applies: fn(&str) -> bool) {
     let sources: Vec<(String, String)> = files(&[".rs"])
         .into_iter()
         .filter(|file| applies(&file.path))
-        .map(|file| (file.path, code(&file.text)))
+        .map(|file| (file.path, without_tests(&code(&file.text)).to_owned()))
         .collect();
     let mut findings = Vec::new();
     for (text, why) in bans {
-        let hits = sources.iter().flat_map(|(path, code)| {
-            let lines = without_tests(code).lines().enumerate();
+        let hits = sources.iter().filter(|(_, code)| code.contains(text)).flat_map(|(path, code)| {
+            let lines = code.lines().enumerate();
             lines
                 .filter(|(_, line)| has_word(line, text))
                 .map(|(at, _)| (path.clone(), format!("line {}: {text}: {why}", at + 1)))

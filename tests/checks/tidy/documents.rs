@@ -1,7 +1,7 @@
 //! Checks the documentation: links resolve, commands exist, and the table of state transitions matches the
 //! code.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
@@ -162,10 +162,10 @@ fn commands(text: &str) -> Vec<String> {
 /// Every command in the documents must exist and accept the flags shown.
 #[test]
 fn cli_commands_and_flags_shown_in_the_docs_exist() {
-    let mut findings = Vec::new();
+    let (mut findings, mut helps) = (Vec::new(), BTreeMap::new());
     for file in files(&[".md"]) {
         for command in commands(&file.text) {
-            if let Err(problem) = check_command(binary(), &command) {
+            if let Err(problem) = check_command(&command, &mut helps) {
                 findings.push((file.path.clone(), format!("{command}: {problem}")));
             }
         }
@@ -173,18 +173,21 @@ fn cli_commands_and_flags_shown_in_the_docs_exist() {
     report("commands in documents exist", &except("commands", findings));
 }
 
-/// Checks that the subcommand exists and that its `--help` output lists every flag of the command.
-fn check_command(windlass: &Path, command: &str) -> Result<(), String> {
+/// Checks that the subcommand exists and that its `--help` output lists every flag of the command. `helps`
+/// caches that output.
+fn check_command(command: &str, helps: &mut BTreeMap<String, Option<String>>) -> Result<(), String> {
     let words: Vec<&str> = command.split_whitespace().skip(1).collect();
     let verbs: Vec<&str> =
         words.iter().copied().take_while(|word| word.chars().all(|c| c.is_ascii_lowercase())).collect();
     // An argument may look like a subcommand, so use the longest prefix that is a valid subcommand.
     let help = (1..=verbs.len()).rev().find_map(|count| {
-        let out = Command::new(windlass).args(&verbs[..count]).arg("--help").output().ok()?;
-        let text = String::from_utf8_lossy(&out.stdout).into_owned();
-        out.status.success().then_some((count, text))
+        let run = || {
+            let out = Command::new(binary()).args(&verbs[..count]).arg("--help").output().ok()?;
+            out.status.success().then(|| String::from_utf8_lossy(&out.stdout).into_owned())
+        };
+        helps.entry(verbs[..count].join(" ")).or_insert_with(run).clone()
     });
-    let (_, help) = help.ok_or_else(|| "there is no such command".to_owned())?;
+    let help = help.ok_or_else(|| "there is no such command".to_owned())?;
     let flags = words.iter().filter(|word| word.starts_with("--") && word.len() > 2);
     let unknown = flags.map(|flag| flag.split('=').next().unwrap_or(flag)).find(|flag| !help.contains(flag));
     unknown.map_or(Ok(()), |flag| Err(format!("its help does not show {flag}")))

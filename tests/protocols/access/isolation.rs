@@ -287,6 +287,13 @@ async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
 #[tokio::test(flavor = "multi_thread")]
 async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
     let (empty, with_hidden) = (World::make(false).await, World::make(true).await);
+    let mut clients = Vec::new();
+    for role in empty.tokens.keys() {
+        let client = async |world: &World| {
+            connect(&world.server, &world.tokens[role].secret).await.expect("the token is accepted")
+        };
+        clients.push((role, [(&empty, client(&empty).await), (&with_hidden, client(&with_hidden).await)]));
+    }
     let mut asked = std::collections::BTreeSet::new();
     for (name, plan, id) in
         [(OWN, "nightly-own", MINE), (OTHER, "payday-payroll", THEIRS), (OTHER, "none", BOTH)]
@@ -304,12 +311,9 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
                 continue;
             }
             asked.insert(Operation::of(&request));
-            for role in empty.tokens.keys() {
+            for (role, pair) in &clients {
                 let mut answers = Vec::new();
-                for world in [&empty, &with_hidden] {
-                    let client = connect(&world.server, &world.tokens[role].secret)
-                        .await
-                        .expect("the token is accepted");
+                for (world, client) in pair {
                     answers.push(match client.call(request.clone()).await {
                         Ok(response) => shown(world, &response),
                         Err(error) => world.masked(&error.to_string()),
