@@ -129,8 +129,8 @@ impl Process {
         ))
     }
 
-    /// Wraps an existing child process, so that it is killed on drop. Any piped stream that the caller has not
-    /// taken becomes a part of the test's output.
+    /// Wraps an existing child process, so that it is killed on drop. Any piped stream that the caller has
+    /// not taken becomes a part of the test's output.
     #[must_use]
     pub fn adopt(mut child: Child) -> Process {
         let printers = [child.stdout.take().map(print_lines), child.stderr.take().map(print_lines)];
