@@ -32,8 +32,6 @@ def check_output(shell, commands, expected):
 
 @pytest.mark.parametrize("language", ["python", "typescript"])
 def test_tutorial_works_as_pasted(language, tmp_path):
-    (tmp_path / "windlass/target").mkdir(parents=True)
-    (tmp_path / "windlass/target/dist").symlink_to(DIST)
     page, web_port, running = blocks(ROOT / f"docs/start/tutorial-{language}.md"), free_port(), {}
     free_ports = {"8000": web_port, "7430": free_port(), "7431": free_port()}
     with Shell(tmp_path, []) as shell:
@@ -52,7 +50,9 @@ def test_tutorial_works_as_pasted(language, tmp_path):
                 running[port] = shell.start(text, port)
             elif "deploy/dist" in text:
                 # The script `check` has packed an existing server.
-                continue
+                assert "--out ../shop/packages" in text
+                (tmp_path / "shop/packages").unlink(missing_ok=True)
+                (tmp_path / "shop/packages").symlink_to(DIST)
             elif block.language == "sh":
                 check_output(shell, text, following.text if following.language == "text" else "")
             else:
