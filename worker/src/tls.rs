@@ -40,7 +40,10 @@ impl Tls {
             Some(path) => read(path).map_err(|why| Error::Trust(format!("{}: {why}", path.display())))?,
             None => system()?,
         };
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        #[expect(clippy::allow_attributes, reason = "the warning depends on the version of rustls")]
+        #[allow(deprecated, reason = "the other provider needs cmake, and nasm on Windows")]
+        let provider = rustls::crypto::ring::default_provider();
+        let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default protocol versions")
             .with_root_certificates(roots)

@@ -20,6 +20,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "scheduler/src/queue.rs",
         "renewals and ends of leases must not be dropped, and the number of leases limits them",
     ),
+    ("#[allow(", "worker/src/tls.rs", "only newer versions of rustls warn, and the application chooses one"),
     ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
     ("function length", "core/src/access/target.rs", "one match lists the requests that name an object"),
     ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
