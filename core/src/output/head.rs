@@ -3,7 +3,8 @@
 //! Each value belongs to a *part*: a step, a turn of a loop, or the handler itself. A part is open until it
 //! is saved, and only an open part can run again. A step then starts afresh. The code outside steps is
 //! replayed, so its values are compared with those of the earlier run, and are stored only from the first
-//! difference on. Their order may differ, because saved steps in parallel branches return at once.
+//! difference on. Saved steps in parallel branches return at once, so a replay may have another order. That
+//! counts as a difference unless the new order would move the values behind those of a saved step.
 
 use bincode::{Decode, Encode};
 
@@ -24,6 +25,10 @@ const COMPARED_MAX: usize = 256;
 const COMPARED_WITHOUT_STEPS_MAX: usize = 16;
 /// The size of the values that a replay can repeat ahead of their turn, in bytes.
 const EARLY_BYTES_MAX: usize = 16 * 1024;
+
+/// The name of a part without values, whose `rest` is the offset at which a part with values was last saved.
+/// No step has this name, and the released layout of the head has no field for the offset.
+const LAST_SAVED: &str = "";
 
 /// The run that emits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,10 +56,13 @@ struct Part {
 }
 
 impl Part {
-    /// Counts a value as repeated, if an earlier run has emitted it.
-    fn repeats(&mut self, value: &JsonText) -> bool {
+    /// Counts a value as repeated, if an earlier run has emitted it. Only the values up to the offset
+    /// `last_saved` may come in another order.
+    fn repeats(&mut self, value: &JsonText, last_saved: Option<u64>) -> bool {
         let Some(count) = &mut self.repeated else { return false };
-        let mut earlier = Vec::from_iter(self.compared[*count..].iter().map(|(hash, _)| Some(*hash)));
+        let ahead = &self.compared[*count..];
+        let movable = ahead.partition_point(|(_, offset)| Some(*offset) <= last_saved);
+        let mut earlier = Vec::from_iter(ahead.iter().take(movable.max(1)).map(|(hash, _)| Some(*hash)));
         let found = self.early.iter().chain([value]).all(|value| {
             let wanted = Some(hash(value.as_str()));
             earlier.iter_mut().find(|it| **it == wanted).and_then(Option::take).is_some()
@@ -146,14 +154,20 @@ impl OutputHead {
     }
 
     fn begin(&mut self, run: Run) {
-        if self.run.replace(run.token) == Some(run.token) {
+        if self.run == Some(run.token) {
             return;
         }
+        let mut parts = std::mem::take(&mut self.parts);
+        if self.first_compensation == self.run {
+            // A later run of the compensation must not supersede the handler's values either.
+            parts.iter_mut().filter(|part| !part.compared.is_empty()).for_each(|part| self.end_replay(part));
+        }
+        self.run = Some(run.token);
         self.received = 0;
         self.first_compensation = self.first_compensation.or(run.compensates.then_some(run.token));
-        for mut part in std::mem::take(&mut self.parts) {
+        for mut part in parts {
             (part.repeated, part.early) = (Some(0), Vec::new());
-            if run.has_steps && !part.compared.is_empty() {
+            if run.has_steps && !part.compared.is_empty() || part.name.as_deref() == Some(LAST_SAVED) {
                 self.parts.push(part);
             } else {
                 self.end_replay(&mut part);
@@ -181,7 +195,8 @@ impl OutputHead {
     }
 
     fn add_value(&mut self, run: Run, part: &mut Part, (value, event): (JsonText, &Emitted), has_room: bool) {
-        if part.repeats(&value) {
+        let last_saved = self.parts.iter().find(|part| part.name.as_deref() == Some(LAST_SAVED));
+        if part.repeats(&value, last_saved.and_then(|part| part.rest)) {
             return;
         }
         self.end_replay(part);
@@ -226,7 +241,18 @@ impl OutputHead {
 
     fn close(&mut self, name: Option<&str>, has_failed: bool) {
         let Some(mut part) = self.take_part(name) else { return };
-        if has_failed { self.discard_from(&mut part, 0) } else { self.end_replay(&mut part) }
+        if has_failed {
+            return self.discard_from(&mut part, 0);
+        }
+        self.end_replay(&mut part);
+        if self.parts.iter().any(|part| !part.compared.is_empty()) {
+            self.take_part(Some(LAST_SAVED));
+            self.parts.push(Part {
+                name: Some(LAST_SAVED.to_owned()),
+                rest: Some(self.end),
+                ..Part::default()
+            });
+        }
     }
 
     /// Supersedes the values of earlier runs that this one has not repeated.

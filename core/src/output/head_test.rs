@@ -145,6 +145,18 @@ fn compensation_supersedes_only_its_own_earlier_run() {
 }
 
 #[test]
+fn compensation_that_emits_only_in_its_second_run_supersedes_nothing() {
+    let mut job = Job { has_steps: true, ..Job::default() };
+    job.send(vec![value("start", None), value("booked", None)]);
+    job.compensates = true;
+    for texts in [&["start"][..], &["start", "refunded"]] {
+        job.restart();
+        job.send(texts.iter().map(|text| value(text, None)).collect());
+    }
+    assert_eq!(job.shown(), ["start", "booked", "refunded"]);
+}
+
+#[test]
 fn reader_is_told_once_of_each_gap() {
     let mut job = Job::default();
     job.emit("a", None);
@@ -165,14 +177,22 @@ fn log_lines_have_their_own_limit_and_survive_a_retry() {
 }
 
 #[test]
-fn replay_in_another_order_changes_nothing_unless_a_value_is_missing() {
-    for (replay, expected, events) in
-        [("cabaz", "abacz", 5), ("acz", "acz", 7), ("bbz", "bbz", 8), ("cb", "cb", 7)]
-    {
+fn replay_in_another_order_supersedes_the_values_unless_those_of_a_step_follow() {
+    for (first, replay, expected, events) in [
+        ("abacS", "cabaz", "abacSz", 6),
+        ("abacS", "acz", "aScz", 8),
+        ("abacS", "bbz", "Sbbz", 9),
+        ("abacS", "cb", "Scb", 8),
+        ("Sab", "baz", "Sbaz", 7),
+        ("abScd", "badc", "abSdc", 8),
+    ] {
         let mut job = Job { has_steps: true, ..Job::default() };
-        for texts in ["abac", replay] {
+        for texts in [first, replay] {
             job.restart();
-            texts.chars().for_each(|text| job.emit(&text.to_string(), None));
+            for text in texts.chars() {
+                job.emit(&text.to_string(), (text == 'S').then_some("step"));
+                job.save("step");
+            }
         }
         job.head.succeed(job.run());
         assert_eq!((job.shown().concat().as_str(), job.events.len()), (expected, events));
@@ -184,7 +204,8 @@ fn stored_head_and_chunk_keep_their_layout() {
     let mut job = Job { has_steps: true, ..Job::default() };
     job.send(vec![value("a", None), value("b", None), value("c", Some("s"))]);
     job.restart();
-    job.send(vec![value("b", None), Emitted { log: Some("d".to_owned()), ..Emitted::default() }]);
+    job.send(vec![value("a", None), Emitted { log: Some("d".to_owned()), ..Emitted::default() }]);
+    (job.head.parts[0].repeated, job.head.parts[0].early) = (Some(0), vec![JsonText("\"b\"".to_owned())]);
     let (name, chunk) = crate::output::stored::chunks(&job.events, job.head.end()).remove(0);
     let [head, chunk] = [to_record(&job.head), chunk].map(|it| format!("{:x}", it.value.unwrap().data));
     assert_eq!(
