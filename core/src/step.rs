@@ -129,7 +129,7 @@ pub enum StepAction {
 /// [signal](crate::requests::calls::SendSignal).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StepOptions {
-    /// Whether a save leaves the attempts of the job as they are.
+    /// Whether a save or a suspension leaves the attempts of the job as they are.
     pub keep_attempts: bool,
     /// The waits whose outcome the turn that ends with this save has not used.
     pub abandon: Vec<String>,

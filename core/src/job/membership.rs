@@ -3,7 +3,7 @@
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
+use super::{AttemptOutcome, EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
 use crate::id::WorkflowId;
 use crate::requests::calls::OpenWait;
 
@@ -178,6 +178,18 @@ impl Job {
     #[inline]
     pub(crate) fn on_cancel(&self) -> Option<OnCancel> {
         OnCancel::of(&self.options.as_ref()?.headers)
+    }
+
+    /// Returns the name that a waiting job is suspended on. A job that waits for a retry is not suspended.
+    pub(crate) fn awaited(&self) -> Option<&str> {
+        let last = self.past.as_ref()?.history.last()?;
+        let Stepping::Suspended(name) = Stepping::of(&self.options.as_ref()?.headers)? else { return None };
+        (last.outcome == AttemptOutcome::Snoozed).then_some(name)
+    }
+
+    /// Returns whether a delayed job is `retrying`. A job that is suspended in its last attempt is not.
+    pub(crate) fn awaits_retry(&self) -> bool {
+        self.attempts() > 0 && self.awaited().is_none()
     }
 }
 

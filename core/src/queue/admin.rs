@@ -333,7 +333,7 @@ fn no_details(id: JobId, state: JobState) -> Refusal {
 pub(super) fn state_of_stored(place: JobPosition, job: &Job) -> JobState {
     match place {
         JobPosition::Ready { .. } | JobPosition::Grouped { .. } => JobState::Ready,
-        JobPosition::Timer { .. } if job.attempts() > 0 => JobState::Retrying,
+        JobPosition::Timer { .. } if job.awaits_retry() => JobState::Retrying,
         JobPosition::Timer { .. } => JobState::Scheduled,
         JobPosition::Dead { .. } => JobState::Dead,
         JobPosition::Kept { .. } => state_of(job),

@@ -6,7 +6,6 @@ use super::command::Stored;
 use super::ended::finished::state_of;
 use super::machine::{JobSlot, Queue};
 use super::running::leases::Lease;
-use super::steps::signals::awaited;
 use super::storage::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
@@ -225,7 +224,7 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
     let reason = past.map(|p| p.reason.as_str()).unwrap_or_default();
     let reason = match reason {
         "" if state == JobState::Scheduled => {
-            awaited(job).map_or_else(|| last_error.to_owned(), suspended_at)
+            job.awaited().map_or_else(|| last_error.to_owned(), suspended_at)
         }
         "" => last_error.to_owned(),
         // Append the last error, because "all attempts failed" does not explain the cause.

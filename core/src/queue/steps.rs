@@ -60,7 +60,7 @@ impl Queue {
             }
             StepAction::Wait { token, .. } if !waits.is_empty() => {
                 let records = self.begin_step((id, token), stored, fx)?;
-                self.wait_for_any(now, &records, &waits, fx)
+                self.wait_for_any(now, &records, (&waits, &options), fx)
                     .map_or_else(|stop| stop, |ended| Reply::of_ended_waits(name, &ended, now.wall))
             }
             StepAction::Wait { token, timeout_ms } => {

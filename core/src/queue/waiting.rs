@@ -64,7 +64,7 @@ impl Queue {
     /// counted as on disk. For a ready job, call [`Queue::make_room`] first.
     pub(super) fn admit(&mut self, place: JobPosition, job: Arc<Job>) {
         let is_timer = matches!(place, JobPosition::Timer { .. });
-        self.retrying += u64::from(is_timer && job.attempts() > 0);
+        self.retrying += u64::from(is_timer && job.awaits_retry());
         let entry = WaitingJob { place, job, ticket: self.commits.current() };
         if self.goes_to_store(place) {
             self.count_stored(place, std::slice::from_ref(&entry.job));
@@ -142,7 +142,7 @@ impl Queue {
     /// Updates the count of retrying jobs when a delayed job, in memory or on disk, becomes ready or is
     /// removed.
     pub(super) fn uncount_retry(&mut self, place: JobPosition, job: &Job) {
-        if matches!(place, JobPosition::Timer { .. }) && job.attempts() > 0 {
+        if matches!(place, JobPosition::Timer { .. }) && job.awaits_retry() {
             self.retrying = self.retrying.saturating_sub(1);
         }
     }

@@ -77,6 +77,9 @@ pub(crate) struct WaitsBody {
     lease: String,
     #[schema(min_items = 1, max_items = 256)]
     waits: Vec<OpenWait>,
+    /// Whether the job's attempts stay as they are. By default a suspension resets them.
+    #[serde(default)]
+    keep_attempts: bool,
 }
 
 #[derive(Deserialize)]
@@ -125,7 +128,9 @@ pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -
 
 pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, AwaitAny::new(lease, request.body.waits).into_request()).await
+    let mut call = AwaitAny::new(lease, request.body.waits);
+    call.keep_attempts = request.body.keep_attempts;
+    forward(&request.dashboard, call.into_request()).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {

@@ -93,7 +93,9 @@ impl DispatcherParts {
     }
 
     pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
-        let step = StepCommand::wait_for_any(call.lease.token, call.waits).map_err(invalid)?;
+        let mut step = StepCommand::wait_for_any(call.lease.token, call.waits).map_err(invalid)?;
+        let options = StepOptions { keep_attempts: call.keep_attempts, ..StepOptions::default() };
+        step.set_options(options).map_err(invalid)?;
         Ok(EndedWaits { ended: self.ask_leased(&call.lease, Box::new(step)).await? })
     }
 

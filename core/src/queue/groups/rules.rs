@@ -393,7 +393,7 @@ impl Groups {
     /// Whether a job that is stored as ready is in fact waiting for its retry at the head of an ordered
     /// group.
     pub(crate) fn is_retrying(&self, job: &Job) -> bool {
-        let Some(group) = job.group().filter(|_| job.attempts() > 0) else { return false };
+        let Some(group) = job.group().filter(|_| job.awaits_retry()) else { return false };
         let no = keys::group_no(group);
         self.retries.contains(&(job.run_at, no))
             && self.retrying_head(no).is_some_and(|head| head.id == job.id)
@@ -401,7 +401,7 @@ impl Groups {
 
     fn retrying_head(&self, no: GroupNo) -> Option<&Job> {
         let job = &*self.groups.get(no)?.head()?.job;
-        (no == group_of_part(no) && job.attempts() > 0).then_some(job)
+        (no == group_of_part(no) && job.awaits_retry()).then_some(job)
     }
 
     /// Returns the id of a group's first job, if that job is in memory.

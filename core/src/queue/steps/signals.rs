@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{AttemptOutcome, Job, JobState, Payload, Stepping, waits_in};
+use crate::job::{Job, JobState, Payload, Stepping, waits_in};
 use crate::limits;
 use crate::queue::admin::{Attempts, RemovedJob};
 use crate::queue::command::Known;
@@ -14,16 +14,9 @@ use crate::requests::{StepKind, StepState};
 use crate::step::{SERIES_ADVANCED, StepOptions, StepRecord, StoredSteps, first_signal, names};
 use crate::time::Now;
 
-/// Returns the name that a job is suspended on. A job that waits for a retry is not suspended.
-pub(crate) fn awaited(job: &Job) -> Option<&str> {
-    let last = job.past.as_ref()?.history.last()?;
-    let Stepping::Suspended(name) = Stepping::of(&job.options.as_ref()?.headers)? else { return None };
-    (last.outcome == AttemptOutcome::Snoozed).then_some(name)
-}
-
 /// Returns the waits that a job is suspended at, each with its signals.
 fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
-    awaited(job).and(job.options.as_ref()).map(|options| waits_in(&options.headers)).unwrap_or_default()
+    job.awaited().and(job.options.as_ref()).map(|options| waits_in(&options.headers)).unwrap_or_default()
 }
 
 /// The part of a loop's record that says where the loop is.

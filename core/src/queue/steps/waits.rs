@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use super::reset_failures;
 use super::step_records::Records;
 use crate::id::JobId;
 use crate::limits;
@@ -13,7 +12,7 @@ use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::OpenWait;
 use crate::requests::{StepKind, StepState, StepView};
-use crate::step::{StepRecord, first_signal, names};
+use crate::step::{StepOptions, StepRecord, first_signal, names};
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::Verdict;
@@ -38,7 +37,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Reply {
         match (
-            self.wait_for_any(now, records, std::slice::from_ref(&wait), fx),
+            self.wait_for_any(now, records, (std::slice::from_ref(&wait), &StepOptions::default()), fx),
             self.find_step(records, &wait.name, StepKind::Wait),
         ) {
             (Ok(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
@@ -53,7 +52,7 @@ impl Queue {
         &mut self,
         now: Now,
         records: &Records,
-        waits: &[OpenWait],
+        (waits, options): (&[OpenWait], &StepOptions),
         fx: &mut EffectsBuilder,
     ) -> Result<Vec<StepView>, Reply> {
         let id = records.owner.job;
@@ -78,7 +77,7 @@ impl Queue {
                 self.steps.order_signals_after(id, last.at, now.wall);
                 self.mark_running(&id, fx);
             }
-            None => self.suspend(now, &id, waits, deadline, fx),
+            None => self.suspend(now, &id, (waits, options), deadline, fx),
         }
         Ok(ended)
     }
@@ -153,7 +152,7 @@ impl Queue {
         &mut self,
         now: Now,
         id: &JobId,
-        waits: &[OpenWait],
+        (waits, options): (&[OpenWait], &StepOptions),
         deadline: Option<Timestamp>,
         fx: &mut EffectsBuilder,
     ) {
@@ -161,7 +160,10 @@ impl Queue {
         let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
         let job = Arc::make_mut(&mut lease.job);
         job.options.get_or_insert_default().set_awaited(waits);
-        reset_failures(job);
+        if let Some(past) = &mut job.past {
+            past.crashes = 0;
+            past.attempts = if options.keep_attempts { past.attempts } else { 0 };
+        }
         match waits {
             [only] if only.signals.is_empty() => {}
             [_] => fx.writes.push(Feature::SignalRecords.marker()),

@@ -101,7 +101,7 @@ impl PurgeStep {
     fn selects(self, job: &Job, state: JobState) -> bool {
         let has_state = match self.pass {
             Pass::Dead | Pass::Finished => state.is_final(),
-            Pass::Grouped if job.attempts() > 0 && job.run_at > self.began => false,
+            Pass::Grouped if job.awaits_retry() && job.run_at > self.began => false,
             _ => !state.is_final() && state != JobState::Running,
         };
         has_state && job.enqueued_at <= self.began

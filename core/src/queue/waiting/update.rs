@@ -132,7 +132,7 @@ impl Queue {
             return (job, JobState::Ready);
         }
         if is_delayed || retry_at(&job) > now || is_timer && (job.run_at > now || has_same_order) {
-            let waiting = if job.attempts() > 0 { JobState::Retrying } else { JobState::Scheduled };
+            let waiting = if job.awaits_retry() { JobState::Retrying } else { JobState::Scheduled };
             let state = if job.run_at > now { waiting } else { JobState::Ready };
             let job = Arc::new(job);
             self.move_to_timer(place, Arc::clone(&job), fx);

@@ -136,13 +136,16 @@ pub struct AwaitAny {
     pub lease: LeaseRef,
     /// 1 to 256 waits with different names.
     pub waits: Vec<OpenWait>,
+    /// Whether the job's attempts stay as they are. By default a suspension resets them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_attempts: bool,
 }
 
 impl AwaitAny {
     /// Creates the call.
     #[must_use]
     pub fn new(lease: LeaseRef, waits: Vec<OpenWait>) -> AwaitAny {
-        AwaitAny { lease, waits }
+        AwaitAny { lease, waits, keep_attempts: false }
     }
 }
 
