@@ -49,6 +49,8 @@ pub(crate) struct FetchBody {
     strict: bool,
     #[schema(minimum = 1, maximum = 100)]
     count: Option<u32>,
+    /// The number of free slots that the list of workers shows, if that is more than `count`.
+    free_slots: u32,
     /// How long to wait for the first job, in milliseconds. Defaults to 20,000.
     #[serde(deserialize_with = "millis")]
     #[schema(maximum = 50_000)]
@@ -163,6 +165,8 @@ pub(crate) struct HeartbeatBody {
 pub(crate) struct LostBody {
     /// The reason for the loss. The history of each affected job shows its first 1,024 bytes.
     reason: String,
+    /// The jobs that it has started. Its other jobs use no attempt. By default all of its jobs count as lost.
+    started: Option<Vec<JobId>>,
 }
 
 /// A job's id and its lease.
@@ -267,7 +271,11 @@ pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::
         wait_ms: wanted.wait_ms.unwrap_or(FETCH_WAIT_MS_DEFAULT),
         lease_ms: wanted.lease_ms,
     };
-    match dashboard.work(timed(&req, WorkRequest::Fetch(fetch))).await? {
+    let request = match wanted.free_slots {
+        0 => WorkRequest::Fetch(fetch),
+        free_slots => WorkRequest::FetchWithSlots { fetch, free_slots },
+    };
+    match dashboard.work(timed(&req, request)).await? {
         WorkResponse::Fetched(fetched) => Ok(json(StatusCode::OK, &fetched_json(&fetched))),
         other => Err(unexpected(&other).into()),
     }
@@ -431,8 +439,12 @@ pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResult 
 }
 
 pub(crate) async fn lose(request: SmallBody<LostBody>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: LostBody { reason } } = request;
-    unregister(&dashboard, &req, |worker| WorkRequest::Lose { worker, reason }).await
+    let JsonRequest { dashboard, req, body: LostBody { reason, started } } = request;
+    unregister(&dashboard, &req, |worker| match started {
+        Some(started) => WorkRequest::LoseStarted { worker, reason, started },
+        None => WorkRequest::Lose { worker, reason },
+    })
+    .await
 }
 
 async fn unregister(

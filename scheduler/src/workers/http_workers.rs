@@ -43,6 +43,7 @@ use windlass_core::requests::{
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, LeaseRef};
 
+use self::registration::Crash;
 use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, Timeouts, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
@@ -174,7 +175,10 @@ impl HttpWorkers {
         };
         let sender = Sender { caller, timeouts };
         match request {
-            WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(sender, fetch)).await,
+            WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(sender, fetch, 0)).await,
+            WorkRequest::FetchWithSlots { fetch, free_slots } => {
+                self.parts().access.hold(caller, self.fetch(sender, fetch, free_slots)).await
+            }
             WorkRequest::Report { lease: HeldLease { worker, lease }, verdict } => {
                 let results =
                     self.report(sender, worker, lease.queue, vec![(lease.id, lease.token, verdict)]);
@@ -197,14 +201,24 @@ impl HttpWorkers {
                 Ok(answer)
             }
             WorkRequest::Leave { worker } => self.leave(caller, worker, None).await,
-            WorkRequest::Lose { worker, reason } => self.leave(caller, worker, Some(reason)).await,
+            WorkRequest::Lose { worker, reason } => {
+                self.leave(caller, worker, Some(Crash { reason, started: None })).await
+            }
+            WorkRequest::LoseStarted { worker, reason, started } => {
+                self.leave(caller, worker, Some(Crash { reason, started: Some(started) })).await
+            }
             WorkRequest::SelfTimed(_) => {
                 Err(ApiError::new(ErrorCode::Invalid, "the request is marked twice"))
             }
         }
     }
 
-    async fn fetch(&self, sender: Sender<'_>, fetch: FetchJobs) -> Result<WorkResponse, ApiError> {
+    async fn fetch(
+        &self,
+        sender: Sender<'_>,
+        fetch: FetchJobs,
+        free_slots: u32,
+    ) -> Result<WorkResponse, ApiError> {
         check(&fetch)?;
         let FetchJobs { worker: info, queues, strict, count, wait_ms, lease_ms } = fetch;
         let names: Vec<QueueName> = queues.iter().map(|(name, _)| name.clone()).collect();
@@ -218,7 +232,8 @@ impl HttpWorkers {
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
         let request = JobRequest { queues, strict, count, kinds, labels };
         let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));
-        let taken = tokio::time::timeout(wait + FETCH_OVERRUN, self.take(&worker, request, wait, lease_ms));
+        let taking = self.take(&worker, (request, free_slots), wait, lease_ms);
+        let taken = tokio::time::timeout(wait + FETCH_OVERRUN, taking);
         let jobs = tokio::select! {
             biased;
             () = self.parts().draining.cancelled() => return Err(stopping()),
@@ -246,7 +261,7 @@ impl HttpWorkers {
     async fn take(
         &self,
         worker: &HttpWorker,
-        mut request: JobRequest,
+        (mut request, free_slots): (JobRequest, u32),
         wait: Duration,
         lease_ms: u64,
     ) -> Vec<Delivery> {
@@ -269,7 +284,7 @@ impl HttpWorkers {
         }
         let changed = limits.changed(&worker.id, limits.of(&worker.id));
         request.count = request.count.min(room());
-        link.set_free_slots(request.count);
+        link.set_free_slots(request.count.max(free_slots.min(room())));
         let taken = worker.inbox.take(&request, select(pin!(over), pin!(changed)).map(drop)).await;
         link.set_free_slots(0);
         let given = |TakenJob { queue, job, token, attempt }| delivery(queue.name(), &job, token, attempt);

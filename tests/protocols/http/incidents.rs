@@ -152,6 +152,25 @@ fn supervisor_reports_a_crash_with_its_reason() {
 }
 
 #[test]
+fn job_that_a_crashed_worker_has_not_started_uses_no_attempt() {
+    let site = Site::open();
+    let [started, waiting] = [(); 2].map(|()| site.enqueue(json!({"kind": "k", "max_attempts": 1})));
+    let worker = site.take(json!({"wait_ms": 0, "lease_ms": 600_000})).worker;
+    site.take(json!({"wait_ms": 0, "lease_ms": 600_000, "worker": worker}));
+    std::thread::scope(|scope| {
+        // A proxy keeps this fetch open after the crash.
+        let fetch = json!({"wait_ms": 50_000, "lease_ms": 600_000, "worker": worker, "free_slots": 7});
+        scope.spawn(|| site.post("/api/v1/fetch", fetch));
+        wait_for("the fetch waits", || site.workers()[0]["free_slots"] == 7);
+        let crash = json!({"reason": "signal 11", "started": [started]});
+        assert_eq!(site.post(&format!("/api/v1/workers/{worker}/lost"), crash).status, 200);
+    });
+    site.until(&started, "dead", TIMEOUT);
+    let job = site.until(&waiting, "ready", TIMEOUT);
+    assert_eq!((&job["attempt"], &job["crashes"]), (&json!(0), &json!(0)));
+}
+
+#[test]
 fn worker_that_enforces_timeouts_itself_decides_about_a_late_attempt() {
     let site = Site::open();
     let post = |path: &str, body: Value| {

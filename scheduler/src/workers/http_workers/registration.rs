@@ -1,21 +1,23 @@
 //! Registers, finds and removes HTTP workers.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Semaphore;
 use windlass_core::access::{Caller, Principal};
-use windlass_core::id::WorkerId;
+use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::clip;
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, HttpWorkerInfo, WorkResponse};
-use windlass_core::wire::WorkerHello;
+use windlass_core::wire::{Verdict, WorkerHello};
 
 use super::table::{HttpWorker, KnownWorker};
 use super::{HttpWorkers, HttpWorkersParts, OpenInbox, Sender, unknown_worker};
-use crate::queue::stopping;
+use crate::queue::{Op, stopping};
 use crate::workers::inbox::OnEvent;
+use crate::workers::keeper::report_without_waiting;
 use crate::workers::outbound::Outbound;
 use crate::workers::worker_registry::RegisterWorker;
 
@@ -25,22 +27,46 @@ const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// Maximum length of the reason for which a worker is reported as lost, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
 
+/// What a supervisor knows about the crash of its worker.
+pub(super) struct Crash {
+    pub(super) reason: String,
+    pub(super) started: Option<Vec<JobId>>,
+}
+
 impl HttpWorkers {
-    /// Unregisters a worker. With the reason for a `crash`, its jobs count as lost.
+    /// Unregisters a worker. After a `crash`, its jobs count as lost.
     pub(super) async fn leave(
         &self,
         caller: &Arc<Caller>,
         id: WorkerId,
-        crash: Option<String>,
+        crash: Option<Crash>,
     ) -> Result<WorkResponse, ApiError> {
         let worker = self.find(caller, &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
         self.fail_timed_out(id).await;
+        if let Some(started) = crash.as_ref().and_then(|crash| crash.started.as_ref()) {
+            self.release_except(&worker, &started.iter().collect());
+        }
         self.remove_worker(id);
         match crash {
-            Some(reason) => self.parts().hub.lose(id, worker.link.session, clip(reason, REASON_BYTES_MAX)),
+            Some(Crash { reason, .. }) => {
+                self.parts().hub.lose(id, worker.link.session, clip(reason, REASON_BYTES_MAX));
+            }
             None => self.unregister(&worker),
         }
         Ok(WorkResponse::Left)
+    }
+
+    /// Releases the jobs that a crashed worker has not started. A proxy may keep its last fetch open, so it
+    /// can get jobs even after its end.
+    fn release_except(&self, worker: &HttpWorker, started: &BTreeSet<&JobId>) {
+        // Otherwise that fetch could get the released jobs again.
+        for queue in worker.link.touched() {
+            queue.tell(vec![Op::Away { worker: worker.id, session: worker.link.session }]);
+        }
+        let others = self.table().leases.take_if(|it| it.holder == worker.id && !started.contains(&it.id));
+        for (_, held) in others {
+            report_without_waiting(&held.queue, vec![(held.id, held.token, Verdict::Released)]);
+        }
     }
 
     /// Unregisters a worker and requeues its jobs without counting an attempt.
