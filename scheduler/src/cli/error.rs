@@ -95,7 +95,11 @@ impl CliError {
         let why = why.strip_prefix(&format!("{server}: ")).unwrap_or(why);
         let advice =
             "start one with `windlass dev`, or pass its address with --server HOST:PORT (WINDLASS_SERVER)";
-        CliError::new(Exit::Unreachable, format!("no server at {server}: {why}; {advice}"))
+        let note = match std::env::var_os("WINDLASS_URL").is_some_and(|url| !url.is_empty()) {
+            true => "; the command line does not use WINDLASS_URL, so set WINDLASS_SERVER to the native port",
+            false => "",
+        };
+        CliError::new(Exit::Unreachable, format!("no server at {server}: {why}; {advice}{note}"))
     }
 
     /// Returns whether the client reached a port of another protocol, in which case retrying is useless.

@@ -72,6 +72,14 @@ fn boolean_environment_variable_accepts_numbers_and_words() {
 }
 
 #[test]
+fn command_does_not_connect_by_the_url_of_the_libraries_and_says_so() {
+    let mut command = windlass(&["queue", "ls", "--server", "127.0.0.1:1"]);
+    command.env("WINDLASS_URL", "http://127.0.0.1:2");
+    let error = run(command).err;
+    assert!(error.contains("does not use WINDLASS_URL, so set WINDLASS_SERVER"), "{error}");
+}
+
+#[test]
 fn server_warns_of_a_misspelt_variable_but_not_of_those_of_the_libraries() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = windlass(&["server", "--json", "--store", "memory"]);
