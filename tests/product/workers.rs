@@ -97,6 +97,21 @@ fn blocked_runtime_fails_liveness_but_an_outage_does_not() {
 }
 
 #[test]
+fn workers_of_one_process_share_the_port_for_probes() {
+    let (site, runtime) = (Site::with(&[]), Runtime::new().unwrap());
+    let (port, unused) = (ReservedPort::loopback().unwrap(), ReservedPort::loopback().unwrap());
+    let _entered = runtime.enter();
+    let [away, _served] = [unused.address, site.server.native].map(|server| {
+        let builder = Worker::builder(server.to_string()).probe(port.address.to_string());
+        builder.handle("k", async |_: Value| ()).build().start().unwrap()
+    });
+    site.until("/workers", |workers| workers[0]["free_slots"] == 16);
+    await_probes(port.address, [200, 503]);
+    drop(away);
+    await_probes(port.address, [200, 200]);
+}
+
+#[test]
 fn demand_counts_running_jobs_and_those_that_limits_allow() {
     let site = Site::new();
     let demand = || site.get("/demand?queues=default,absent")["demand"].take();

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::error::Error;
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -87,6 +87,10 @@ impl JobCtx {
         &self.0
     }
 
+    pub(crate) fn downgrade(&self) -> Weak<RunningJob> {
+        Arc::downgrade(&self.0)
+    }
+
     /// Returns the job's id.
     #[must_use]
     pub fn id(&self) -> JobId {
@@ -119,8 +123,8 @@ impl JobCtx {
 
     /// Returns `true` if the job becomes `dead` when this attempt fails.
     ///
-    /// A new [step](JobCtx::step) resets the attempts, but not after this method has returned `true`, so the
-    /// handler can undo its work in steps. A wait that suspends the job still resets them.
+    /// A new [step](JobCtx::step) or a suspension resets the attempts, but not after this method has returned
+    /// `true`, so the handler can undo its work in steps.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
         if self.attempt() > 1 && self.has_no_attempt_left() {
@@ -276,7 +280,7 @@ impl JobCtx {
 
     /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. The last
     /// report [lasts](crate::JobView::last_progress) across waits and retries. It may be dropped while the
-    /// server is unreachable.
+    /// server is unreachable. A report that a later run only replays is ignored.
     pub async fn progress(&self, percent: u8, message: impl Into<String>) {
         // Sending fails only if the connection has exited, and then the update is not needed.
         if let Some(note) = self.note(percent, message.into()) {
@@ -316,6 +320,9 @@ impl JobCtx {
     /// Returns the frame for a report, unless the report is sent with the job's output to keep their order.
     fn note(&self, percent: u8, message: String) -> Option<ProgressNote> {
         let progress = JobProgress::new(percent, message, None);
+        if self.is_replaying() {
+            return None;
+        }
         if self.has_output() {
             self.push_progress(progress);
             return None;

@@ -12,6 +12,11 @@ pub enum Defaults {
     /// - A handler or step fails if its value is a `Result::Err`, or a list with one, as with
     ///   `#[job(strict)]`. A missing `?` after `timeout` or `spawn` leaves such a value.
     V2027,
+    /// All of [`V2027`](Defaults::V2027), and:
+    ///
+    /// - A cancellation also stops a handler that has called [`on_cancel`](crate::JobCtx::on_cancel), unless
+    ///   one of its steps is running.
+    V2028,
 }
 
 impl Defaults {

@@ -211,9 +211,32 @@ pub enum Error {
         /// Why the value could not be saved.
         error: String,
     },
+    /// An error of the application. See [`Error::other`].
+    #[error("{0}")]
+    Other(#[source] crate::BoxError),
 }
 
 impl Error {
+    /// Wraps an error of the application, for the functions of [`repeat`](crate::JobCtx::repeat) and
+    /// [`on_cancel`](crate::JobCtx::on_cancel). [`on_error`](crate::WorkerBuilder::on_error) can still match
+    /// its type. `?` does the same for the errors of `std::io` and `anyhow`, and for a
+    /// [`BoxError`](crate::BoxError).
+    ///
+    /// ```
+    /// use windlass_worker::{Error, JobCtx};
+    ///
+    /// async fn follow(job: JobCtx) -> Result<u32, Error> {
+    ///     job.repeat("pages", 0, |page| async move {
+    ///         let next = std::fs::read_to_string(format!("{page}.next"))?;
+    ///         Ok(Some(next.parse().map_err(Error::other)?).filter(|next| *next > 0))
+    ///     })
+    ///     .await
+    /// }
+    /// ```
+    pub fn other(error: impl Into<crate::BoxError> + 'static) -> Error {
+        crate::steps::boxed(error).downcast().map_or_else(Error::Other, |own| *own)
+    }
+
     /// Converts an error response of the server.
     pub(crate) fn of_response(error: ApiError) -> Error {
         QueueFull::of(&error).map_or(Error::Server(error), Error::QueueFull)
@@ -243,6 +266,24 @@ impl Error {
 impl From<InvalidName> for Error {
     fn from(e: InvalidName) -> Error {
         Error::Invalid(e.0)
+    }
+}
+
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Error {
+        Error::other(error)
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Error {
+        Error::other(error)
+    }
+}
+
+impl From<crate::BoxError> for Error {
+    fn from(error: crate::BoxError) -> Error {
+        Error::other(error)
     }
 }
 

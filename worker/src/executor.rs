@@ -231,7 +231,10 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
-    let called = AssertUnwindSafe(crate::room::watch(async { service.call_once(job.clone()).await }));
+    let called = AssertUnwindSafe(crate::room::watch(async {
+        job.prepare_replay().await;
+        service.call_once(job.clone()).await
+    }));
     let stop = &job.running().stop;
     let deadline = job.running().deadline();
     let passed_deadline = || job.running().deadline().filter(|deadline| *deadline <= Instant::now());
@@ -346,11 +349,8 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
         Verdict::Retry { .. } | Verdict::Dead { .. } | Verdict::Cancel { .. } => false,
     };
     match stop.reason() {
-        Some(StopLevel::Shutdown | StopLevel::Now) if !is_complete => {
-            tracing::info!("the worker is stopping; the job is returned to the queue");
-            Some(wire::Verdict::Released)
-        }
-        Some(StopLevel::Cancelled) if !is_complete => Some(cancelled(verdict).into_wire()),
+        Some(StopLevel::Shutdown | StopLevel::Now) if !is_complete => Some(wire::Verdict::Released),
+        Some(StopLevel::Cancelled) if !is_complete => Some(log_outcome(job, cancelled(verdict).into_wire())),
         _ => Some(match log_outcome(job, verdict.into_wire()) {
             wire::Verdict::Snooze { ms } if job.running().stop.is_throttled_for(ms) => {
                 wire::Verdict::Throttle { ms }
@@ -360,16 +360,18 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
     }
 }
 
-/// Converts the verdict of a handler whose job was cancelled. `Done` and `Retry` become `Cancel`.
+/// Converts the verdict of a handler whose job was cancelled. A success or failure becomes `Cancel`.
 fn cancelled(verdict: Verdict) -> Verdict {
     match verdict {
-        Verdict::Retry { error, .. } => Verdict::cancel(format!("cancelled while it ran ({error})")),
+        Verdict::Retry { error, .. } | Verdict::Dead { error } => {
+            Verdict::cancel(format!("cancelled while it ran ({error})"))
+        }
         Verdict::Done(_) => Verdict::cancel("cancelled while it ran"),
         verdict => verdict,
     }
 }
 
-/// Logs a warning or an error for a failed attempt or a dropped result, and returns the verdict unchanged.
+/// Logs a failed attempt, a cancellation or a dropped result, and returns the verdict unchanged.
 fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
     match &verdict {
         wire::Verdict::Dead { error } => {
@@ -378,7 +380,10 @@ fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
         wire::Verdict::Retry { error, .. } if job.has_no_attempt_left() => {
             log::error!(in job, error, "the last attempt failed; the job is dead");
         }
-        wire::Verdict::Retry { error, .. } => log::warning!(in job, error, "the attempt failed"),
+        wire::Verdict::Retry { error, .. } => {
+            log::warning!(in job, error, "the attempt failed; the job will be retried");
+        }
+        wire::Verdict::Cancelled { reason } => tracing::info!(reason, "the job was cancelled"),
         wire::Verdict::Done(Some(result)) => {
             if let Some(note) = result.as_note() {
                 log::warning!(note, "the job succeeded, but its result could not be stored");

@@ -436,3 +436,40 @@ async fn progress_updates_are_reported_in_order_and_clamped_to_their_limits() {
     assert_eq!(progress[1].0, 100);
     assert!(progress[1].1.len() <= windlass_core::limits::PROGRESS_BYTES_MAX);
 }
+
+#[tokio::test]
+async fn error_of_the_application_in_a_loop_keeps_its_type() {
+    async fn read(uses_anyhow: bool, job: JobCtx) -> Result<u8, Error> {
+        let turn = |n| async move {
+            let error = || Err::<(), _>(std::io::Error::other("no such page"));
+            if uses_anyhow {
+                error().map_err(anyhow::Error::from)?;
+            }
+            error()?;
+            Ok(Some(n + 1))
+        };
+        job.repeat("pages", 0, turn).await
+    }
+    for uses_anyhow in [false, true] {
+        let builder = builder().on_error(|error: &std::io::Error| Verdict::dead(error)).handle("k", read);
+        assert_eq!(verdict(builder, job(uses_anyhow)).await, Verdict::dead("no such page"));
+    }
+}
+
+#[tokio::test]
+async fn output_from_a_task_that_a_step_has_spawned_gets_a_warning() {
+    async fn answer(spawns: bool, job: JobCtx) -> Result<(), Error> {
+        let own = job.clone();
+        let emit = async move { own.emit("word") };
+        if spawns {
+            return job.step("answer", || tokio::spawn(emit)).await;
+        }
+        let step = job.step("answer", || tokio::spawn(tokio::task::yield_now()));
+        tokio::join!(step, tokio::task::yield_now().then(|()| emit)).0
+    }
+    crate::log_test::listen();
+    for spawns in [false, true] {
+        assert_eq!(verdict(builder().handle("k", answer), job(spawns)).await, Verdict::done());
+        assert_eq!(crate::log_test::lines("does not belong to the running step").len(), usize::from(spawns));
+    }
+}

@@ -4,12 +4,32 @@
 //! The worker installs no subscriber of its own. That would keep the application from installing one later,
 //! and would end the forwarding of events to the crate `log`.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
 
 static HAS_WORKER: AtomicBool = AtomicBool::new(false);
+
+/// The kind of a message is its topic, so there may be any number of kinds.
+const WARNED_KINDS_MAX: usize = 1_000;
+
+/// The kinds of jobs for which one warning has been logged.
+pub(crate) struct WarnedKinds(Mutex<BTreeSet<String>>);
+
+impl WarnedKinds {
+    pub(crate) const fn new() -> WarnedKinds {
+        WarnedKinds(Mutex::new(BTreeSet::new()))
+    }
+
+    /// Returns whether to log the warning for this kind now.
+    pub(crate) fn is_first(&self, kind: &str) -> bool {
+        let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kinds.len() < WARNED_KINDS_MAX && !kinds.contains(kind) && kinds.insert(kind.to_owned())
+    }
+}
 
 /// Turns the output on. A client alone does not need it, because it returns its errors to its callers.
 pub(crate) fn worker_starts() {

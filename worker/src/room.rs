@@ -36,6 +36,11 @@ pub(crate) fn watch_blocking<R>(handler: impl FnOnce() -> R) -> R {
     HAS_ENQUEUED.sync_scope(Cell::new(false), handler)
 }
 
+/// Returns whether the caller runs in the handler's own task or thread.
+pub(crate) fn is_in_handler() -> bool {
+    HAS_ENQUEUED.try_with(|_| ()).is_ok()
+}
+
 /// The client of a job, and what it has done in any task or thread.
 #[derive(Debug)]
 pub(crate) struct JobClient {

@@ -133,7 +133,7 @@ impl JobCtx {
     /// run.
     #[must_use]
     pub fn step_key(&self) -> Option<String> {
-        let threads::Place { step, turns, .. } = threads::Place::current();
+        let threads::Place { step, turns, .. } = threads::Place::of(self);
         step.map(|step| format!("{}:{step}{turns}", self.id()))
     }
 
@@ -145,6 +145,7 @@ impl JobCtx {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.check_not_cancelled(state, name)?;
+        state.replay().is_over = true;
         self.yield_if(state, &state.is_cancelled).await?;
         // A stopping worker might have to interrupt the step.
         self.yield_if(state, &self.running().stop.is_draining).await?;
@@ -188,6 +189,7 @@ impl JobCtx {
     /// Returns [`Error::Value`] if the value does not have this type.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
         let state = self.run_state().await?;
+        state.replay().is_over = true;
         state.finished(name).map(|value| outcome_in(state, name, &loops::without_cursor(value))).transpose()
     }
 
@@ -216,6 +218,7 @@ impl JobCtx {
     async fn store(&self, state: &RunState, mut save: SaveValue) -> Result<(), Error> {
         self.check_lease()?;
         state.check_room(&save.name, save.value.data.len())?;
+        state.replay().is_over = true;
         let is_progress = save.forget.is_some() || state.saved(&save.name).is_none();
         save.keep_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
         let saved = self.note_lost_lease(Box::pin(self.send_save(save.clone())).await)?;
@@ -388,7 +391,7 @@ fn decode<T: DeserializeOwned>(name: &str, value: Option<&Payload>) -> Result<T,
 }
 
 /// Boxes an error so that `on_error` can still find its type, which `anyhow`'s own conversion would hide.
-fn boxed<E: Into<BoxError> + 'static>(error: E) -> BoxError {
+pub(crate) fn boxed<E: Into<BoxError> + 'static>(error: E) -> BoxError {
     let mut error = Some(error);
     match (&mut error as &mut dyn Any).downcast_mut::<Option<anyhow::Error>>().and_then(Option::take) {
         Some(error) => error.reallocate_into_boxed_dyn_error_without_backtrace(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{Error, Job, JobCtx, JobState, State, StepRetries, Workflow};
+use windlass_worker::{Defaults, Error, Job, JobCtx, JobState, State, StepRetries, Workflow};
 
 use super::library::{TIMEOUT, client, start};
 use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
@@ -281,5 +281,28 @@ async fn step_is_retried_while_another_one_waits_for_its_lock() -> Outcome {
     let (client, _worker) = (client(&server).await, start(basic(&server, &log).handle("order", order)));
     client.job(client.enqueue(Job::of_kind("order")).await?.id).wait_end(TIMEOUT).await?;
     assert_eq!(log.entries(), ["charge", "charge", "ship"]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn cancellation_stops_a_handler_with_a_compensation_only_outside_steps() -> Outcome {
+    async fn export(in_step: bool, State(log): State<Log>, job: JobCtx) -> Result<(), Error> {
+        job.on_cancel(async || log.add("compensated").await.map(drop)).await?;
+        let work = async || {
+            job.client().cancel(job.id()).await?;
+            let limit = if in_step { Duration::from_millis(2_500) } else { TIMEOUT };
+            let stopped = tokio::time::timeout(limit, job.cancelled()).await;
+            log.add(if stopped.is_ok() { "stopped" } else { "worked" }).await
+        };
+        if in_step { job.step("work", work).await } else { work().await }.map(drop)
+    }
+    for (in_step, first) in [(false, "stopped"), (true, "worked")] {
+        let (server, log) = (server(), Log::default());
+        let builder = basic(&server, &log).defaults(Defaults::V2028).handle("export", export);
+        let (client, _worker) = (client(&server).await, start(builder));
+        let id = client.enqueue(Job::new("export", &in_step)?).await?.id;
+        assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Cancelled);
+        assert_eq!(log.entries(), [first, "compensated"]);
+    }
     Ok(())
 }

@@ -201,14 +201,14 @@ impl WorkerJobs {
 
     fn finish_ended(&mut self) {
         for mut finished in self.ended.drain(..) {
-            if finished.verdict == Some(Verdict::Released)
-                && finished.job.max_attempts() == 1
-                && !self.settings.release_on_stop
-                && !redeliver_in(finished.job.headers())
-                && finished.job.running().stop.was_interrupted()
-            {
-                log::error!(id = %finished.job.id(), "{INTERRUPTED}; the job is dead");
-                finished.verdict = Some(Verdict::Dead { error: INTERRUPTED.to_owned() });
+            let job = &finished.job;
+            if finished.verdict == Some(Verdict::Released) && job.running().stop.was_interrupted() {
+                if job.max_attempts() > 1 || self.settings.release_on_stop || redeliver_in(job.headers()) {
+                    tracing::info!(id = %job.id(), "the worker is stopping; the job is returned to the queue");
+                } else {
+                    log::error!(id = %job.id(), "{INTERRUPTED}; the job is dead");
+                    finished.verdict = Some(Verdict::Dead { error: INTERRUPTED.to_owned() });
+                }
             }
             // A job that was returned for lack of a slot must not make the worker look fast.
             if let Some(prefetch) = &mut self.prefetch
@@ -469,7 +469,7 @@ impl WorkerJobs {
             stopping.handlers_notified = true;
             log::warning!(
                 running = self.leases.running(),
-                "the stop deadline has passed; running jobs are returned to the queue"
+                "the stop deadline has passed; running jobs are interrupted"
             );
             self.leases.stop_all(StopLevel::Shutdown);
         }

@@ -97,7 +97,7 @@ impl JobCtx {
     /// # let _ = answer;
     /// ```
     pub fn emit<T: Serialize + ?Sized>(&self, value: &T) {
-        let Place { step, in_loop, .. } = Place::current();
+        let Place { step, in_loop, .. } = Place::of(self);
         self.push_output(to_json(value).map(|value| Emitted {
             value: Some(value),
             step,
@@ -123,7 +123,9 @@ impl JobCtx {
     }
 
     pub(super) fn push_progress(&self, progress: JobProgress) {
-        self.push_output(Some(Emitted { progress: Some(progress), ..Emitted::default() }));
+        if !self.is_replaying() {
+            self.push_output(Some(Emitted { progress: Some(progress), ..Emitted::default() }));
+        }
     }
 
     /// Supersedes the values of a step that has failed. Those of a cancelled job stay.

@@ -2,13 +2,14 @@
 
 use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
+use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::job::{CANCELLED_AT, OnCancel, clip};
+use windlass_core::job::{CANCELLED_AT, JobState, OnCancel, clip};
 use windlass_core::limits::DELAY_MS_MAX;
 use windlass_core::requests::{Forgotten, Request, StepKind};
 use windlass_core::step::StepFailure;
@@ -18,17 +19,21 @@ use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
 use super::run_state::RunState;
 use super::waits::{check_outside_step, within};
 use super::{call, is_inside_step, outcome_in};
-use crate::context::{JobCtx, lease_of};
+use crate::context::{JobCtx, RunningJob, lease_of};
+use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::executor::panicked;
 use crate::handler::BoxError;
 use crate::job::{now, random_id};
+use crate::stop::StopLevel;
 use crate::verdict::{Verdict, verdict_in};
 
 /// The delay at which a backoff stops doubling.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// The maximum length of a saved error, in bytes.
 const ERROR_BYTES_MAX: usize = 2_000;
+/// How often a handler that is in no step asks whether its job was cancelled.
+const CANCELLATION_POLL: Duration = Duration::from_secs(1);
 
 /// How often [`JobCtx::try_step`] calls its function. A number of attempts converts into it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -162,7 +167,9 @@ impl JobCtx {
     /// Asks to be woken if the job is cancelled. In the runs after a cancellation, it calls `undo`, and the
     /// job then ends as cancelled. Call it once, before the first step that may have to be undone.
     ///
-    /// A cancellation then no longer interrupts the handler, but takes effect at its next step or wait.
+    /// A cancellation then lets the running steps finish, and takes effect at the next step or wait. With
+    /// [`Defaults::V2028`], it also [stops](JobCtx::check) a handler that is in no step.
+    ///
     /// `undo` may use steps and waits. A step may have had its effect without being saved, so `undo` should
     /// ask the other services what has happened.
     ///
@@ -186,6 +193,7 @@ impl JobCtx {
     /// # Errors
     /// Returns the error of `undo`, or [`Error::Cancelled`] after `undo` has succeeded. The handler should
     /// return; further steps fail. A second call, or one inside a step or loop, returns [`Error::Invalid`].
+    /// [`Error::other`] converts an error of the application.
     pub async fn on_cancel<F>(&self, undo: impl FnOnce() -> F) -> Result<(), Error>
     where
         F: Future<Output = Result<(), Error>>,
@@ -200,8 +208,8 @@ impl JobCtx {
         let lease = lease_of(&self.running().delivery);
         let ask = self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel");
         match OnCancel::of(self.headers()) {
-            None => ask.await.map(drop),
-            Some(OnCancel::Wake | OnCancel::Requested) => Ok(()),
+            None => _ = ask.await?,
+            Some(OnCancel::Wake | OnCancel::Requested) => {}
             Some(OnCancel::Woken) => {
                 // The server suspends the job until its earlier children have ended.
                 ask.await?;
@@ -209,9 +217,15 @@ impl JobCtx {
                 state.replay().pass_handler(Timestamp(cancelled_at.unwrap_or(0)));
                 let outcome = undo().await;
                 state.compensation.get_or_init(|| outcome.is_ok());
-                outcome.and(Err(Error::Cancelled))
+                return outcome.and(Err(Error::Cancelled));
             }
         }
+        let client = &self.running().client;
+        if client.hooks().defaults >= Some(Defaults::V2028) {
+            let runtime = client.runtime().unwrap_or_else(tokio::runtime::Handle::current);
+            runtime.spawn(stop_when_cancelled(self.downgrade()));
+        }
+        Ok(())
     }
 
     /// Like [`on_cancel`](JobCtx::on_cancel), but the steps, loops, sleeps and children of `undo` have names
@@ -244,6 +258,33 @@ impl JobCtx {
             return Ok(());
         }
         Err(state.misuse(format!("the job was cancelled, but its handler reaches {name:?} before on_cancel")))
+    }
+}
+
+/// Stops a handler that is in no step once its job was cancelled. The server does not interrupt a job with a
+/// compensation, because it cannot know whether a step is running.
+async fn stop_when_cancelled(running: Weak<RunningJob>) {
+    loop {
+        tokio::time::sleep(CANCELLATION_POLL).await;
+        let Some(job) = running.upgrade().map(JobCtx::new) else { return };
+        let (stop, state) = (&job.running().stop, job.running().steps.state());
+        if stop.reason().is_some() {
+            return;
+        }
+        if state.activity.has_steps() {
+            continue;
+        }
+        let Ok(view) = job.own_client().job(job.id()).in_queue(job.queue().as_str()).status().await else {
+            continue;
+        };
+        let Some(view) = view.filter(|view| view.state == JobState::Running) else { return };
+        if OnCancel::of(&view.headers) == Some(OnCancel::Requested) {
+            // This comes first, so that no step begins after the check.
+            state.is_cancelled.store(true, Ordering::Release);
+            if !state.activity.has_steps() {
+                return stop.raise(StopLevel::Cancelled);
+            }
+        }
     }
 }
 

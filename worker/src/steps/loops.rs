@@ -206,6 +206,7 @@ impl JobCtx {
     ///
     /// # Errors
     /// Returns the error of `turn`, and [`Error::Invalid`] if a turn uses more than 1,000 names.
+    /// [`Error::other`] converts an error of the application.
     pub async fn repeat<S, F>(&self, name: &str, start: S, mut turn: impl FnMut(S) -> F) -> Result<S, Error>
     where
         S: Serialize + DeserializeOwned,

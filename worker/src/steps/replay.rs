@@ -1,10 +1,9 @@
 //! Finds out whether earlier runs of a job have come further than the current one, so that changed code can
 //! leave such a job on its old path.
 
-use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, PoisonError};
+use std::collections::HashMap;
 
-use windlass_core::job::{OnCancel, Payload};
+use windlass_core::job::{OnCancel, PROGRESS, Payload, steps_in};
 use windlass_core::requests::calls::OpenWait;
 use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::Timestamp;
@@ -15,7 +14,7 @@ use super::loops::{forget_if_older_than_turn, name_of_step};
 use super::run_state::RunState;
 use crate::context::JobCtx;
 use crate::error::Error;
-use crate::log;
+use crate::log::{self, WarnedKinds};
 
 /// The beginning of the names under which the answers of `patched` are saved.
 const PATCH: &str = "windlass:patch:";
@@ -29,6 +28,8 @@ pub(super) struct Replay {
     reached: Option<Place>,
     /// The ended waits that it has reached since the last step began or wait returned.
     awaited: HashMap<String, Place>,
+    /// Whether the run has begun new work, or has read a cursor from which it continues.
+    pub(super) is_over: bool,
 }
 
 /// When a record was stored, and whether it is an open wait. A run that ends at a wait has saved its steps
@@ -66,6 +67,10 @@ impl Replay {
         self.ahead[StepKind::Wait as usize].retain(|name, _| !name.starts_with(END_SIGNAL_PREFIX));
     }
 
+    fn has_any_ahead(&self) -> bool {
+        self.ahead.iter().flat_map(HashMap::values).any(|place| Some(*place) >= self.reached)
+    }
+
     fn any_ahead(&self, kind: StepKind) -> Option<String> {
         self.ahead[kind as usize]
             .iter()
@@ -75,6 +80,22 @@ impl Replay {
 }
 
 impl JobCtx {
+    /// Loads the steps before the handler starts, if [`JobCtx::is_replaying`] needs them.
+    pub(crate) async fn prepare_replay(&self) {
+        if self.header(PROGRESS).is_some() && steps_in(self.headers()).is_some() {
+            // The first step repeats a request that has failed.
+            let _ = Box::pin(self.run_state()).await;
+        }
+    }
+
+    /// Returns whether an earlier run has come further than this one, and has reported its progress.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.header(PROGRESS).is_some() && {
+            let replay = self.running().steps.state().replay();
+            !replay.is_over && replay.has_any_ahead()
+        }
+    }
+
     /// Returns `false` if the job had passed this point before the call was deployed, and otherwise `true`.
     /// The answer is saved like a step, so each turn of a loop gets its own. Use it to add a step or wait
     /// that jobs in progress must skip, and call it outside concurrent branches.
@@ -96,9 +117,7 @@ impl JobCtx {
             let claim = state.claim(name, StepKind::Step)?;
             forget_if_older_than_turn(state, name);
             if state.saved(name).is_none() {
-                let is_new = [StepKind::Step, StepKind::Wait]
-                    .into_iter()
-                    .all(|kind| state.replay().any_ahead(kind).is_none());
+                let is_new = !state.replay().has_any_ahead();
                 self.store_as_step(state, self.new_save(name, Payload::json(is_new.to_string()))).await?;
             }
             claim.keep();
@@ -108,12 +127,12 @@ impl JobCtx {
 
     /// Warns once for each kind if a job is about to stop at a new wait, before steps that it has finished.
     pub(super) fn warn_of_new_wait(&self, state: &RunState, waits: &[OpenWait]) {
-        static WARNED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+        static WARNED: WarnedKinds = WarnedKinds::new();
         let (job, wait) = (self, &waits[0].name);
         if OnCancel::of(job.headers()) != Some(OnCancel::Woken)
             && waits.iter().all(|wait| state.get(&wait.name, StepKind::Wait).is_none())
             && let Some(step) = state.replay().any_ahead(StepKind::Step)
-            && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(job.kind().to_owned())
+            && WARNED.is_first(job.kind())
         {
             log::warning!(in job, wait, step, "a new wait comes before a finished step; guard it with `patched`");
         }

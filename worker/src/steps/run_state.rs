@@ -59,13 +59,17 @@ impl Steps {
         }
     }
 
-    /// Keeps the later steps of this run from resetting the attempts, unless a step has already done that.
+    /// Keeps the later steps and waits of this run from resetting the attempts, unless a step has reset them.
     pub(crate) fn keep_attempts(&self) {
         self.state().keeps_attempts.get_or_init(|| true);
     }
 
     pub(crate) fn has_reset_attempts(&self) -> bool {
         self.state.get().is_some_and(|state| state.keeps_attempts.get() == Some(&false))
+    }
+
+    pub(super) fn has_running(&self) -> bool {
+        self.state.get().is_some_and(|state| state.activity.has_steps())
     }
 
     pub(super) fn state(&self) -> &RunState {

@@ -84,7 +84,15 @@ impl JobCtx {
 
     async fn ended_among(&self, state: &RunState, waits: &[OpenWait]) -> Result<Vec<StepView>, Error> {
         let lease = lease_of(&self.running().delivery);
-        match self.invoke(AwaitAny::new(lease.clone(), waits.to_vec())).await {
+        let mut call = AwaitAny::new(lease.clone(), waits.to_vec());
+        call.keep_attempts = state.keeps_attempts.get() == Some(&true);
+        let mut answer = self.invoke(call.clone()).await;
+        // A server of version 0.1.3 refuses the option.
+        if call.keep_attempts && answer.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::Invalid)) {
+            call.keep_attempts = false;
+            answer = self.invoke(call).await;
+        }
+        match answer {
             Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
             answer => return Ok(answer?.ended),
         }

@@ -7,6 +7,8 @@ use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::{CURRENT_STEP, loops};
+use crate::context::JobCtx;
+use crate::log::{self, WarnedKinds};
 use crate::worker::BLOCKING_GRACE_DEFAULT;
 
 tokio::task_local! {
@@ -27,7 +29,27 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub(crate) fn current() -> Place {
+    /// Returns the caller's place. Warns if the caller may be a task that a running step has spawned, because
+    /// tokio does not pass on the step.
+    pub(crate) fn of(job: &JobCtx) -> Place {
+        static WARNED: WarnedKinds = WarnedKinds::new();
+        let place = Place::current();
+        if place.step.is_none()
+            && !crate::room::is_in_handler()
+            && INHERITED.try_with(|_| ()).is_err()
+            && job.running().steps.has_running()
+            && WARNED.is_first(job.kind())
+        {
+            log::warning!(
+                in job,
+                "a spawned task does not belong to the running step, so it has no step key and a later run \
+                 discards its output; call emit and step_key in the step's future or in `job.blocking`"
+            );
+        }
+        place
+    }
+
+    fn current() -> Place {
         let step = CURRENT_STEP.try_with(String::clone).ok();
         let in_loop = loops::current_name().filter(|_| step.is_none());
         let inherited = INHERITED.try_with(Place::clone).ok().filter(|_| step.is_none() && in_loop.is_none());

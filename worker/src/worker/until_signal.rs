@@ -91,7 +91,7 @@ async fn supervise(
         ended = running.ended() => return ended,
         name = signals.next() => log::warning!(
             signal = name,
-            "the worker is stopping immediately; running jobs are returned to the queue"
+            "the worker is stopping immediately; running jobs are interrupted"
         ),
     }
     running.stop_now().await
