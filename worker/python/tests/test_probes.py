@@ -11,6 +11,8 @@ import pytest
 from apps import sample
 from support import DEADLINE, running_worker, started, until
 
+from windlass_queue import Windlass
+
 SAMPLE = "apps.sample:jobs"
 
 pytestmark = pytest.mark.usefixtures("sample_uses_the_server")
@@ -76,3 +78,19 @@ def test_quiet_worker_stays_quiet_when_its_process_is_replaced(server, start_wor
     os.kill(first["pid"], signal.SIGKILL)
     [second] = until(lambda: [it for it in server.request("GET", "/workers") if it["pid"] != first["pid"]])
     assert second["status"] == "quiet"
+
+
+def test_workers_of_one_process_share_the_port(server, address):
+    first, second = (Windlass(url, timeout="100ms") for url in (server.url, "http://127.0.0.1:1"))
+    for app in first, second:
+        app.job(kind="k")(lambda: None)
+    with running_worker(first, probe=address):
+        until(lambda: probe(address) == (200, 200))
+        with running_worker(second, probe=address, stop_timeout=0):
+            assert probe(address) == (200, 503)
+        assert probe(address) == (200, 200)
+
+
+def test_idle_processes_show_all_their_slots(server, start_worker):
+    start_worker(server, SAMPLE, "--processes", "2", "--concurrency", "5")
+    until(lambda: [it["free_slots"] for it in server.request("GET", "/workers")] == [5, 5])

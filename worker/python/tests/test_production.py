@@ -63,7 +63,7 @@ APP = """
 import asyncio, os, threading, time
 from concurrent.futures import ThreadPoolExecutor
 from windlass_queue import Dead, Windlass
-jobs, pool = Windlass(), ThreadPoolExecutor(1)
+jobs, pool = Windlass(defaults=2027), ThreadPoolExecutor(1)
 
 @jobs.job
 async def fail(leftover: str):

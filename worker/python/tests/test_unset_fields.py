@@ -2,15 +2,17 @@
 
 import base64
 import json
+import urllib.request
 import zlib
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import BaseModel
+from support import DEADLINE, running_worker
 
-from windlass_queue import Unique, Windlass
-from windlass_queue._core import without_defaults
+from windlass_queue import Unique, Windlass, current_job
+from windlass_queue._core import encode_marked, loads_unmarked, without_defaults
 
 
 class Line(BaseModel):
@@ -81,3 +83,35 @@ def test_equal_models_share_a_unique_key_with_and_without_strict_values(windlass
 def test_foreign_header_leaves_the_payload_unchanged(text, listing):
     for header in (text, base64.b64encode(zlib.compress(json.dumps(listing).encode())).decode()):
         assert without_defaults({"a": [1]}, header) == {"a": [1]}
+
+
+@pytest.mark.parametrize("defaults", [2027, 2028])
+def test_result_has_its_defaults_and_python_readers_see_them_as_unset(server, defaults):
+    app = Windlass(server.url, timeout=DEADLINE, defaults=defaults)
+    given = {"total": 0, "lines": [{}, {"count": 1}]}
+
+    @app.job
+    def load() -> Event:
+        return Event(total=0, lines=[Line(), Line(count=1)])
+
+    @app.job
+    def parent() -> dict:
+        return given_fields(current_job().run_all("all", [load.job()])[0])
+
+    flow = app.workflow()
+    flow.add(app.job(given_fields), flow.add(load))
+    with running_worker(app):
+        handle = load.enqueue()
+        assert given_fields(handle.result(DEADLINE)) == given
+        assert flow.start().result(timeout=DEADLINE) == parent.enqueue().result(DEADLINE) == given
+    with urllib.request.urlopen(f"{server.url}/api/v1/jobs/{handle.id}") as response:
+        whole = {"kind": "paid", "total": 0, "lines": [{"count": 1}] * 2}
+        assert json.load(response)["result"] == (whole if defaults == 2028 else given)
+
+
+@given(st.dictionaries(st.text(), st.text(' \t":,{\\k')), st.text(), st.sampled_from([None, "\t"]))
+def test_marks_of_a_result_hide_only_its_defaults(plain, name, indent):
+    plain.pop(name, None)
+    data = encode_marked([plain], [((0,), {name: {"inner": 1}})])
+    assert (json.loads(data), loads_unmarked(data)) == ([plain | {name: {"inner": 1}}], [plain])
+    assert loads_unmarked(json.dumps(plain, indent=indent, separators=(",", " \t:")).encode()) == plain

@@ -42,6 +42,7 @@ from ._client import (
 )
 from ._core import (
     DEFAULT_QUEUE,
+    DEFAULTS,
     CeleryHints,
     JobOptions,
     MessageOptions,
@@ -57,6 +58,7 @@ from ._core import (
     queue_name,
     refuse_unknown,
     without_none,
+    wrong_defaults,
 )
 from ._declarations import Declarations, Retention, Timing, prune_schedules, schedule_name
 from ._errors import ignoring
@@ -104,7 +106,7 @@ class Windlass(CeleryHints):
         self,
         url: str | Sequence[str] | None = None,
         *,
-        defaults: Literal[2027] | None = None,
+        defaults: Literal[2027, 2028] | None = None,
         name: str | None = None,
         spread: str | Sequence[str] | None = None,
         token: str | None = None,
@@ -120,8 +122,8 @@ class Windlass(CeleryHints):
 
         - `url`: one or more nodes, as a list or with commas. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
           The path `/n/shop` selects the namespace `shop`. A node that is down or silent is skipped.
-        - `defaults`: `2027` selects the recommended behaviour, which the manual's page "Python" lists. An explicit option
-          takes precedence.
+        - `defaults`: `2028` selects the recommended behaviour, which the manual's page "Python" lists. An explicit option
+          takes precedence. `2027` is an earlier version of it.
         - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it
           no longer declares.
         - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves
@@ -139,8 +141,8 @@ class Windlass(CeleryHints):
         - `lifespan`, `around`, `before_enqueue`, `after_enqueue`: the hooks, which the attributes of the same names
           describe. The last three take a function or a list, and their attributes are lists that can be extended later.
         """
-        if defaults not in (None, 2027):
-            raise ValueError(f"defaults must be the number 2027, not {defaults!r}")
+        if defaults not in (None, *DEFAULTS):
+            raise ValueError(wrong_defaults(defaults))
         self.defaults: int | None = defaults
         """The version of the recommended defaults, or `None`."""
         if strict_values is None:
@@ -170,8 +172,9 @@ class Windlass(CeleryHints):
 
         **Unset fields.** A job or message has their defaults, except `None`, so that filters and other languages see
         them, and lists them in the header `windlass-unset`. `Literal` fields and the values of a `default_factory`
-        count as set. A field that stays unset is left out of results, signals and `update`. If its model has no
-        required field, it is also left out of unique keys and of jobs with `replace` or `debounce`.
+        count as set. With `defaults=2028`, a result has them too, and a Python reader still sees them as unset. A
+        field that stays unset is left out of signals and `update`. If its model has no required field, it is also left
+        out of unique keys and of jobs with `replace` or `debounce`.
 
         **Iterators.** A value for `Iterable[T]` arrives as a list. In a field, in a `type` alias and for `Generator`,
         it arrives as an iterator, which this option refuses, so write `list[T]` there. Sending a model or dataclass
@@ -193,6 +196,9 @@ class Windlass(CeleryHints):
         The context manager may be async if the handlers are. It can replace an exception with another, but suppressing
         one does not make the job succeed. It sees a suspension as a normal end. With `@jobs.many`, use `current_jobs`,
         because `current_job` raises there.
+
+        With `defaults=2028`, it sees a handler for one job end as the attempt does: with `asyncio.CancelledError` after
+        a cancellation or an interruption, and with `TimeoutError` if the handler returns too late.
         """
         self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
         """Functions that get each `OutgoingJob`, and may change its `headers`, `tags`, `group` and other options.
@@ -625,7 +631,7 @@ class Windlass(CeleryHints):
         - `in_order`: runs the jobs of a group one at a time, in order of arrival.
         - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
         - `inherit`: copies the values that are not given from the next wider pattern, such as `"*"`, when the limit is
-          stored. Otherwise they are off for this group. It is on by default with `defaults=2027`.
+          stored. Otherwise they are off for this group. It is on by default with `defaults`.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
         Only `apply` ends the pause of a kind or group whose stored `at_once` is 0, or turns off a stored `in_order` or
@@ -828,8 +834,8 @@ def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str
         queue=queue,
         function=function,
         decode_arguments=signature.decode_arguments,
-        encode_result=signature.encode_result,
-        convert_result=lambda result: signature.lax_result.encode(result),
+        encode_result=lambda result: signature.result.encode_with_unset(result),
+        convert_result=lambda result: signature.lax_result.encode_with_unset(result),
         check=signature.check,
         **more,
     )

@@ -47,7 +47,7 @@ class StoreFull(Unreachable):
 
     The namespace has reached its quota, the disk is low, or the database takes no writes. It is raised after the
     timeout of the `Windlass`, also inside a handler at a quota or on a low disk. If an earlier try may have been
-    stored, a plain `Unreachable` is raised instead. With `defaults=2027`, a quota or a low disk raises at once.
+    stored, a plain `Unreachable` is raised instead. With `defaults`, a quota or a low disk raises at once.
 
     If it leaves a handler, the job is snoozed for a quarter of its age, between 5 s and 10 minutes, and uses no
     attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since

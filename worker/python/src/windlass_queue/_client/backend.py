@@ -23,7 +23,7 @@ from .._core import (
     unsent_jobs,
 )
 from .._errors import WindlassError, ignoring, is_transient
-from .._transactions import CustomTransaction, Destination, ainsert, insert, inserting, warn_about
+from .._transactions import ADVICE, CustomTransaction, Destination, ainsert, insert, inserting, warn_about
 from .._transport import Connection, Repeatable, Settings, aoutlast, needs_0_1_2, outlast, query, segment
 from .flows import ServerFlows
 from .following import Feed, Followers
@@ -137,6 +137,9 @@ class Backend(Protocol):
 class Server(Connection):
     """The backend that sends jobs to a Windlass server."""
 
+    #: How to make the server read an outbox.
+    outbox_advice = ADVICE
+
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
         #: `at` is the time at which this thread last gave up retrying after a commit.
@@ -188,7 +191,7 @@ class Server(Connection):
 
     def _check_outbox(self, batch: Sequence[Prepared], destination: Destination) -> None:
         # If the jobs are spread, any of the namespaces may read the outbox.
-        warn_about(destination, self, asks_server=batch[0].backend is self)
+        warn_about(destination, self, self.outbox_advice, asks_server=batch[0].backend is self)
 
     def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:

@@ -6,7 +6,7 @@ from concurrent import futures
 from functools import partial
 from typing import Any
 
-from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json, gap_test, without_none
+from .._core import ON_CANCEL_HEADER, Leased, Member, OutgoingJob, OutgoingSignal, encode_json, gap_test, without_none
 from .._errors import Dead, Unreachable, WindlassError, ignoring
 from .._transport import Connection, Repeatable, needs_0_1_2, outlast, query, segment, with_optional
 from .output_sender import OutputSender
@@ -116,7 +116,9 @@ class ServerFlows:
         self.flush(job)
         post = partial(self._server.request, "POST")
         with ignoring("unknown_route"):
-            return list(post(f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits})["ended"])
+            path, request = f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits}
+            optional = {"keep_attempts": True} if job.keeps_attempts else {}
+            return list(with_optional(optional, lambda members: post(path, request | members))["ended"])
         body = {"lease": job.lease, **waits[0]}
         if "until_ms" in body:
             body["timeout_ms"] = max(body.pop("until_ms") - int(time.time() * 1000), 0)
@@ -130,6 +132,10 @@ class ServerFlows:
         path, body = f"/jobs/{job.id}/wake-on-cancel", {"lease": job.lease}
         with needs_0_1_2("on_cancel"):
             self._server.request("POST", path, body)
+
+    def is_cancel_requested(self, job: Leased) -> bool:
+        headers = self._server.request("GET", f"/jobs/{job.id}{query(queue=job.queue)}")["headers"]
+        return dict(headers).get(ON_CANCEL_HEADER) == "requested"
 
     def pages(self, path: str, key: str, **options: str) -> list[Any]:
         entries, cursor = [], None

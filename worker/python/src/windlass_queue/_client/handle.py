@@ -120,7 +120,7 @@ class Handle(CeleryHints, Generic[R_co]):
 
     A job of a transaction reaches the server only after the commit. Until then, `result` waits for it, so after a
     rollback it ends only at its timeout. The other methods raise `WindlassError` with the code `not_found`, and
-    `result` of a handle from `Enqueueable.handle` raises `ResultGone`. With `defaults=2027`, the first call waits
+    `result` of a handle from `Enqueueable.handle` raises `ResultGone`. With `defaults`, the first call waits
     about a second for a committed job to arrive, and in Django the rules of `windlass_queue.django.handle` apply.
 
     A change such as `cancel` is never part of a transaction. In Django, write `transaction.on_commit(handle.cancel)`.

@@ -18,9 +18,11 @@ from .options import (
     CANCELLED_AT_HEADER,
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
+    DEFAULTS,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     ON_CANCEL_HEADER,
+    PROGRESS_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
     WOKEN_BY_HEADER,
@@ -33,11 +35,13 @@ from .options import (
     Unique,
     dropped_unique_fields,
     encode_json,
+    has_defaults,
     normalized_paths,
     refuse_tx,
     refuse_unknown,
     unchanged,
     without_none,
+    wrong_defaults,
 )
 from .origin import Origin
 from .rules import (
@@ -51,9 +55,18 @@ from .rules import (
     stored_name,
     undeclared_queue,
 )
-from .running_job import RunningJob, running, timeout_error, waiting_for_result, warn_if_blocking_worker, worker_loops
+from .running_job import (
+    Fate,
+    RunningJob,
+    StopReason,
+    running,
+    timeout_error,
+    waiting_for_result,
+    warn_if_blocking_worker,
+    worker_loops,
+)
 from .series import UnreadSignals, gap_test, number_in, place_in_series, positions_in
 from .subprocesses import ISOLATED_MARK_VARIABLE, has_subprocesses, kill_marked, kill_trees, marking, stat
 from .threads import async_form, awaited_methods, in_daemon_thread, in_thread, must_be_awaited, start_thread
 from .unsent import unsent_error, unsent_jobs
-from .unset_fields import UNSET_HEADER, KeyedDefaults, Unset, without_defaults
+from .unset_fields import UNSET_HEADER, KeyedDefaults, Unset, encode_marked, loads_unmarked, without_defaults

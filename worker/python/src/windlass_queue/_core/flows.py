@@ -80,3 +80,6 @@ class Flows(Protocol):
         """Returns the server's time, or `None` if the server is older than 0.1.3."""
 
     def wake_on_cancel(self, job: Leased) -> None: ...
+
+    def is_cancel_requested(self, job: Leased) -> bool:
+        """Returns whether a running job with a compensation was cancelled."""

@@ -1,5 +1,6 @@
-"""Records the threads and subprocesses of a call, which may outlive a cancelled or failed handler."""
+"""Records the threads, tasks and subprocesses of a call, which may outlive a cancelled or failed handler."""
 
+import asyncio
 from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import Any
@@ -13,12 +14,14 @@ LEFTOVER_POLL = 0.05
 class Leftovers:
     """The work that one call has started outside its own thread or task. Any thread may use it."""
 
-    __slots__ = ("_futures", "_processes")
+    __slots__ = ("_futures", "_processes", "branches")
 
     def __init__(self) -> None:
         self._futures: set[Future[Any]] = set()
         #: The start time of each process, because the system reuses their ids.
         self._processes: dict[int, int] = {}
+        #: The branches of `asyncio.gather` that were still running when the handler failed.
+        self.branches: list[asyncio.Task[Any]] = []
 
     def add_future(self, future: Future[Any]) -> None:
         self._futures.add(future)
@@ -35,8 +38,13 @@ class Leftovers:
                 self._processes.pop(pid, None)
         return list(self._processes)
 
+    def has_branches(self) -> bool:
+        return not all(task.done() for task in self.branches)
+
     def describe(self) -> str:
         """Names something that is still running, or returns an empty string."""
+        if self.has_branches():
+            return "a branch of its asyncio.gather"
         if self._futures:
             return "a function that it runs in an executor"
         return next((f"its subprocess {pid}" for pid in self.running_processes()), "")

@@ -24,6 +24,7 @@ KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by
 LIVE_LOG_HEADER = "windlass-live-log"
 #: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
 ON_CANCEL_HEADER = "windlass-on-cancel"
+PROGRESS_HEADER = "windlass-progress"
 CANCELLED_AT_HEADER = "windlass-cancelled-at"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
@@ -148,7 +149,7 @@ class Options(JobOptions, MessageOptions, total=False):
     | `group` | the customer or account of the job, up to 128 bytes | none |
     | `priority` | -128 to 127; higher runs first | 0 |
     | `max_attempts` | 1 to 10,000, including the first | 20 |
-    | `redeliver` | whether a lost or stopped worker uses no attempt | off; with `defaults=2027`, on for several attempts |
+    | `redeliver` | whether a lost or stopped worker uses no attempt | off; with `defaults`, on for several attempts |
     | `backoff` | `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"` | 2 s, doubling up to 2 days |
     | `delay` | a `Duration` until the job is due | none |
     | `expires_in` | a `Duration` after which the job does not start | never |
@@ -211,6 +212,18 @@ def refuse_tx(tx: object, method: str) -> None:
 
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
+
+
+#: The values of the option `defaults`. Each includes the earlier ones.
+DEFAULTS = (2027, 2028)
+
+
+def wrong_defaults(value: object) -> str:
+    return f"defaults must be the number {value if value in map(str, DEFAULTS) else DEFAULTS[-1]}, not {value!r}"
+
+
+def has_defaults(chosen: int | None, version: int) -> bool:
+    return chosen is not None and chosen >= version
 
 
 def encode_json(value: object) -> bytes:

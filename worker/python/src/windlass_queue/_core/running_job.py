@@ -8,13 +8,17 @@ import time
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Literal
 
 from .attempt_log import AttemptLog
 from .flows import Flows
 from .logs import log
 from .options import LIVE_LOG_HEADER, ON_CANCEL_HEADER, REDELIVER_HEADER, encode_json
 from .outage_clock import OutageClock
+
+StopReason = Literal["cancelled", "timed_out", "worker_stopping", "lease_lost"]
+#: What becomes of a job after its report. `continues` means that it runs again without having used an attempt.
+Fate = Literal["succeeded", "continues", "retried", "dead", "cancelled", "compensates", "lost", "lost for good"]
 
 
 class RunningJob:
@@ -33,12 +37,17 @@ class RunningJob:
         self.timeout_ms: int | None = delivery.get("timeout_ms")
         #: Whether an interrupted run may start again.
         self.is_repeatable = self.max_attempts > 1 or REDELIVER_HEADER in self.headers
-        #: Set once the handler knows that this is its last attempt. Steps then no longer restore the attempts.
+        #: Set once the handler knows that this is its last attempt. Steps and waits then no longer restore the attempts.
         self.keeps_attempts = False
         #: Whether the job runs for its compensation.
         self.is_cancelled = self.headers.get(ON_CANCEL_HEADER) == "woken"
 
         self.stop = threading.Event()
+        self.stop_reason: StopReason | None = None
+        #: Why the worker has interrupted the handler through no fault of the job, as at its stop timeout.
+        self.interruption: str | None = None
+        #: Set when the run has learnt that the job was cancelled, and that its compensation follows.
+        self.will_compensate = False
         #: Called after the worker has set `stop` or `has_returned`.
         self.on_stop: Callable[[], object] = bool
         #: Whether the handler has read `stop`, so that it may return with its work undone.
@@ -61,9 +70,12 @@ class RunningJob:
         self.result_waits: list[None] = []
 
         self.log = AttemptLog()
-        #: The handler's isolation scope and current scope, and whether Sentry has the failure of this attempt.
+        #: The handler's isolation scope and current scope.
         self.sentry_scopes: tuple[Any, Any] | None = None
-        self.is_captured = False
+        #: Whether the log and Sentry have the outcome of this attempt.
+        self.is_announced = False
+        #: The fate for which Django's `task_finished` was sent.
+        self.signalled_fate: Fate | None = None
 
     def __str__(self) -> str:
         return f"job {self.id} ({self.kind})"
@@ -72,6 +84,11 @@ class RunningJob:
     def deadline(self) -> float:
         """The monotonic time at which the attempt times out. It is infinite until a worker starts the handler."""
         return math.inf if self.first_deadline == math.inf else self.first_deadline + self.outages.total()
+
+    def ask_to_stop(self, reason: StopReason | None) -> None:
+        self.stop_reason = self.stop_reason or reason
+        self.stop.set()
+        self.on_stop()
 
     def send_output(self, event: bytes | None) -> None:
         if not self.has_returned:

@@ -2,6 +2,9 @@
 
 A header lists these fields, and a Python worker removes them again, so that they are unset in the handler's model too.
 The header has a checksum of their objects, because a payload can be edited without its headers.
+
+A result has no headers, and becomes a part of other payloads and of signals. Its unset fields are therefore marked by
+white space around their names, which the server keeps and other parsers ignore.
 """
 
 import base64
@@ -10,6 +13,8 @@ import copy
 import functools
 import json
 import operator
+import re
+import uuid
 import zlib
 from collections.abc import Sequence
 from typing import Any
@@ -23,6 +28,11 @@ Unset = Sequence[tuple[Sequence[Any], dict[str, Any]]]
 UNSET_HEADER = "windlass-unset"
 #: The limit of the decompressed header.
 _LISTING_BYTES_MAX = 1024 * 1024
+#: The name of a marked member. JSON has a tab only between its tokens, so no string can imitate it.
+_MARKED = re.compile(rb'(?<=[{,])\t"([^"\\]*(?:\\.[^"\\]*)*)" \t:(?=\S)')
+#: A prefix for the names of marked members while they are parsed or written. No real name has it.
+_PREFIX = uuid.uuid4().hex
+_PREFIXED = re.compile(rf'"{_PREFIX}([^"\\]*(?:\\.[^"\\]*)*)":')
 
 
 class KeyedDefaults(dict[str, Any]):
@@ -62,6 +72,23 @@ def without_defaults(payload: Any, header: str | None) -> Any:
                     del _at(original, path)[name]
             return original
     return payload
+
+
+def encode_marked(result: Any, unset: Unset) -> bytes:
+    """Returns the JSON of a result with its defaults."""
+    result = json.loads(json.dumps(result))
+    for path, defaults in unset:
+        _at(result, path).update({_PREFIX + name: value for name, value in defaults.items()})
+    text = json.dumps(result, ensure_ascii=False, separators=(",", ":"))
+    return _PREFIXED.sub(r'\t"\1" \t:', text).encode()
+
+
+def loads_unmarked(data: bytes) -> Any:
+    """Like `json.loads`, but leaves out the defaults that `encode_marked` has added."""
+    if b'" \t:' not in data:
+        return json.loads(data.decode())
+    text = _MARKED.sub(rf'"{_PREFIX}":'.encode(), data).decode()
+    return json.loads(text, object_pairs_hook=lambda pairs: {name: it for name, it in pairs if name != _PREFIX})
 
 
 def _keyed_paths(body: dict[str, Any]) -> list[list[str]]:

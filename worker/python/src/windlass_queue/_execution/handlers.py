@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from .._core import log
+from .._core import RunningJob, Unset, log
 from .._values import Arguments
 
 
@@ -28,10 +28,12 @@ class Handler:
     function: Callable[..., Any]
     #: Converts a payload to positional and keyword arguments. With `many`, the first argument is the job's item.
     decode_arguments: Callable[[Any], Arguments]
-    #: Converts a result to plain JSON values.
-    encode_result: Callable[[Any], Any]
+    #: Converts a result to plain JSON values, and returns the defaults that they lack.
+    encode_result: Callable[[Any], tuple[Any, Unset]]
     #: Like `encode_result`, without `strict_values`.
-    convert_result: Callable[[Any], Any] | None = None
+    convert_result: Callable[[Any], tuple[Any, Unset]] | None = None
+    #: Gets the reported `Outcome` in a thread of its own, unless its fate is the job's `signalled_fate`.
+    on_report: Callable[[RunningJob, Any], None] | None = None
     #: Called when a worker starts. It raises if the handler cannot work.
     check: Callable[[], None] | None = None
     many: Many | None = None

@@ -18,25 +18,29 @@ from typing import TYPE_CHECKING, Any
 
 from .._client import current_spans
 from .._core import (
+    PROGRESS_HEADER,
     UNSET_HEADER,
     RunningJob,
     ending_forks,
+    has_defaults,
     log,
     run_blocking,
     running,
+    timeout_error,
     unsent_error,
     unsent_jobs,
     without_defaults,
 )
-from .._errors import Suspended
+from .._errors import Snooze, Suspended
 from .._patches.started_work import track_unsent_jobs
 from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished
 from .._values import Arguments
 from . import sentry
 from .application import Application
+from .conclusion import decide
 from .handlers import Handler
 from .job import Job, visible_jobs
-from .outcome import RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
+from .outcome import FAILURES, RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
 
 if TYPE_CHECKING:
     from .._client.spans import Spans
@@ -100,7 +104,7 @@ class _Call:
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         self._app, self.checks = app, checks(jobs[0].kind if jobs else "")
-        self._branch = current_branch()
+        self._branch, self._has_2028 = current_branch(), has_defaults(app.defaults, 2028)
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         if "windlass_queue.django.apps" in sys.modules:  # Only Django's application sends jobs after a commit.
@@ -113,7 +117,7 @@ class _Call:
                 )
                 self.jobs.append(job)
             except BaseException as error:  # noqa: BLE001  A custom validator can raise anything.
-                self._outcomes[job] = failure([job], error)
+                self._outcomes[job] = failure(job, error)
 
     async def run(self, run_coroutine: Callable[[Any], Any] | None) -> list[Outcome]:
         if not self.jobs:
@@ -121,6 +125,9 @@ class _Call:
         with self.guard():
             async with contextlib.AsyncExitStack() as stack:
                 await self._enter_hooks(stack)
+                if self._app.around and self._has_2028 and not self._handler.many:
+                    stack.enter_context(self._ending_as_reported(self.jobs[0]))
+                await self._prepare_replay(self.jobs[0])
                 with self.until_suspended(), self.checks.around_handler():
                     try:
                         with ending_forks():
@@ -144,6 +151,25 @@ class _Call:
             else:
                 raise TypeError(f"{self._handler.name} is not async, so `around` must return a plain context manager")
             stack.push(self.keep_error)
+
+    @contextlib.contextmanager
+    def _ending_as_reported(self, job: RunningJob) -> Iterator[None]:
+        """Keeps the `around` hooks from taking a stop for a failure, or an unfinished attempt for a success."""
+        try:
+            yield
+        except Exception as error:
+            if job.stop_reason not in (None, "timed_out") and not isinstance(error, Snooze):
+                raise asyncio.CancelledError from error
+            raise
+        if job.has_timed_out() and not self._has_unwound:
+            raise TimeoutError(timeout_error(job.timeout_ms))
+        if job.watches_stop and job.stop.is_set() and not self._has_unwound:
+            raise asyncio.CancelledError
+
+    async def _prepare_replay(self, job: RunningJob) -> None:
+        """Loads the steps if `progress` needs them in order to recognise a report that is only replayed."""
+        if PROGRESS_HEADER in job.headers and "windlass-steps" in job.headers and not self._handler.many:
+            await self._open_steps().load()
 
     def _open_steps(self) -> Steps:
         if self._handler.many:
@@ -234,8 +260,13 @@ class _Call:
         with spans.inside(span):
             yield
         if self._handler.many:
-            outcomes = (self._outcomes[job] for job in self.jobs)
-            spans.end(span, next((outcome.error for outcome in outcomes if outcome.action == "fail"), None))
+            spans.end(span, next((error for job in self.jobs if (error := self._failure_of(job)) is not None), None))
+
+    def _failure_of(self, job: RunningJob) -> BaseException | None:
+        own = self._outcomes[job]
+        if (outcome := decide(job, own, may_be_partial=job.can_notice_stop())).fate not in FAILURES:
+            return None
+        return sentry.AttemptFailed(outcome.body["error"]) if own.error is None else own.error
 
     def _has_stopped_early(self, job: RunningJob) -> bool:
         """A handler that watches `stop` returns normally from a cancelled job, with its work undone."""
@@ -253,7 +284,7 @@ class _Call:
                 errors := [e for it in result if (e := _unfinished(handler, it))]
             ):
                 raise errors[0]
-            self._outcomes.update({job: success(job, result, handler, is_strict) for job in self.jobs})
+            self._outcomes.update({job: success(job, result, handler, is_strict, self._has_2028) for job in self.jobs})
             return
         if not isinstance(result, (list, tuple)) or len(result) != len(self.jobs):
             found = f"{len(result)} outcomes" if isinstance(result, (list, tuple)) else f"a {type(result).__name__}"
@@ -261,7 +292,7 @@ class _Call:
             raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
         for job, value in zip(self.jobs, result, strict=True):
             if (error := _as_error(handler, value)) is None:
-                self._outcomes[job] = success(job, value, handler, is_strict)
+                self._outcomes[job] = success(job, value, handler, is_strict, self._has_2028)
             else:
                 self._outcomes.update(outcomes_of([job], error))
 
@@ -269,7 +300,7 @@ class _Call:
         """Ends the spans of the jobs, and returns their outcomes."""
         if self._spans:
             for job, span in self._span_of.items():
-                self._spans.end(span, self._outcomes[job].error)
+                self._spans.end(span, self._failure_of(job))
         return [self._outcomes[job] for job in self._all_jobs]
 
 

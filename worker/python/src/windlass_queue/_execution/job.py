@@ -12,6 +12,7 @@ from .._core import (
     CANCELLED_AT_HEADER,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
+    PROGRESS_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
     UNSET_HEADER,
@@ -59,7 +60,7 @@ _HIDDEN_HEADERS = (
     CANCELLED_AT_HEADER,
     "windlass-waits",
     "windlass-output",
-    "windlass-progress",
+    PROGRESS_HEADER,
 )
 
 #: The jobs of the running handler, and whether it is a handler for many jobs.
@@ -138,8 +139,8 @@ class Job:
     def is_last_attempt(self) -> bool:
         """Returns whether a failure now makes the job dead.
 
-        Once it has returned true, the steps of this run no longer restore the job's attempts, so the handler can undo
-        its work in a step and then fail. That needs a server of version 0.1.3 or later.
+        Once it has returned true, the steps and waits of this run no longer restore the job's attempts, so the handler
+        can undo its work in steps and then fail. Steps need a server of version 0.1.3 for that, and waits 0.1.4.
         """
         self._run.keeps_attempts |= self.attempt >= self.max_attempts
         return self._run.keeps_attempts
@@ -160,6 +161,15 @@ class Job:
     @stop.setter
     def stop(self, event: threading.Event) -> None:
         self._run.stop = event
+
+    @property
+    def stop_reason(self) -> Literal["cancelled", "timed_out", "worker_stopping", "lease_lost"] | None:
+        """Why `stop` is set, or `None`. It tells a cancellation from a deployment, which gives `worker_stopping`.
+
+        Reading it counts as a use of `stop`.
+        """
+        self._run.watches_stop = True
+        return self._run.stop_reason
 
     def __repr__(self) -> str:
         return f"<Job {self.id} ({self.kind}), attempt {self.attempt} of {self.max_attempts}>"
@@ -206,9 +216,10 @@ class Job:
         """Reports progress from 0 to 100, with a message that is cut to 512 bytes, and up to 1,024 bytes of JSON data.
 
         It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
-        Larger data is left out with a warning.
+        Larger data is left out with a warning. A report that a later run only replays is ignored.
         """
-        report_progress(self._run, percent, "" if message is None else message, data)
+        if not (PROGRESS_HEADER in self._run.headers and self._run.uses_steps and self._durable().table.is_replaying()):
+            report_progress(self._run, percent, "" if message is None else message, data)
 
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Returns the value saved under `name`, or else calls the function and saves its result durably.
@@ -296,6 +307,9 @@ class Job:
         """Asks for another run if the job is cancelled. In that run it calls the function, and then ends the job.
 
         The function may use steps and waits. Call this once, before the first step that may have to be undone.
+
+        A cancellation then lets the running steps finish, and ends the run at the next step or wait. With
+        `defaults=2028`, a handler that is in no step is also asked to `stop`.
 
         That run is a new one. It calls the function at the place of this call, once the job's earlier children have
         ended, and then ends with `Suspended`. A list of compensations that the handler fills later is therefore empty;

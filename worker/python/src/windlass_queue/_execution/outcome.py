@@ -6,13 +6,17 @@ import asyncio
 import traceback
 from collections.abc import Callable
 from functools import partial
+from types import FrameType
 from typing import Any, Literal, NamedTuple
 
 from .._client import RESULT_NOT_KEPT
 from .._core import (
+    Fate,
     RunningJob,
+    Unset,
     class_path,
     encode_json,
+    encode_marked,
     is_from_subprocess,
     log,
     room_delay_ms,
@@ -36,6 +40,10 @@ _CLASS_DISTANCE_MAX = 1_000
 
 #: The `extra` of a log record about a failure that `sentry.capture` reports.
 OF_ATTEMPT = {"windlass_attempt": True}
+#: The fates of a job whose attempt has failed.
+FAILURES: tuple[Fate, ...] = ("retried", "dead")
+#: The modules whose frames lead to a handler.
+_CALLERS = ("windlass_queue", "contextlib", "asyncio", "concurrent")
 
 
 class Outcome(NamedTuple):
@@ -47,11 +55,23 @@ class Outcome(NamedTuple):
     body: dict[str, Any]
     #: The exception that the handler raised or returned.
     error: BaseException | None = None
-    #: Whether a subprocess has caused the failure. Unlike `error`, it is passed on by the process of an isolated job.
+    #: Whether a subprocess has caused the failure.
     is_from_subprocess: bool = False
 
     #: The cause of a snooze. It is an optional member of the report, which an older server refuses.
     reason: str = ""
+    #: The JSON to send in place of the result in `body`, which lacks the defaults of unset fields.
+    full_result: bytes = b""
+    #: How the worker has ended the attempt, as the log says it. It is empty for the handler's own outcome.
+    event: str = ""
+    #: Set by `decide`.
+    fate: Fate | None = None
+
+    def encode(self, **members: Any) -> bytes:
+        """Returns the JSON of the body with further members."""
+        if not self.full_result:
+            return encode_json(self.body | members)
+        return b'{"result":%b%b' % (self.full_result, b"," + encode_json(members)[1:] if members else b"}")
 
     def optional(self) -> dict[str, str]:
         return {"reason": self.reason} if self.reason else {}
@@ -81,12 +101,12 @@ STOPPED = Outcome("fail", {"error": "the handler was stopped"})
 SUCCEEDED = Outcome("ack", {})
 
 
-def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool) -> Outcome:
+def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool, with_defaults: bool) -> Outcome:
     """The job succeeds even if its result cannot be stored, unless the result contains work that is not done."""
     if result is None:
         return SUCCEEDED
     try:
-        plain, size = encode_or_convert(
+        plain, unset, size = encode_or_convert(
             result,
             partial(_with_size, handler.encode_result),
             partial(_with_size, handler.convert_result or handler.encode_result),
@@ -95,19 +115,20 @@ def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool) -> 
         if plain is None:
             return SUCCEEDED
         if size <= _RESULT_BYTES_MAX:
-            return Outcome("ack", {"result": plain})
+            full = encode_marked(plain, unset) if unset and with_defaults else b""
+            return Outcome("ack", {"result": plain}, full_result=full if len(full) <= _RESULT_BYTES_MAX else b"")
         problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
     except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
         if (work := find_unfinished(result, is_strict=is_strict)) is not None:
-            return failure([job], TypeError(f"the result of {job.kind} is or contains {work}"))
+            return failure(job, TypeError(f"the result of {job.kind} is or contains {work}"))
         problem = safe_text(error)
     log.warning("%s succeeded, but %s: %s", job, RESULT_NOT_KEPT, problem)
     return _without_result(problem)
 
 
-def _with_size(encode: Callable[[Any], Any], result: Any) -> tuple[Any, int]:
-    plain = encode(result)
-    return plain, len(encode_json(plain))
+def _with_size(encode: Callable[[Any], tuple[Any, Unset]], result: Any) -> tuple[Any, Unset, int]:
+    plain, unset = encode(result)
+    return plain, unset, len(encode_json(plain))
 
 
 def _without_result(problem: str) -> Outcome:
@@ -121,12 +142,8 @@ def outcomes_of(jobs: list[RunningJob], error: BaseException) -> dict[RunningJob
     outcomes = {
         job: Outcome("snooze", {"delay_ms": room_delay_ms(job)}, error, reason=_summary(error)) for job in waiting
     }
-    if waiting:
-        first = outcomes[waiting[0]]
-        text = "%s is snoozed for %.0f s, because its handler has raised %s"
-        log.warning(text, _subject(waiting), first.body["delay_ms"] / 1000, first.reason)
     if others := [job for job in jobs if job not in outcomes]:
-        outcomes.update(dict.fromkeys(others, failure(others, error)))
+        outcomes.update(dict.fromkeys(others, failure(others[0], error)))
     return outcomes
 
 
@@ -134,30 +151,26 @@ def _summary(error: BaseException | None) -> str:
     return "" if error is None else f"{type(error).__name__}: {safe_text(error)[:_SUMMARY_CHARACTERS_MAX]}"
 
 
-def _subject(jobs: list[RunningJob]) -> str:
-    return str(jobs[0]) + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
-
-
-def failure(jobs: list[RunningJob], error: BaseException) -> Outcome:
-    """Returns the outcome that an exception gives to all of `jobs`, and logs it once."""
+def failure(job: RunningJob, error: BaseException) -> Outcome:
+    """Returns the outcome that an exception gives to a job, and lets its traceback begin in the application."""
     if isinstance(error, Snooze):
         throttle = {"throttle": True} if isinstance(error, Throttle) else {}
         return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error, reason=_summary(error.__cause__))
-    job, subject = jobs[0], _subject(jobs)
-    attempt = f"attempt {job.attempt} of {job.max_attempts}"
+    while (trace := error.__traceback__) and trace.tb_next and _is_callers(trace.tb_frame):
+        BaseException.with_traceback(error, trace.tb_next)
     if isinstance(error, asyncio.CancelledError) and job.stop.is_set():
-        log.info("%s stopped in %s", subject, attempt)
         return STOPPED._replace(error=error)
     message = safe_text(error)[:_SUMMARY_CHARACTERS_MAX]
     if isinstance(error, Dead):
-        log.error("%s failed and will not be retried: %s", subject, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
         return Outcome("fail", {"error": message, "outcome": "dead"}, error)
     if isinstance(error, Retry):
-        log.warning("%s failed in %s: %s", subject, attempt, message, exc_info=error.__cause__, extra=OF_ATTEMPT)
         return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
-    log.error("%s failed in %s", subject, attempt, exc_info=error, extra=OF_ATTEMPT)
-    # RunningJob lists show only the first line of the error.
+    # Lists of jobs show only the first line of the error.
     return Outcome("fail", {"error": f"{_summary(error)}\n\n{_trace(error)}"}, error, is_from_subprocess(error))
+
+
+def _is_callers(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).partition(".")[0] in _CALLERS
 
 
 def _trace(error: BaseException) -> str:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .._core import MARK, RunningJob, log, running
+from .._core import MARK, RunningJob, log
 from .._errors import Dead, Retry
 from .outcome import Outcome
 
@@ -31,16 +31,9 @@ def _sdk() -> Any:
     return sdk
 
 
-def filter_logs() -> None:
-    """Keeps log records with `OF_ATTEMPT` from Sentry, also in a process that has called no handler."""
-    _sdk()
-
-
 def _drop_logged_failure(event: Any, hint: Any) -> Any:
     """Sentry's logging integration would send a second event for the attempt."""
-    record = (hint or {}).get("log_record")
-    is_from_django = getattr(record, "name", "") == "django.tasks" and bool(running.get())
-    return None if is_from_django or hasattr(record, "windlass_attempt") else event
+    return None if hasattr((hint or {}).get("log_record"), "windlass_attempt") else event
 
 
 def scope_of(jobs: Sequence[RunningJob]) -> contextlib.AbstractContextManager[None]:
@@ -73,10 +66,9 @@ def _label(sdk: Any, job: RunningJob) -> None:
 
 
 def capture(job: RunningJob, outcome: Outcome) -> None:
-    """Sends the event if the attempt has failed and has none yet. It raises nothing."""
-    if outcome.action != "fail" or job.is_captured or (sdk := _sdk()) is None:
+    """Sends the event of a failed attempt. It raises nothing."""
+    if (sdk := _sdk()) is None:
         return
-    job.is_captured = True
     try:
         with contextlib.ExitStack() as stack:
             if job.sentry_scopes is not None:

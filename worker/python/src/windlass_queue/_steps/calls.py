@@ -51,6 +51,7 @@ class StepCall:
         self, steps: Steps, key: Key, codec: Codec, function: Callable[[], Any], on_error: OnError | None = None
     ) -> None:
         steps.check_not_cancelled(key.name)
+        steps.table.is_replay_over = True
         self._steps, self._key, self._function, self._on_error = steps, key, function, on_error
         self._codec, self._scope = codec, steps.scope().for_step(key.name)
         self._value: Any = None

@@ -1,12 +1,18 @@
 """Runs `on_cancel`, which asks for a run after a cancellation, and compensates in that run."""
 
+import contextlib
+import threading
 from collections.abc import Callable
 from typing import Any
 
-from .._core import ON_CANCEL_HEADER, offload
+from .._core import ON_CANCEL_HEADER, has_defaults, offload, start_thread
+from .._errors import WindlassError
 from .._values import check_function
 from .calls import call_in
 from .engine import Steps
+
+#: How often a handler that is in no step asks whether its job was cancelled, in seconds.
+_CANCELLATION_POLL = 1.0
 
 
 async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) -> None:
@@ -37,3 +43,22 @@ async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) 
         await run.until(run.is_idle)
         run.end("compensated", "on_cancel")
     run.check_alive()
+    if has_defaults(steps.app.defaults, 2028):
+        steps.on_finish = (finished := threading.Event()).set
+        start_thread("cancellation", _stop_when_cancelled, steps, finished)
+
+
+def _stop_when_cancelled(steps: Steps, finished: threading.Event) -> None:
+    """The server does not interrupt a job with a compensation, because it cannot know whether a step is running."""
+    job, run = steps.job, steps.run
+
+    def is_over() -> bool:
+        return finished.is_set() or job.has_returned or job.stop.is_set() or run.ending is not None
+
+    while not finished.wait(_CANCELLATION_POLL) and not is_over():
+        with contextlib.suppress(WindlassError):
+            if not run.running and steps.flows.is_cancel_requested(job):
+                with run:
+                    if not (run.running or run.is_asking or is_over()):
+                        job.will_compensate = True
+                        job.ask_to_stop("cancelled")

@@ -69,6 +69,8 @@ class Steps:
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
         self.has_compensation = self.has_own_names = False
+        #: Called when the handler has ended.
+        self.on_finish: Callable[[], object] = bool
 
     def tracked(self, call: str, start: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
         """Returns a coroutine that `check_awaited` reports unless it has started."""
@@ -106,6 +108,7 @@ class Steps:
         """A step that outlives its handler would be repeated by the next attempt, or act after the job's success."""
         run = self.run
         run.close()
+        self.on_finish()
         await run.until(lambda: not (run.running or run.is_asking) or self.job.stop.is_set())
         if self.unsaved and run.ending and run.ending.cause == "suspended":
             message = "%s has cancelled the step %r or caught its error, so later runs repeat it; use try_step"
@@ -209,6 +212,7 @@ class Steps:
     async def saved(self, name: str, of: Any) -> Any:
         check_name(name)
         await self.load()
+        self.table.is_replay_over = True
         if not (step := self.table.get(key := Key("steps", name))) or self.table.failure(key):
             return None
         return decode(name, codec_of(of), step["value"]["state"] if self.table.is_loop(key) else step["value"])
@@ -266,6 +270,7 @@ class Steps:
         With `forget`, even an empty one, the server counts the save as progress. `members` are added to the request.
         """
         job, data, removed = self.job, encode_json(plain), forget or ()
+        self.table.is_replay_over = True
         if job.has_lost_subprocesses:
             raise asyncio.CancelledError
         if job.unsent:
@@ -302,7 +307,7 @@ class Steps:
             # This is how the server wakes a cancelled job, which must not be interrupted.
             self.run.end("suspended", name)
             raise Suspended(name)
-        self.job.stop.set()
+        self.job.ask_to_stop("lease_lost")
         raise asyncio.CancelledError
 
     async def wait(self, key: Key, **members: Any) -> dict[str, Any]:

@@ -62,6 +62,8 @@ class StepTable:
         self._reached = 0.0, False
         #: The ended waits that it has reached since the last step began or wait returned.
         self._awaited: dict[Key, tuple[float, bool]] = {}
+        #: Whether the run has begun new work, or has read a cursor from which it continues.
+        self.is_replay_over = False
 
     def load(self) -> None:
         job = self._job
@@ -101,6 +103,9 @@ class StepTable:
     def ahead(self) -> list[Key]:
         """Returns the entries which show that an earlier run has come further than this one."""
         return [key for key, place in self._unvisited.copy().items() if place >= self._reached]
+
+    def is_replaying(self) -> bool:
+        return not self.is_replay_over and any(it >= self._reached for it in self._unvisited.copy().values())
 
     def warn_if_new(self, waits: list[Key]) -> None:
         steps = [key.name for key in self.ahead() if key.space == "steps"]

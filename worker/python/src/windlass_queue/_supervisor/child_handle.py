@@ -9,9 +9,8 @@ import uuid
 
 from .._core import kill_marked, log, marking, start_thread, stat
 from .._errors import WindlassError, is_from_proxy, is_transient
-from .._execution import RELEASED, Outcome
-from .._transport import Connection
-from .._worker import endings
+from .._execution import RELEASED, Outcome, endings
+from .._transport import Connection, with_optional
 from .._worker.connection import WorkerConnection, announce, heartbeat, leave
 from .._worker.fetcher import FETCH_WAIT
 from .._worker.leases import TICK
@@ -107,7 +106,10 @@ class ChildHandle:
                 leave(server, self._worker_id)
             else:
                 reason = f"its process {endings.describe_exit(code)}"
-                server.request("POST", f"/workers/{self._worker_id}/lost", {"reason": reason})
+                # The child's last fetch may have got jobs that are in no list.
+                started = [lease.id for lease in self._leases(namespace) if lease.phase != "waiting"]
+                path = f"/workers/{self._worker_id}/lost"
+                with_optional({"started": started}, lambda it: server.request("POST", path, {"reason": reason, **it}))
 
     def _outcome_after_exit(self, lease: SharedLease) -> Outcome | None:
         """Returns `None` for a job that counts as lost, because it may have caused the crash."""

@@ -1,8 +1,8 @@
 """The main function of a process that runs isolated jobs, one call at a time.
 
 The worker's process keeps the leases. It sends a `Run`, then `Orders` as they change, and `None` to end this process.
-This process sends its kinds when it is ready, and then a `State` whenever that changes. It sends the steps and
-the output of its jobs to the server itself.
+This process sends its kinds when it is ready, and then a `State` whenever that changes. It decides the outcomes of its
+handlers, and sends the steps and the output of its jobs to the server itself.
 """
 
 from __future__ import annotations
@@ -26,11 +26,34 @@ from typing import Any, NamedTuple
 
 from .._app import Windlass
 from .._client import ServerFlows
-from .._core import ISOLATED_MARK_VARIABLE, RunningJob, ending_forks, has_subprocesses, leftovers, start_thread
-from .._execution import STOPPED, Handler, Outcome, Registry, aexecute, execute, load_checks, open_lifespan, sentry
+from .._core import (
+    ISOLATED_MARK_VARIABLE,
+    RunningJob,
+    StopReason,
+    ending_forks,
+    has_subprocesses,
+    leftovers,
+    run_blocking,
+    start_thread,
+)
+from .._execution import (
+    FAILURES,
+    STOPPED,
+    Handler,
+    Outcome,
+    Registry,
+    aexecute,
+    announce,
+    decide,
+    execute,
+    load_checks,
+    open_lifespan,
+    sentry,
+    until_stop_is_noticed,
+)
+from .._patches.gather_branches import track_branches
 from .._patches.sql_statements import CANCEL_TIME, cancel_statements
 from .._patches.started_work import track_executors
-from .._worker import endings
 from .._worker.connection import WorkerConnection
 from .._worker.options import STOP_GRACE, WorkerOptions
 from .._worker.stacks import log_stack
@@ -50,13 +73,13 @@ class Run(NamedTuple):
 
 
 class Orders(NamedTuple):
-    #: Whether `job.stop` is set, for each job.
-    stops: list[bool]
+    #: The `stop_reason` and the `interruption` of each job whose `stop` is set.
+    stops: list[tuple[StopReason | None, str | None] | None]
     is_worker_stopping: bool
 
 
 #: The attributes of a job that the worker's process needs.
-_SHARED = ("is_captured", "result_waits", "unsent")
+_SHARED = ("attempt", "is_announced", "result_waits", "signalled_fate", "unsent", "will_compensate")
 
 
 class State(NamedTuple):
@@ -74,8 +97,10 @@ class State(NamedTuple):
     has_leftovers: bool = False
     #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
     resident: str = ""
-    #: Whether output is still unsent at the handler's end. The message `True` follows once it is stored.
-    has_output: bool = False
+    #: As in `_Call`.
+    is_unclean: bool = False
+    #: Whether output is unsent, or branches of `gather` still run. The message `True` follows once that is over.
+    is_finishing: bool = False
 
 
 def main(plan: Plan, mark: str, worker: Connection) -> None:
@@ -92,12 +117,12 @@ class _Call:
 
     def __init__(self, handler: Handler, jobs: list[RunningJob]) -> None:
         self.handler, self.jobs = handler, jobs
-        self.has_started = self.is_stopped = self.should_raise = self.has_ended = False
-        #: Whether the handler has failed and left a thread, task or subprocess, which must not run beside the retry.
+        self.has_started = self.is_stopped = self.should_raise = False
+        self.has_returned = self.is_finishing = self.has_ended = False
+        #: Whether the handler has failed, and the process must end before the retry begins.
         self.is_unclean = False
         #: The task of the handler's coroutine. Only the event loop uses it.
         self.task: asyncio.Task[Any] | None = None
-        self.flushes: list[Future[None]] = []
         self.sent: State | None = None
         self.leftovers = leftovers.Leftovers()
         self.are_statements_cancelled = threading.Event()
@@ -110,7 +135,7 @@ class _Process:
         self._apps, self._worker = apps, worker
         #: How long after a stop the worker kills this process, in seconds.
         self._kill_delay = min(STOP_GRACE, options.stuck_timeout)
-        self._checks = load_checks(options.checks)
+        self._checks, self._options = load_checks(options.checks), options
         self._flows = [ServerFlows(WorkerConnection(server.settings)) for server in apps[0]._servers()]
         self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
         self._handlers = Registry(self._app_of)
@@ -146,26 +171,40 @@ class _Process:
             self._send_state(call, None)
             try:
                 outcomes = self._execute(call)
-                call.should_raise = False
+                call.has_returned = True
             except asyncio.CancelledError:  # It was raised just outside the handler.
-                outcomes = [STOPPED] * len(call.jobs)
+                outcomes, call.has_returned = [STOPPED] * len(call.jobs), True
             signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
-            if any(outcome.action == "fail" for outcome in outcomes):
-                call.is_unclean = self._has_work_since(earlier)
-            _capture_failures(call, outcomes)
-            # An interrupted process is killed once it has reported. In any other, Sentry sends in the background, so
-            # that it uses up neither this job's timeout nor that of the next.
-            if any(job.stop.is_set() or job.has_timed_out() for job in call.jobs):
-                cancel_statements()
-                if any(job.is_captured for job in call.jobs):
-                    sentry.flush()
-            call.flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
-            # An exception may be impossible to pickle, and the worker does not need it.
-            self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
-            if call.flushes:
-                wait(call.flushes)
-                self._worker.send(True)
+            self._finish(call, outcomes, earlier)
         sentry.flush()
+
+    def _finish(self, call: _Call, own: list[Outcome], earlier: set[object]) -> None:
+        run_blocking(until_stop_is_noticed(call.jobs, own))
+        outcomes = [decide(job, outcome) for job, outcome in zip(call.jobs, own, strict=True)]
+        announce(zip(call.jobs, outcomes, strict=True))
+        actions, has_defaults = {outcome.action for outcome in own}, self._app_of[call.handler].defaults is not None
+        if call.task is not None and actions & {"fail", "snooze"}:
+            track_branches(self._loop, call.leftovers, cancel=not has_defaults)
+        if "fail" in actions:
+            call.is_unclean = not has_defaults or self._has_work_since(earlier) or self._left_behind(call)[0]
+        # An interrupted process is killed once it has reported. In any other, Sentry sends in the background, so that it
+        # uses up neither this job's timeout nor that of the next.
+        if is_interrupted := any(job.stop.is_set() or job.has_timed_out() for job in call.jobs):
+            cancel_statements()
+            if any(outcome.fate in FAILURES for outcome in outcomes):
+                sentry.flush()
+        flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
+        has_branches = call.leftovers.has_branches() and not is_interrupted
+        call.is_unclean |= has_branches
+        call.is_finishing = has_branches or bool(flushes)
+        # An exception may be impossible to pickle, and the worker does not need it.
+        self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
+        if call.is_finishing:
+            wait(flushes)
+            deadline = time.monotonic() + self._options.stuck_timeout
+            while has_branches and call.leftovers.has_branches() and time.monotonic() < deadline:
+                time.sleep(POLL)
+            self._worker.send(True)
 
     def _activities(self) -> set[object]:
         """Returns the tasks and the threads, except those of this package and those that are idle in a pool."""
@@ -240,6 +279,8 @@ class _Process:
             self._calls.put(None)
         elif isinstance(message, Run):
             jobs = [RunningJob(delivery, self._flows[namespace]) for namespace, delivery in message.deliveries]
+            for job in jobs:
+                job.is_repeatable |= self._options.release_on_stop
             handler = self._handlers.find(jobs[0].queue, jobs[0].kind)
             assert handler is not None, "the worker has checked the kinds of this process"
             self._call = _Call(handler, jobs)
@@ -248,14 +289,15 @@ class _Process:
             self._obey(self._call, message)
 
     def _obey(self, call: _Call, orders: Orders) -> None:
-        for job, should_stop in zip(call.jobs, orders.stops, strict=True):
+        for job, stop in zip(call.jobs, orders.stops, strict=True):
             job.is_worker_stopping = orders.is_worker_stopping
             # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
-            if should_stop and not job.expects_lost_lease():
-                if not job.stop.is_set():
-                    log_stack(job, call.task, threading.main_thread().native_id)
-                job.stop.set()
-                job.on_stop()
+            if stop is None or job.expects_lost_lease() or (job.has_returned and stop[0] == "timed_out"):
+                continue
+            if not job.stop.is_set():
+                log_stack(job, call.task, threading.main_thread().native_id)
+            job.interruption = stop[1]
+            job.ask_to_stop(stop[0])
         if all(job.stop.is_set() for job in call.jobs) and not call.is_stopped:
             call.is_stopped = True
             self._loop.call_soon_threadsafe(_cancel, call)
@@ -264,7 +306,7 @@ class _Process:
             threading.Timer(max(self._kill_delay - CANCEL_TIME, 0), cancel_statements).start()
 
     def _raise_if_due(self) -> None:
-        if (call := self._call) is not None and call.should_raise and not call.has_ended:
+        if (call := self._call) is not None and call.should_raise and not call.has_returned:
             call.should_raise = False
             # The handler's clean-up may close a connection, after which its statement cannot be cancelled.
             call.are_statements_cancelled.wait(CANCEL_TIME)
@@ -283,7 +325,8 @@ class _Process:
             state = State(leases, jobs, outcomes, call.has_started, self._is_ending)
             if outcomes is not None:
                 has_leftovers, resident = self._left_behind(call)
-                state = state._replace(has_leftovers=has_leftovers, resident=resident, has_output=bool(call.flushes))
+                state = state._replace(has_leftovers=has_leftovers, resident=resident)
+                state = state._replace(is_unclean=call.is_unclean, is_finishing=call.is_finishing)
             if state != call.sent:
                 self._worker.send(state)
                 call.sent = state
@@ -291,19 +334,8 @@ class _Process:
     def _left_behind(self, call: _Call) -> tuple[bool, str]:
         """Returns `has_leftovers` and `resident` of the state."""
         threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
-        has_leftovers = (
-            call.is_unclean or any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
-        )
+        has_leftovers = any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
         return has_leftovers, next((thread.name for thread in threads), "")
-
-
-def _capture_failures(call: _Call, outcomes: list[Outcome]) -> None:
-    """Only this process has the exception and the handler's scope."""
-    for job, outcome in zip(call.jobs, outcomes, strict=True):
-        if job.has_timed_out() and outcome.action != "suspended":
-            sentry.capture(job, endings.timed_out(job.timeout_ms))
-        elif not job.stop.is_set():
-            sentry.capture(job, outcome)
 
 
 def _waits_for_work(frame: FrameType) -> bool:
@@ -323,7 +355,7 @@ def _cancel(call: _Call) -> None:
 
 def _interrupt_main_thread(call: _Call) -> None:
     """A coroutine has been cancelled instead, and may still be cleaning up."""
-    if call.task is None and not call.has_ended:
+    if call.task is None and not call.has_returned:
         call.should_raise = True
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
         # psycopg2 sees the signal only once its statement has ended.

@@ -2,8 +2,8 @@
 
 A process is replaced in these cases:
 
-- A failure leaves a thread, task or subprocess, which must not run beside the retry. Outside Linux, every failure
-  counts.
+- A job fails. With `defaults`, on Linux, that counts only if it leaves a thread, task or subprocess, which must not run
+  beside the retry.
 - A success leaves a thread, which has `--stuck-timeout` to end. Daemon threads and tasks may stay, because libraries
   keep those.
 - It reaches `--max-jobs`, or a job leaves it with more than half of `--max-memory`, not counting subprocesses.
@@ -25,8 +25,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from .._core import ISOLATED_MARK_VARIABLE, kill_marked, log, start_thread
-from .._execution import OF_ATTEMPT, RELEASED, Handler, Outcome, filter_logs
-from .._worker.endings import ProcessEnded, describe_exit
+from .._execution import RELEASED, Handler, Outcome
+from .._execution.endings import ProcessEnded, describe_exit
 from .._worker.leases import LeasedJob
 from .._worker.memory import describe_excess, resident_bytes
 from .._worker.options import STOP_GRACE
@@ -51,9 +51,9 @@ class _Process:
         self.kinds: set[tuple[str, ...]] = set()
         self.jobs_taken = 0
         #: As in the `State` after its last call.
-        self.has_leftovers, self.resident = False, ""
+        self.has_leftovers, self.is_unclean, self.resident = False, False, ""
         #: As in the latest `State`.
-        self.has_started_call = self.is_ending = self.has_output = False
+        self.has_started_call = self.is_ending = self.is_finishing = False
         self._is_killed = False
 
     def is_alive(self) -> bool:
@@ -110,11 +110,11 @@ class Pool:
         self.is_broken = False
 
     def run(
-        self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]], decide: Callable[[list[Outcome]], None]
+        self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]], keep: Callable[[list[Outcome]], None]
     ) -> list[Outcome]:
         """Runs one call. `begin` returns its jobs, and its argument says whether a process is ready to start them.
 
-        `decide` gets the outcomes as soon as the handler has ended, which may be seconds before they are returned.
+        `keep` gets the decided outcomes as soon as the handler has ended, which may be seconds before they are returned.
         """
         try:
             process = self._take(handler)
@@ -133,16 +133,14 @@ class Pool:
             if not process.has_started_call:
                 log.warning("%s had not started, and returns to its queue: %s", jobs[0], error)
                 return [RELEASED] * len(jobs)
-            filter_logs()
-            log.error("%s failed: %s", jobs[0], error, extra=OF_ATTEMPT)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
-        decide(outcomes)
-        self._wait_for_output(process, jobs)
-        if process.has_output or any(job.stop.is_set() or job.has_timed_out() for job in jobs):
+        keep(outcomes)
+        self._wait_until_finished(process, jobs)
+        if process.is_finishing or any(job.stop.is_set() or job.has_timed_out() for job in jobs):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)
-        elif process.has_leftovers and any(outcome.action == "fail" for outcome in outcomes):
-            # A failed handler's threads, tasks and subprocesses must end before the retry begins.
+        elif process.is_unclean:
+            # A failed handler's threads, tasks, subprocesses and open transactions must end before the retry begins.
             self._end(process)
         elif process.has_leftovers and jobs:
             log.warning("%s has left a thread running, so its process is replaced", jobs[0])
@@ -151,12 +149,12 @@ class Pool:
             self._give_back(process)
         return outcomes
 
-    def _wait_for_output(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
+    def _wait_until_finished(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
         """The report must follow the output. After a stop the wait is limited, because the process must be killed."""
         deadline = math.inf
         with contextlib.suppress(ProcessEnded):
-            while process.has_output and time.monotonic() < deadline:
-                process.has_output = process.receive() is None
+            while process.is_finishing and time.monotonic() < deadline:
+                process.is_finishing = process.receive() is None
                 if all(job.stop.is_set() for job in jobs):
                     deadline = min(deadline, time.monotonic() + STOP_GRACE)
 
@@ -197,9 +195,10 @@ class Pool:
         process.jobs_taken += 1  # A call with many jobs counts as one.
         process.has_started_call = False
         process.send(Run([(job.namespace, job.delivery) for job in jobs]))
-        sent, kill_at, limit = Orders([False] * len(jobs), False), math.inf, self._options.max_memory_bytes
+        sent, kill_at, limit = Orders([None] * len(jobs), False), math.inf, self._options.max_memory_bytes
         while True:
-            if (orders := Orders([job.stop.is_set() for job in jobs], jobs[0].is_worker_stopping)) != sent:
+            stops = [(job.stop_reason, job.interruption) if job.stop.is_set() else None for job in jobs]
+            if (orders := Orders(stops, jobs[0].is_worker_stopping)) != sent:
                 process.send(sent := orders)
                 if all(orders.stops):
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
@@ -212,7 +211,7 @@ class Pool:
                     job.outages.past = outages
                 if state.outcomes is not None:
                     process.has_leftovers, process.resident = state.has_leftovers, state.resident
-                    process.has_output = state.has_output
+                    process.is_unclean, process.is_finishing = state.is_unclean, state.is_finishing
                     return state.outcomes
             if time.monotonic() > kill_at:
                 raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")

@@ -12,7 +12,7 @@ import threading
 import time
 
 from .._core import log, start_thread
-from .._worker.endings import WORKER_STOPPED, describe_exit
+from .._execution.endings import WORKER_STOPPED, describe_exit
 from .._worker.leases import TICK
 from .._worker.options import STOP_GRACE
 from .._worker.probes import Health, serve_probes

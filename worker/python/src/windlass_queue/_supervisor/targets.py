@@ -73,7 +73,21 @@ def configure_logging(level: str | None) -> None:
         logging.basicConfig(
             level=level or "INFO", format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
         )
+        for console in logging.root.handlers:
+            console.addFilter(_is_unprinted)
     for handler in collectors:
         logging.root.addHandler(handler)
     if level is not None or logger.level == logging.NOTSET:
         logger.setLevel(level or "INFO")
+
+
+def _is_unprinted(record: logging.LogRecord) -> bool:
+    """Whether the record has passed no handler of the application that writes to the console."""
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None and logger is not logging.root:
+        for handler in logger.handlers:
+            is_console = isinstance(handler, logging.StreamHandler) and not isinstance(handler, logging.FileHandler)
+            if is_console and record.levelno >= handler.level and handler.filter(record):
+                return False
+        logger = logger.parent
+    return True

@@ -30,7 +30,7 @@ def _list_outboxes(server: Connection) -> list[tuple[str, str | None]]:
     return [(name, None) for name in server.send("GET", "/outboxes/databases", timeout=_TIMEOUT)]
 
 
-def find_problem(server: Connection, database: str | None = None) -> str | None:
+def find_problem(server: Connection, database: str | None = None, advice: str = ADVICE) -> str | None:
     """Returns why the server does not read the outbox of the database with this name, or of any database.
 
     It returns `None` if the server is unreachable or does not list its outboxes.
@@ -39,7 +39,7 @@ def find_problem(server: Connection, database: str | None = None) -> str | None:
         errors = _list_outboxes(server)
     except (WindlassError, TypeError, KeyError):
         return None
-    subject, advice = f"the server at {server.settings.urls[0]}", ADVICE
+    subject = f"the server at {server.settings.urls[0]}"
     if (namespace := server.settings.namespace) is not None:
         subject = f"the namespace {namespace} of {subject}"
         advice = f'add the line "{namespace}/NAME URL" to --outbox-file, for a table that no other namespace reads'
@@ -51,11 +51,11 @@ def find_problem(server: Connection, database: str | None = None) -> str | None:
     return f"{subject} cannot read the outbox: {own[0]}" if all(own) else None
 
 
-def warn_about(destination: Destination, server: Connection, *, asks_server: bool) -> None:
+def warn_about(destination: Destination, server: Connection, advice: str, *, asks_server: bool) -> None:
     """Warns once if rows were written outside a transaction, or to a database that the server does not read."""
 
     def check() -> None:
-        if (problem := find_problem(server, destination.database)) is not None:
+        if (problem := find_problem(server, destination.database, advice)) is not None:
             log.warning("a job was written to the table windlass_outbox, but %s", problem)
 
     checked = _checked.setdefault(server, set())

@@ -8,6 +8,8 @@ import json
 import re
 from typing import Any
 
+from .._core import loads_unmarked
+
 #: The keys of the values that applications choose, any other string, brackets and commas.
 _TOKEN = re.compile(rb'"(?:payload|result)":|"[^"\\]*(?:\\.[^"\\]*)*"|[\[\]{},]')
 _KEYS = (b'"payload":', b'"result":')
@@ -20,9 +22,9 @@ UNREADABLE_PAYLOAD, UNREADABLE_RESULT = "unreadable_payload", "unreadable_result
 def parse_response(data: bytes) -> Any:
     """Like `json.loads`. A payload or result that Python cannot read gets the Base64 form of content that is not JSON."""
     try:
-        return json.loads(data.decode())
+        return loads_unmarked(data)
     except (ValueError, RecursionError):
-        return json.loads(_with_readable_values(data))
+        return loads_unmarked(_with_readable_values(data))
 
 
 def _with_readable_values(data: bytes) -> bytes:

@@ -50,8 +50,13 @@ class Codec:
 
     def encode(self, value: Any) -> Any:
         """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
-        valid, plain = self._encode(value, False, {})
-        return sort_sets(valid, plain) if self._has_sets else plain
+        return self.encode_with_unset(value)[0]
+
+    def encode_with_unset(self, value: Any) -> Encoded:
+        omitted: Omitted = {}
+        valid, plain = self._encode(value, False, omitted)
+        plain = sort_sets(valid, plain) if self._has_sets else plain
+        return plain, list(locate(plain, omitted)) if omitted else ()
 
     def encode_payload(self, value: Any, normalized: Sequence[str] | None) -> Encoded:
         """Like `encode`, but also refuses a used iterator. `normalized` is the result of `normalized_paths`."""

@@ -242,9 +242,6 @@ class Signature:
         fields = [note for note in notes if isinstance(note, FieldInfo)]
         return {path[0] for field in fields for path in validation_paths("", field)}
 
-    def encode_result(self, result: Any) -> Any:
-        return None if result is None else self.result.encode(result)
-
     def decode_result(self, result: Any) -> Any:
         return self.result.decode(result)
 

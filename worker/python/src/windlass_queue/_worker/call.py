@@ -1,7 +1,6 @@
 """Defines the state of one call of a handler in the worker."""
 
 import asyncio
-import math
 from collections.abc import Callable
 from typing import Any
 
@@ -39,12 +38,6 @@ class Call:
         """Call it before killing subprocesses, because the handler may then return or save its step at once."""
         for job in self.jobs:
             job.has_lost_subprocesses = True
-
-    def end_timeouts(self) -> None:
-        """A wait after the handler's end must not turn its error into a timeout."""
-        for job in self.jobs:
-            if not job.has_timed_out():
-                job.first_deadline = math.inf
 
     def can_notice_stop(self) -> bool:
         """A coroutine and an isolated handler get an exception, which they may catch."""

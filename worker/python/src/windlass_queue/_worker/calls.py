@@ -12,29 +12,30 @@ from typing import Any
 
 from .._core import (
     LEFTOVER_POLL,
+    StopReason,
     kill_trees,
     leftovers,
-    log,
-    pause,
     run_blocking,
     start_thread,
-    unsent_error,
     worker_loops,
 )
 from .._execution import (
-    OF_ATTEMPT,
     RELEASED,
     STOPPED,
     Application,
     Handler,
     Outcome,
     aexecute,
+    announce,
+    decide,
+    end_timeouts,
+    endings,
     execute,
-    failure,
     load_checks,
-    sentry,
+    pause_despite_stop,
+    until_stop_is_noticed,
 )
-from . import endings
+from .._patches.gather_branches import track_branches
 from .call import Call
 from .leases import LeasedJob, Leases
 from .options import WorkerOptions
@@ -45,20 +46,6 @@ from .supervision import Supervision
 
 #: A shorter stall of the process is not mentioned in the error of a timeout, in seconds.
 _STALL_NOTED_MIN = 2.0
-#: How much later than a subprocess the worker may notice a stop signal that both have received, in seconds.
-_SIGNAL_LAG = 0.2
-
-
-async def _pause(seconds: float) -> None:
-    with contextlib.suppress(asyncio.CancelledError):  # A stop must not cut the wait short.
-        await pause(seconds)
-
-
-async def _until_stop_is_noticed(call: Call, outcomes: list[Outcome]) -> None:
-    """Waits briefly if a subprocess may have ended by a stop signal that has not reached the worker yet."""
-    if any(it.is_from_subprocess for it in outcomes) and not all(job.is_worker_stopping for job in call.jobs):
-        call.end_timeouts()
-        await _pause(_SIGNAL_LAG)
 
 
 class Calls:
@@ -92,6 +79,8 @@ class Calls:
         self.stalls = Stalls(self._loop, None if supervision is None else supervision.status)
         #: Whether subprocesses were killed. A library may have started one of them for all jobs of the process.
         self.has_killed = False
+        #: The threads that call `Handler.on_report`.
+        self._receivers: list[threading.Thread] = []
 
     def _free(self) -> int:
         withheld: int = 0 if self._supervision is None else self._supervision.status.withheld_slots
@@ -166,8 +155,8 @@ class Calls:
     def _run(self, call: Call) -> None:
         if call.is_isolated:
             assert self._supervision is not None
-            begin, decide = functools.partial(self._begin, call), functools.partial(self._decide, call)
-            self._finish(call, self._supervision.pool.run(call.handler, begin, decide))
+            begin, keep = functools.partial(self._begin, call), functools.partial(self._keep, call)
+            self._finish(call, self._supervision.pool.run(call.handler, begin, keep))
             return
         handler, run_coroutine = call.handler, functools.partial(self._run_on_loop, call)
         context = self._context.copy()
@@ -196,15 +185,17 @@ class Calls:
 
     async def _finish_shared(self, call: Call, outcomes: list[Outcome]) -> None:
         await self._until_leftovers_end(call, outcomes)
-        await _until_stop_is_noticed(call, outcomes)
+        await until_stop_is_noticed(call.jobs, outcomes)
         self._finish(call, outcomes)
 
     async def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> None:
         """Waits while a retry would run beside work that the call has left, up to the stuck timeout."""
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
-        if not has_failed or not call.leftovers.describe():
+        if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
+            track_branches(self._loop, call.leftovers, cancel=self._apps[call.handler].defaults is None)
+        if not (has_failed or call.leftovers.branches) or not call.leftovers.describe():
             return
-        call.end_timeouts()
+        end_timeouts(call.jobs)
         limit, ended_at = self._options.stuck_timeout, time.monotonic()
         while (leftover := call.leftovers.describe()) and not all(job.has_ended for job in call.jobs):
             if call.stopped_at is not None:
@@ -212,7 +203,7 @@ class Calls:
             if time.monotonic() > ended_at + limit:
                 outcomes[:] = [endings.with_leftover(outcome, leftover, limit) for outcome in outcomes]
                 return
-            await _pause(LEFTOVER_POLL)
+            await pause_despite_stop(LEFTOVER_POLL)
 
     def kill_subprocesses(self, call: Call) -> None:
         if pids := call.leftovers.running_processes():
@@ -228,6 +219,7 @@ class Calls:
             if starts:
                 for job in jobs:
                     job.thread = threading.get_native_id()
+                    job.is_repeatable |= self._options.release_on_stop
                     job.start_timeout()
                 self._leases.share(jobs)
                 # The supervisor releases a job that it sees waiting after `start_by`. The time is read after the
@@ -241,89 +233,69 @@ class Calls:
             call.jobs = [job for job in jobs if not job.has_ended]
             return call.jobs
 
-    def _decide(self, call: Call, outcomes: list[Outcome]) -> None:
+    def _keep(self, call: Call, outcomes: list[Outcome]) -> None:
         """Keeps the outcomes of an isolated handler, so that no timeout or stop replaces them while its process ends."""
-        run_blocking(_until_stop_is_noticed(call, outcomes))
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
-                if not job.has_ended:
-                    job.pending_outcome = self._overrule(job, outcome)
-            call.end_timeouts()
+                job.pending_outcome = outcome
+            end_timeouts(call.jobs)
             self._leases.share(call.jobs)
 
     def _finish(self, call: Call, outcomes: list[Outcome]) -> None:
         with self._changed:
-            may_be_partial = call.can_notice_stop()
-            for job, outcome in zip(call.jobs, outcomes, strict=True):
-                if not job.has_ended:
-                    self._end(job, self._overrule(job, outcome, may_be_partial=may_be_partial))
+            self._conclude(list(zip(call.jobs, outcomes, strict=True)), may_be_partial=call.can_notice_stop())
             self._leases.share(call.jobs)
             self._calls.remove(call)
             self._without_slot.discard(call)
             self._busy_threads -= call.needs_thread
             self._changed.notify_all()
 
-    def _overrule(self, job: LeasedJob, outcome: Outcome, *, may_be_partial: bool = True) -> Outcome:
-        """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
+    def _conclude(self, ended: list[tuple[LeasedJob, Outcome]], *, may_be_partial: bool = True) -> None:
+        """Decides, announces and reports the first outcome of each job. The caller holds the lock."""
+        decided = [(job, self._decide(job, own, may_be_partial)) for job, own in ended if not job.has_ended]
+        announce(decided)
+        for job, outcome in decided:
+            on_report = self._call_of[job].handler.on_report
+            self._end(job, outcome)
+            # A task that returns to its queue before it has begun gets no signal.
+            has_begun = job.signalled_fate or outcome.event or outcome.fate != "continues"
+            if on_report is not None and has_begun and outcome.fate != job.signalled_fate:
+                self._receivers = [it for it in self._receivers if it.is_alive()]
+                self._receivers.append(start_thread("receivers", self._context.copy().run, on_report, job, outcome))
+
+    def _decide(self, job: LeasedJob, own: Outcome, may_be_partial: bool) -> Outcome:
         if job.pending_outcome is not None:
             return job.pending_outcome
-        if outcome.action == "suspended":
+        call, outcome = self._call_of[job], decide(job, own, may_be_partial=may_be_partial)
+        if outcome.event != endings.TIMED_OUT or own.event or call.is_isolated:
             return outcome
-        if job.has_timed_out():
-            log.warning(
-                "%s timed out in attempt %d of %d",
-                job,
-                job.attempt,
-                job.max_attempts,
-                extra=OF_ATTEMPT,
-            )
-            has_ended = isinstance(outcome.error, endings.ProcessEnded)
-            outcome = endings.timed_out(job.timeout_ms, str(outcome.error) if has_ended else "")
-            stall = self.stalls.total() - self._call_of[job].stalls
-            is_noted = stall > _STALL_NOTED_MIN and not self._call_of[job].is_isolated
-            return endings.with_stall(outcome, stall) if is_noted else outcome
-        # systemd signals every process of a service, and Ctrl-C every process of a worker inside an application.
-        is_hit_by_stop = outcome.is_from_subprocess and job.is_worker_stopping and not job.stop.is_set()
-        is_repeatable = job.is_repeatable or self._options.release_on_stop
-        if is_hit_by_stop and is_repeatable:
-            log.warning("%s returns to its queue, because its subprocess failed during the stop", job)
-            return RELEASED
-        if job.interruption and (outcome.action == "fail" or (outcome.action == "ack" and may_be_partial)):
-            outcome = endings.interrupted(is_repeatable, job.interruption)
-            fate = "returns to its queue" if outcome is RELEASED else "is dead, because it has only one attempt"
-            log.warning("%s has not ended in time and %s", job, fate)
-        return STOPPED if outcome.action == "ack" and job.has_lost_subprocesses else outcome
+        stall = self.stalls.total() - call.stalls
+        return endings.with_stall(outcome, stall) if stall > _STALL_NOTED_MIN else outcome
 
     def _end(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports the first outcome of a job. The caller holds the lock."""
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
-            if job.unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
-                # A timeout, a stop or the end of an isolated process has replaced the handler's own outcome.
-                outcome = failure([job], unsent_error(job.unsent))
-            # A handler that fails because it was cancelled or has lost its lease has no failed attempt.
-            if outcome.action == "fail" and (job.interruption or job.has_timed_out() or not job.stop.is_set()):
-                sentry.capture(job, outcome)
             self._reporters[job.namespace].submit(job, outcome.with_log_of(job))
 
     def abandon(self, job: LeasedJob, outcome: Outcome) -> None:
         """Reports an outcome without waiting for the handler."""
         with self._changed:
-            self._end(job, outcome)
+            self._conclude([(job, outcome)])
 
     def abandon_all(self) -> None:
         """Reports the jobs whose handlers have not reacted to `interrupt_all`."""
         with self._changed:
             for job in list(self._call_of):
-                self._end(job, self._overrule(job, STOPPED) if job.thread else RELEASED)
+                self._conclude([(job, STOPPED if job.thread else RELEASED)])
 
     def release_if_waiting(self, job: LeasedJob) -> None:
         with self._changed:
             if (call := self._call_of.get(job)) is not None and not call.has_started:
                 self._end(job, RELEASED)
 
-    def interrupt(self, job: LeasedJob) -> None:
+    def interrupt(self, job: LeasedJob, reason: StopReason) -> None:
         """Asks a job's handler to stop.
 
         A job whose handler has not started is left out of the call, and uses no attempt. A coroutine is cancelled once
@@ -338,8 +310,7 @@ class Calls:
             # The stack is read first, because the handler may react to the event at once.
             if call.has_started and not call.is_isolated and not job.stop.is_set():
                 log_stack(job, call.task, job.thread)
-            job.stop.set()
-            job.on_stop()
+            job.ask_to_stop(reason)
             if not call.has_started or call.stopped_at is not None or not all(it.stop.is_set() for it in call.jobs):
                 return
             call.stopped_at = time.monotonic()
@@ -352,7 +323,7 @@ class Calls:
         jobs = self.jobs()
         for job in jobs:
             job.interruption = endings.WORKER_STOPPED
-            self.interrupt(job)
+            self.interrupt(job, "worker_stopping")
         return bool(jobs)
 
     def jobs(self) -> list[LeasedJob]:
@@ -379,7 +350,10 @@ class Calls:
             self.is_closed = True
             self._changed.notify_all()
 
-    def end_threads(self) -> None:
-        """Lets each thread end after its current call."""
+    def end_threads(self, timeout: float) -> None:
+        """Lets each thread end after its current call, and waits up to `timeout` seconds for `Handler.on_report`."""
+        deadline = time.monotonic() + timeout
+        for thread in self._receivers:
+            thread.join(max(deadline - time.monotonic(), 0))
         for _ in range(self._threads):
             self._for_threads.put(None)

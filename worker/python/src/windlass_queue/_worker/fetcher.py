@@ -8,9 +8,10 @@ from typing import Any
 
 from pydantic_core import to_json
 
+from .._classification import unknown_member
 from .._core import encode_json, log
 from .._errors import WindlassError, is_from_proxy, malformed
-from .._execution import RELEASED, Handler, Outcome, Registry, capture, failure, runs_alone
+from .._execution import RELEASED, Handler, Outcome, Registry, announce, decide, failure, runs_alone
 from .._transport import UNREADABLE_PAYLOAD, Retries, parse_response
 from .allowance import Allowance
 from .call import Call
@@ -90,6 +91,8 @@ class Fetcher:
         self._has_fetched = self.status is not None and self.status.has_fetched
         #: The most jobs that the next fetch asks for, if the worker has several processes.
         self._share = 1
+        #: Whether the server takes the member `free_slots`, which came with version 0.1.4.
+        self._sends_free_slots = True
 
     def run(self, may_fetch: Callable[[], bool]) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
@@ -135,7 +138,8 @@ class Fetcher:
         if self.options.processes == 1:
             return self._fetch(self.request, count, wait)
         asked = min(count, self._share)
-        arrived = self._fetch(self.request, asked, wait if asked == 1 else 0)
+        request = {**self.request, "free_slots": count} if self._sends_free_slots else self.request
+        arrived = self._fetch(request, asked, wait if asked == 1 else 0)
         self._share = min(self._share + 1, _FETCH_JOBS_MAX) if arrived == asked else 1
         if arrived == asked < count:
             time.sleep(_BURST_PAUSE)
@@ -220,6 +224,9 @@ class Fetcher:
     def _on_error(self, error: WindlassError) -> None:
         if self.calls.is_closed:
             return
+        if unknown_member(str(error)) == "free_slots":
+            self._sends_free_slots = False
+            return
         # Once a fetch has worked, only the server itself can refuse the worker, and only because of its token.
         is_refusal = 300 <= error.status < 500 and error.retry == "never"
         is_denied = error.status in (401, 403) and not is_from_proxy(error)
@@ -236,8 +243,8 @@ class Fetcher:
             self.reporter.submit(job, _NO_HANDLER)
             return None
         if cause := job.delivery.get(UNREADABLE_PAYLOAD):
-            outcome = failure([job], ValueError(f"the payload cannot be read: {cause}"))
-            capture(job, outcome)
+            outcome = decide(job, failure(job, ValueError(f"the payload cannot be read: {cause}")))
+            announce([(job, outcome)])
             self.reporter.submit(job, outcome)
             return None
         gathering = self._gatherings.get(handler)

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from .._core import Flows, RunningJob, log
+from .._core import Flows, RunningJob, StopReason, log
 from .._errors import WindlassError, is_from_proxy
 from .._execution import Outcome
 from .._transport import Connection
@@ -36,10 +36,8 @@ class LeasedJob(RunningJob):
         self.thread = 0
         #: Whether the outcome is decided. A handler's later outcome is ignored.
         self.has_ended = False
-        #: The outcome of an isolated handler that has ended. It is reported once its process has ended too.
+        #: The decided outcome of an isolated handler. It is reported once its process has ended too.
         self.pending_outcome: Outcome | None = None
-        #: Why the worker has interrupted the handler through no fault of the job, as at its stop timeout.
-        self.interruption: str | None = None
         #: The seconds for which other jobs have kept this one from the event loop and from the GIL.
         self.loop_wait = self._gil_wait = 0.0
         #: The monotonic time since which the server has not responded to a heartbeat for this job.
@@ -63,6 +61,9 @@ class LeasedJob(RunningJob):
             phase, due = ("ended", math.inf) if self.has_ended else ("running", super().deadline + self.loop_wait)
         limits = self.is_repeatable, self.timeout_ms or 0
         return SharedLease(self.namespace, self.id, self.lease, *limits, phase, due, self.thread)
+
+
+Interrupt = Callable[[LeasedJob, StopReason], None]
 
 
 class Leases:
@@ -98,7 +99,7 @@ class Leases:
         with self._lock:
             return [job for job in self._held if namespace in (None, job.namespace)]
 
-    def confirm_arrivals(self, namespace: int, interrupt: Callable[[LeasedJob], None]) -> bool:
+    def confirm_arrivals(self, namespace: int, interrupt: Interrupt) -> bool:
         """Lists the jobs whose first heartbeat is overdue. Returns whether the worker may fetch.
 
         If a worker fetches but has never listed a job, the server concludes that the job has not arrived. It would
@@ -110,9 +111,7 @@ class Leases:
         # The fetch reports a refused token or a deleted namespace.
         return error is None or (error.status in (401, 403, 404) and not is_from_proxy(error))
 
-    def renew(
-        self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Callable[[LeasedJob], None]
-    ) -> WindlassError | None:
+    def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Interrupt) -> WindlassError | None:
         """Sends one heartbeat, and interrupts the jobs that must stop. Returns the error if it has failed."""
         sent_at = time.monotonic()
         try:
@@ -125,7 +124,7 @@ class Leases:
             job.unconfirmed_since, job.confirmed_at, job.is_listed = None, sent_at, True
             is_suspending = state == "lost" and job.expects_lost_lease()
             if state != "held" and not is_suspending:
-                interrupt(job)
+                interrupt(job, "lease_lost" if state == "lost" else "timed_out" if job.has_timed_out() else "cancelled")
         return None
 
     def unconfirmed(self, namespace: int | None = None) -> list[LeasedJob]:
@@ -136,7 +135,7 @@ class Leases:
         limit = time.monotonic() - self.duration
         return [it for it in self.held(namespace) if (it.unconfirmed_since or math.inf) < limit and not it.has_ended]
 
-    def keep_alive(self, namespace: int, interrupt: Callable[[LeasedJob], None], finished: threading.Event) -> None:
+    def keep_alive(self, namespace: int, interrupt: Interrupt, finished: threading.Event) -> None:
         """Sends the heartbeats of one namespace until `finished` is set."""
         due, has_warned = 0.0, False
         while not finished.is_set():

@@ -4,14 +4,19 @@ import contextlib
 import os
 import socket
 import socketserver
+import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from .._core import start_thread
 from .._errors import WindlassError
 
 Health = Literal["ok", "not ready", "blocked"]
+
+_lock = threading.Lock()
+#: The server at each address, with the workers that use it.
+_ports: dict[tuple[str, int], tuple[socketserver.TCPServer, list[Callable[[], Health]]]] = {}
 
 
 def probe_address(given: str | None) -> tuple[str, int] | None:
@@ -24,17 +29,35 @@ def probe_address(given: str | None) -> tuple[str, int] | None:
 
 @contextlib.contextmanager
 def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) -> Iterator[None]:
+    """The workers of a process share the port, and the probes show the worst of their states."""
     if address is None:
         yield
         return
+    with _lock:
+        if address not in _ports:
+            workers: list[Callable[[], Health]] = []
+            _ports[address] = _listen(address, workers), workers
+        server, workers = _ports[address]
+        workers.append(health)
+    try:
+        yield
+    finally:
+        with _lock:
+            workers.remove(health)
+            if not workers:
+                del _ports[address]
+                server.shutdown()
+                server.server_close()
 
+
+def _listen(address: tuple[str, int], workers: list[Callable[[], Health]]) -> socketserver.TCPServer:
     host, port = address
 
     class Probe(BaseHTTPRequestHandler):
         timeout = 2
 
         def do_GET(self) -> None:
-            state = health()
+            state = max((health() for health in workers.copy()), key=get_args(Health).index, default="not ready")
             text = {"/healthz": "ok" if state == "not ready" else state, "/readyz": state}.get(self.path.split("?")[0])
             self.send_response(404 if text is None else 200 if text == "ok" else 503)
             self.end_headers()
@@ -56,9 +79,5 @@ def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) 
         server = Server(address, Probe)
     except OSError as error:
         raise WindlassError(f"cannot serve probes at {host}:{port}: {error}", "invalid") from None
-    with server:
-        start_thread("probes", server.serve_forever)
-        try:
-            yield
-        finally:
-            server.shutdown()
+    start_thread("probes", server.serve_forever)
+    return server

@@ -59,7 +59,8 @@ class Reporter:
         if outcome.action == "suspended":
             self._leases.remove([job])
             return
-        data = encode_json({"id": job.id, "lease": job.lease, outcome.action: outcome.body | outcome.optional()})
+        head = encode_json({"id": job.id, "lease": job.lease})[:-1]
+        data = b'%b,"%b":%b}' % (head, outcome.action.encode(), outcome.encode(**outcome.optional()))
         report = _Report(job, outcome, data, time.monotonic() if since is None else since)
         with self._changed:
             self._count += 1
@@ -136,9 +137,9 @@ class Reporter:
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
         for job, outcome, *_ in batch:
-            path, body = f"/jobs/{job.id}/{outcome.action}", outcome.body | outcome.optional()
+            body = outcome.encode(lease=job.lease, **outcome.optional())
             try:
-                self._server.send("POST", path, {"lease": job.lease, **body}, _REQUEST_TIMEOUT)
+                self._server.send("POST", f"/jobs/{job.id}/{outcome.action}", body, _REQUEST_TIMEOUT)
                 errors.append(None)
             except WindlassError as error:
                 errors.append(error)

@@ -19,12 +19,11 @@ from typing_extensions import Self
 
 from .._core import in_thread, log, start_thread
 from .._errors import WindlassError
-from .._execution import Application, Handler, Registry, open_lifespan
+from .._execution import Application, Handler, Registry, endings, open_lifespan
 from .._patches import installer
 from .._patches.started_work import track_executors
 from .._quantities import Duration
 from .._transport import CLIENT_NAME
-from . import endings
 from .allowance import Allowance
 from .call import Call
 from .calls import Calls
@@ -287,7 +286,7 @@ class Worker:
         if self._options.stop_unconfirmed:
             for job in self._leases.unconfirmed():
                 job.interruption = endings.LEASE_UNCONFIRMED
-                self._calls.interrupt(job)
+                self._calls.interrupt(job, "lease_lost")
         now, limit = time.monotonic(), self._options.stuck_timeout
         for call in calls:
             # The pool kills the process of such a call.
@@ -296,8 +295,10 @@ class Worker:
             for job in [job for job in call.jobs if not job.has_ended]:
                 if not job.thread and now > job.start_by:
                     self._calls.release_if_waiting(job)
+                elif job.will_compensate and call.stopped_at is None:
+                    self._calls.interrupt(job, "cancelled")
                 elif now > job.deadline:
-                    self._calls.interrupt(job)
+                    self._calls.interrupt(job, "timed_out")
                     if now > job.deadline + limit and not (call.is_isolated and call.stopped_at):
                         self._calls.abandon(job, endings.abandoned(job.timeout_ms, limit))
             # A `def` handler that waits for a subprocess can be stopped in no other way.
@@ -400,7 +401,7 @@ class Worker:
         self._leave_namespace(0)
         for thread in others:
             thread.join()
-        self._calls.end_threads()
+        self._calls.end_threads(REPORT_GRACE)
         if self._supervision is not None:
             self._supervision.pool.kill(STOP_GRACE)
         # A worker that the server has refused reports its error at once.

@@ -35,8 +35,10 @@ class Backend(BaseTaskBackend):
 
     A job's kind is the task's `module_path`, and its payload is `{"args": [...], "kwargs": {...}}`.
 
-    The signals `task_started` and `task_finished` are sent for every attempt. If another attempt follows, the status in
-    `task_finished` is `READY`.
+    The signals `task_started` and `task_finished` are sent for every attempt. The status in `task_finished` is the one
+    that `get_result` has afterwards: `READY` if the task runs again, and `FAILED` if it is dead or cancelled. The
+    receivers run inside the `around` hooks. If the task crashes or is abandoned, or a hook changes its status afterwards,
+    the worker sends the signal from a thread of its own.
 
     The worker manages the database connections of tasks:
 

@@ -91,7 +91,7 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
         args=list(args),
         kwargs=dict(kwargs),
         backend=task.backend,
-        errors=[_task_error(error) for error in errors],
+        errors=[task_error(error) for error in errors],
         worker_ids=[attempt["worker"] for attempt in attempts],
     )
     is_gone = job["result"] is None and job["reason"].startswith(RESULT_NOT_KEPT)
@@ -99,7 +99,7 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
     return result
 
 
-def _task_error(text: str) -> TaskError:
+def task_error(text: str) -> TaskError:
     """The worker reports an exception as its bare class name and message, followed by the traceback."""
     name, _, rest = text.partition(": ")
     # Only the traceback has the module of the class. It omits `builtins`.

@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from .._core import DEFAULT_QUEUE, OutgoingJob
+from .._core import DEFAULT_QUEUE, DEFAULTS, OutgoingJob, wrong_defaults
 
 BACKEND = "windlass_queue.django.Backend"
 HAS_TASKS = django.VERSION >= (6, 0)
@@ -49,8 +49,8 @@ class Entry:
         for name in options.keys() - known:
             advice = "the server is named in WINDLASS_URL, or by the object in the option 'windlass'"
             raise self.invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
-        if options.get("defaults") not in (None, 2027):
-            raise self.invalid("OPTIONS", f"defaults must be the number 2027, not {options['defaults']!r}")
+        if options.get("defaults") not in (None, *DEFAULTS):
+            raise self.invalid("OPTIONS", wrong_defaults(options["defaults"]))
         return options
 
     def queues(self) -> list[str]:

@@ -8,29 +8,24 @@ import copy
 import dataclasses
 import functools
 import inspect
-import os
-import socket
-import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from django.tasks import TaskContext, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
-from django.tasks.signals import task_finished, task_started
-from django.utils import timezone
+from django.tasks import TaskContext
 from django.utils.json import normalize_json
 
-from .._core import RunningJob, in_thread, is_snooze, log, must_be_awaited, running, timeout_error, unwrapped
-from .._errors import Dead, Suspended, WindlassError
-from .._execution import Handler
+from .._core import RunningJob, in_thread, log, must_be_awaited, run_blocking, running, timeout_error
+from .._errors import Suspended, WindlassError
+from .._execution import SUCCEEDED, SUSPENDED, Handler, outcomes_of
 from .._quantities import Duration
 from .._steps import refuse_unfinished
 from .._transport import persist
 from ._client import windlass_of
 from ._jobs import RUN_AFTER, AnyTask, decode_arguments, with_distinct_keys
-from ._results import enqueue_time, local_time, time_of, update
+from ._results import local_time, time_of, update
 from ._settings import entry_for
+from ._signals import Attempt, correct_signal
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,87 +82,50 @@ def _of_running_job(task: AnyTask) -> AnyTask:
 
 
 def handler_for(task: AnyTask) -> Handler:
-    def run(*args: Any, **kwargs: Any) -> Any:
-        attempt = _Attempt(_of_running_job(task), running.get()[0], args, kwargs)
-        task_started.send(attempt.sender, task_result=attempt.result)
+    async def call(enqueued: AnyTask, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        job = running.get()[0]
+        attempt, outcome = Attempt(enqueued, job, args, kwargs), SUCCEEDED
+        await attempt.start()
         try:
-            with attempt.recording_failure():
-                return attempt.succeed(task.func(*attempt.args, **kwargs))
+            value = task.func(
+                *([TaskContext(task_result=attempt.result)] if task.takes_context else []), *args, **kwargs
+            )
+            plain = _checked_result(job, await value if is_async else value)
+            update(attempt.result, _return_value=plain)
+            return plain
+        except BaseException as error:
+            outcome = SUSPENDED if isinstance(error, Suspended) else outcomes_of([job], error)[job]
+            raise
         finally:
-            task_finished.send_robust(attempt.sender, task_result=attempt.result)
+            await attempt.finish(outcome)
+
+    def run(*args: Any, **kwargs: Any) -> Any:
+        return run_blocking(call(_of_running_job(task), args, kwargs))
 
     async def arun(*args: Any, **kwargs: Any) -> Any:
         enqueued = await in_thread(_of_running_job, task) if task.takes_context else _of_running_job(task)
-        attempt = _Attempt(enqueued, running.get()[0], args, kwargs)
-        await task_started.asend(attempt.sender, task_result=attempt.result)
-        try:
-            with attempt.recording_failure():
-                return attempt.succeed(await task.func(*attempt.args, **kwargs))
-        finally:
-            await task_finished.asend_robust(attempt.sender, task_result=attempt.result)
+        return await call(enqueued, args, kwargs)
 
+    is_async = inspect.iscoroutinefunction(task.func)
     return Handler(
         kinds=(task.module_path,),
         queue=task.queue_name,
-        function=functools.wraps(task.func)(arun if inspect.iscoroutinefunction(task.func) else run),
+        function=functools.wraps(task.func)(arun if is_async else run),
         decode_arguments=decode_arguments,
-        encode_result=with_distinct_keys,
+        encode_result=lambda result: (with_distinct_keys(result), ()),
+        on_report=lambda job, outcome: correct_signal(with_options(task, queue_name=job.queue), job, outcome),
         isolate=isinstance(task, WindlassTask) and task.isolate,
     )
 
 
-class _Attempt:
-    """The `TaskResult` of a running task, for its context and for signals."""
-
-    def __init__(self, task: AnyTask, job: RunningJob, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
-        self._job = job
-        self.sender = type(task.get_backend())
-        now = timezone.now()
-        self.result: TaskResult[..., Any] = TaskResult(
-            task=task,
-            id=job.id,
-            status=TaskResultStatus.RUNNING,
-            enqueued_at=enqueue_time(job.id, job.delivery["enqueued_at"]),
-            started_at=now,
-            last_attempted_at=now,
-            finished_at=None,
-            args=list(args),
-            kwargs=kwargs,
-            backend=task.backend,
-            errors=[],
-            # Django counts the attempts by this list. A delivery does not name the workers of earlier attempts.
-            worker_ids=[""] * (job.attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"],
-        )
-        self.args = (TaskContext(task_result=self.result), *args) if task.takes_context else args
-
-    def succeed(self, value: Any) -> Any:
-        # The worker does not count the result of a task that was too late, so `task_finished` must not either.
-        if self._job.has_timed_out():
-            raise TimeoutError(timeout_error(self._job.timeout_ms))
-        if self._job.is_worker_stopping and self._job.stop.is_set():
-            raise asyncio.CancelledError
-        try:
-            plain = normalize_json(value)
-        except TypeError:
-            refuse_unfinished(value, f"the result of {self._job.kind}")
-            raise
-        update(self.result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=plain)
-        return plain
-
-    @contextlib.contextmanager
-    def recording_failure(self) -> Iterator[None]:
-        try:
-            yield
-        except BaseException as raised:
-            if isinstance(raised, Suspended) or is_snooze(self._job, raised):
-                update(self.result, status=TaskResultStatus.READY)
-                raise
-            error = unwrapped(raised)
-            path = f"{type(error).__module__}.{type(error).__qualname__}"
-            trace = "".join(traceback.format_exception(error))
-            self.result.errors.append(TaskError(exception_class_path=path, traceback=trace))
-            if isinstance(error, Dead) or self._job.attempt >= self._job.max_attempts:
-                update(self.result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
-            else:
-                update(self.result, status=TaskResultStatus.READY)
-            raise
+def _checked_result(job: RunningJob, value: Any) -> Any:
+    """Raises if the worker will not count the result, so that `task_finished` has an exception that says why."""
+    if job.has_timed_out():
+        raise TimeoutError(timeout_error(job.timeout_ms))
+    if job.stop.is_set() and (job.is_worker_stopping or job.watches_stop):
+        raise asyncio.CancelledError
+    try:
+        return normalize_json(value)
+    except TypeError:
+        refuse_unfinished(value, f"the result of {job.kind}")
+        raise

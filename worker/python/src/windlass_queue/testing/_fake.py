@@ -41,7 +41,7 @@ class Fake(Runner):
     """A replacement for the server that keeps jobs in memory. `Runner.run_all` runs them.
 
     - It passes payloads and results through JSON, and delivers messages to subscribers.
-    - It records a job at the call and does not use its `tx`, so a rollback changes nothing. With `defaults=2027`, a
+    - It records a job at the call and does not use its `tx`, so a rollback changes nothing. With `defaults`, a
       rollback of Django's transaction or savepoint removes the job.
     - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
       `pause` and `resume`.

@@ -464,7 +464,9 @@ class FakeFlows:
             self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
             waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
             if not (ended := [it for it in waits if it["state"] != "suspended"]):
+                used = stored.view["attempt"] - 1 if job.keeps_attempts else 0
                 self._store.suspend(stored, [it["name"] for it in waits], min(it["deadline"] for it in waits))
+                stored.view["attempt"] = used
             return ended
 
     def wake_on_cancel(self, job: Leased) -> None:
@@ -478,6 +480,9 @@ class FakeFlows:
                 if workflow.woken_parent is not None:
                     self.wait(job, [{"name": _end_signal(workflow)}])
                     raise WindlassError(f"job {job.id} waits for the end of its children", "stale_lease", 409)
+
+    def is_cancel_requested(self, job: Leased) -> bool:
+        return self._store.stored(job.id, job.queue).is_cancelling
 
     def _end_if_cancelled(self, stored: StoredJob) -> None:
         if stored.is_cancelling:

@@ -17,8 +17,14 @@ class FakeOutput:
         self._steps: set[str] = set()
         self._is_new_run = self._has_steps = False
         self._compensations = 0
+        #: The offset at which a step or turn with values was last saved.
+        self._last_saved = 0
 
     def start_run(self, has_steps: bool, compensates: bool) -> None:
+        if self._compensations == 1:
+            # A later run of the compensation must not supersede the handler's values either.
+            self._begin()
+            self._earlier = {}
         self._is_new_run, self._has_steps = True, has_steps
         self._compensations += compensates
 
@@ -50,7 +56,8 @@ class FakeOutput:
     def _add_value(self, name: str | None, value: Any) -> None:
         part, earlier = self._parts.setdefault(name, []), self._earlier.get(name, [])
         early = self._early.setdefault(name, [])
-        if same := next((it for it in earlier if it["value"] == value and it not in early), None):
+        movable = [it for it in earlier if it["offset"] <= self._last_saved] or earlier[:1]
+        if same := next((it for it in movable if it["value"] == value and it not in early), None):
             early.append(same)
             if all(it in early for it in earlier[: len(early)]):
                 part.extend(earlier.pop(0) for _ in self._early.pop(name))
@@ -62,7 +69,8 @@ class FakeOutput:
         """Makes the values of a saved step or turn final, or with `None` those of a handler that has succeeded."""
         self._begin()
         self._end_replay(name)
-        self._parts.pop(name, None)
+        if self._parts.pop(name, None):
+            self._last_saved = self.offset
 
     def _end_replay(self, name: str | None) -> None:
         earlier, early = self._earlier.pop(name, []), self._early.pop(name, [])

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from .._app import Windlass, instances
 from .._core import RunningJob, has_event_loop, in_daemon_thread
 from .._errors import Snooze
-from .._execution import Handler, Outcome, aexecute, execute, load_checks, open_lifespan, wants_checks
+from .._execution import Handler, Outcome, aexecute, announce, decide, execute, load_checks, open_lifespan, wants_checks
 
 T = TypeVar("T")
 
@@ -127,7 +127,9 @@ class Runner(ABC):
                 if lifespan and call.app not in started:
                     started.add(call.app)
                     await lifespans.enter_async_context(open_lifespan(call.app))
-                for job, outcome in zip(call.jobs, await _execute(call, run_blocking), strict=True):
+                outcomes = list(zip(call.jobs, await _execute(call, run_blocking), strict=True))
+                announce([(job, decide(job, outcome)) for job, outcome in outcomes], to_sentry=False)
+                for job, outcome in outcomes:
                     if outcome.action != "suspended":
                         self._report(job, outcome)
                     if error is None and _must_raise(outcome.error, raise_errors):

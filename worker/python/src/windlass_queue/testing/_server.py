@@ -13,6 +13,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -209,15 +210,17 @@ class LocalServer(Runner):
         return []
 
     def _report(self, job: RunningJob, outcome: Outcome) -> None:
-        path, body = f"/jobs/{job.id}/{outcome.action}", {"lease": job.lease, **outcome.body}
+        path, encode = f"/jobs/{job.id}/{outcome.action}", partial(outcome.encode, lease=job.lease)
         job.flows.flush(job)
         # The job has timed out or was deleted while it ran, and the server has recorded that.
         with ignoring("stale_lease"):
-            with_optional(outcome.optional(), lambda optional: self.request("POST", path, body | optional))
+            with_optional(outcome.optional(), lambda optional: self.request("POST", path, encode(**optional)))
 
 
 class _Backend(Server):
     """Prepares the server for each job that the application sends."""
+
+    outbox_advice = "return the database's URL from a fixture windlass_outbox, or pass outbox= to windlass_server()"
 
     def __init__(self, url: str) -> None:
         super().__init__(Settings((url,), timeout=_TIMEOUT))

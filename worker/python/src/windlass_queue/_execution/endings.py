@@ -3,10 +3,11 @@
 import signal
 
 from .._core import timeout_error
-from .._execution import RELEASED, Outcome
+from .outcome import RELEASED, Outcome
 
 WORKER_STOPPED = "the worker stopped before the job finished"
 LEASE_UNCONFIRMED = "the server has not confirmed the job's lease in time"
+TIMED_OUT = "timed out"
 _ISOLATE = "with isolate=True or --isolate, the job has a process to itself"
 
 
@@ -15,7 +16,8 @@ class ProcessEnded(Exception):
 
 
 def timed_out(timeout_ms: int | None, consequence: str = "") -> Outcome:
-    return Outcome("fail", {"error": timeout_error(timeout_ms) + (f"; {consequence}" if consequence else "")})
+    error = timeout_error(timeout_ms) + (f"; {consequence}" if consequence else "")
+    return Outcome("fail", {"error": error}, event=TIMED_OUT)
 
 
 def abandoned(timeout_ms: int | None, stuck_timeout: float) -> Outcome:
@@ -42,8 +44,9 @@ def _with_note(outcome: Outcome, note: str) -> Outcome:
 def interrupted(is_repeatable: bool, cause: str = WORKER_STOPPED) -> Outcome:
     """A job with one attempt and without `redeliver` may be unsafe to repeat, so it becomes dead."""
     if is_repeatable:
-        return RELEASED
-    return Outcome("fail", {"error": f"{cause}, and the job has only one attempt", "outcome": "dead"})
+        return RELEASED._replace(event=f"was interrupted, because {cause},")
+    body = {"error": f"{cause}, and the job has only one attempt", "outcome": "dead"}
+    return Outcome("fail", body, event="was interrupted")
 
 
 def describe_exit(code: int) -> str:

@@ -1,0 +1,114 @@
+"""Decides the outcome that is reported for an attempt, and announces it in the log and to Sentry.
+
+The process that runs a handler does this when the handler ends. Otherwise the process that holds the lease does.
+"""
+
+import contextlib
+import logging
+import math
+from asyncio import CancelledError
+from collections.abc import Iterable, Sequence
+
+from .._core import REDELIVER_HEADER, Fate, RunningJob, log, pause, safe_text, unsent_error
+from .._errors import Dead, Retry, Snooze
+from . import endings, sentry
+from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, Outcome, failure
+
+#: How much later than a subprocess the worker may notice a stop signal that both have received, in seconds.
+_SIGNAL_LAG = 0.2
+
+
+def end_timeouts(jobs: Iterable[RunningJob]) -> None:
+    """A wait after the handler's end must not turn its error into a timeout."""
+    for job in jobs:
+        if not job.has_timed_out():
+            job.first_deadline = math.inf
+
+
+async def pause_despite_stop(seconds: float) -> None:
+    with contextlib.suppress(CancelledError):
+        await pause(seconds)
+
+
+async def until_stop_is_noticed(jobs: Sequence[RunningJob], outcomes: Sequence[Outcome]) -> None:
+    """Waits briefly if a subprocess may have ended by a stop signal that has not reached the worker yet."""
+    if any(it.is_from_subprocess for it in outcomes) and not all(job.is_worker_stopping for job in jobs):
+        end_timeouts(jobs)
+        await pause_despite_stop(_SIGNAL_LAG)
+
+
+def decide(job: RunningJob, own: Outcome, *, may_be_partial: bool = True) -> Outcome:
+    """Returns the outcome to report, with its `fate`. It changes nothing."""
+    outcome = own if own.action == "suspended" else _overrule(job, own, may_be_partial)
+    if job.unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
+        outcome = failure(job, unsent_error(job.unsent))
+    return outcome._replace(fate=_fate(job, outcome))
+
+
+def _overrule(job: RunningJob, own: Outcome, may_be_partial: bool) -> Outcome:
+    """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
+    if own.event:
+        return own
+    if job.has_timed_out() or job.stop_reason == "timed_out":
+        return endings.timed_out(job.timeout_ms, str(own.error) if isinstance(own.error, endings.ProcessEnded) else "")
+    # systemd signals every process of a service, and Ctrl-C every process of a worker inside an application.
+    if own.is_from_subprocess and job.is_worker_stopping and not job.stop.is_set() and job.is_repeatable:
+        return RELEASED._replace(event="was interrupted, because its subprocess failed during the stop,")
+    if job.interruption and (own.action == "fail" or (own.action == "ack" and may_be_partial)):
+        return endings.interrupted(job.is_repeatable, job.interruption)
+    return STOPPED if own.action == "ack" and job.has_lost_subprocesses else own
+
+
+def _fate(job: RunningJob, outcome: Outcome) -> Fate:
+    """Follows the server's rules for a report."""
+    if job.stop_reason == "lease_lost" and not job.interruption and outcome.action != "suspended":
+        return "lost" if job.attempt < job.max_attempts or REDELIVER_HEADER in job.headers else "lost for good"
+    if outcome.action == "ack":
+        return "cancelled" if job.is_cancelled else "succeeded"
+    if job.stop_reason == "cancelled":
+        return "compensates" if job.will_compensate else "cancelled"
+    if outcome.action != "fail":
+        return "continues"
+    return "dead" if outcome.body.get("outcome") == "dead" or job.attempt >= job.max_attempts else "retried"
+
+
+def announce(decided: Iterable[tuple[RunningJob, Outcome]], *, to_sentry: bool = True) -> None:
+    """Announces each job's outcome, unless that was done. Jobs that have ended in the same way share a line."""
+    alike: dict[object, tuple[Outcome, list[RunningJob]]] = {}
+    for job, outcome in decided:
+        if not job.is_announced:
+            job.is_announced = True
+            if to_sentry and outcome.fate in FAILURES:
+                sentry.capture(job, outcome)
+            key = outcome.fate, outcome.event, id(outcome.error), job.attempt
+            alike.setdefault(key, (outcome, []))[1].append(job)
+    for outcome, jobs in alike.values():
+        _log(jobs, outcome)
+
+
+def _log(jobs: list[RunningJob], outcome: Outcome) -> None:
+    """The reporter logs a lost lease, when the server refuses the report."""
+    subject = str(jobs[0]) + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
+    if outcome.fate in FAILURES:
+        _log_failure(subject, jobs[0], outcome)
+    elif outcome.fate == "succeeded":
+        log.debug("%s succeeded", subject)
+    elif outcome.fate in ("cancelled", "compensates"):
+        log.info("%s was cancelled%s", subject, ", and compensates next" if outcome.fate == "compensates" else "")
+    elif outcome.fate == "continues" and outcome.event:
+        log.warning("%s %s and returns to its queue without using an attempt", subject, outcome.event)
+    elif outcome.action == "snooze" and outcome.error is not None and not isinstance(outcome.error, Snooze):
+        text = "%s is snoozed for %.0f s, because its handler has raised %s"
+        log.warning(text, subject, outcome.body["delay_ms"] / 1000, outcome.reason)
+
+
+def _log_failure(subject: str, job: RunningJob, outcome: Outcome) -> None:
+    error, is_dead, delay_ms = outcome.error, outcome.fate == "dead", outcome.body.get("retry_in_ms")
+    fate = "is dead" if is_dead else "will be retried" + ("" if delay_ms is None else f" in {delay_ms / 1000:g} s")
+    text = f"{subject} {outcome.event or 'failed'} in attempt {job.attempt} of {job.max_attempts} and {fate}"
+    level = logging.WARNING if not is_dead and (outcome.event or isinstance(error, Retry)) else logging.ERROR
+    if error is None or isinstance(error, (Dead, Retry, endings.ProcessEnded)):
+        cause = safe_text(outcome.body["error"]).partition("\n")[0] if error is None else outcome.body["error"]
+        log.log(level, "%s: %s", text, cause, exc_info=error and error.__cause__, extra=OF_ATTEMPT)
+    else:
+        log.log(level, "%s", text, exc_info=error, extra=OF_ATTEMPT)
