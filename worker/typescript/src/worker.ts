@@ -12,6 +12,7 @@ import { flag, noMoreOptions } from "./common.js";
 import { useChecks, wantsChecks } from "./development.js";
 import { patches } from "./patches/install.js";
 import { checkSentry } from "./telemetry/sentry.js";
+import { isForeign } from "./transport.js";
 import { readAssignment, serveWorker } from "./worker/isolate/runner.js";
 import { listenForSignals } from "./worker/process/signals.js";
 import { readSettings, type WorkOptions } from "./worker/settings.js";
@@ -73,9 +74,14 @@ export async function work(
   const stop = (): void => worker.stop();
   if (options.signal?.aborted) return;
   options.signal?.addEventListener("abort", stop);
-  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker, windlass.producer.log);
+  const { log, options: own } = windlass.producer;
+  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker, log, !!own.defaults);
   try {
     await worker.run();
+  } catch (error) {
+    if (own.fetch && error instanceof Error && isForeign(error))
+      error.message += "; a worker does not use the option fetch, so it sends none of its certificates or headers";
+    throw error;
   } finally {
     options.signal?.removeEventListener("abort", stop);
     stopListening?.();

@@ -119,6 +119,17 @@ describe("a worker in an application", { concurrency: 3 }, () => {
     assert.deepEqual([await worker.ended, worker.lines], [[0, null], ["flushed"]]);
   });
 
+  it("says what keeps the process alive, and ends it later without defaults", async (t) => {
+    const { handle, worker, logged } = await application(
+      t,
+      `setInterval(() => {}, 1_000); await work(jobs, [main.handle(() => {})]); setTimeout(console.log, 8_000, "flushed");`,
+    );
+    await handle.result();
+    worker.kill("SIGTERM");
+    await logged(/still running 5000 ms after its worker has stopped, because of its timers \(2\)/);
+    assert.deepEqual([await worker.ended, worker.lines], [[null, "SIGTERM"], ["flushed"]]);
+  });
+
   it("announces its stop, so that a later SIGKILL is no crash of its job", async (t) => {
     const site = await server(t);
     const announced = gate();

@@ -5,7 +5,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { project } from "./support/project.js";
-import { freePort, launch, server, until } from "./support/server.js";
+import { freePort, launch, server, startWorker, until } from "./support/server.js";
 
 const APP = `
   import { existsSync } from "node:fs";
@@ -51,6 +51,22 @@ describe("the probes of a worker", () => {
     await shows(200, 503);
     worker.kill("SIGTERM");
     assert.deepEqual(await worker.ended, [0, null]);
+  });
+
+  it("share their port with the other workers of the process", async (t) => {
+    const site = await server(t);
+    const probe = `127.0.0.1:${await freePort()}`;
+    const isReady = (expected) =>
+      until(async () => (await fetch(`http://${probe}/readyz`).catch(() => ({}))).status === (expected ? 200 : 503));
+    const [first, , away] = [site.url, site.url, `http://127.0.0.1:${await freePort()}`].map((url) => {
+      const jobs = site.client({ url });
+      return startWorker(t, jobs, [jobs.define("main").handle(() => {})], { probe });
+    });
+    await isReady(false);
+    await away();
+    await isReady(true);
+    await first();
+    await isReady(true);
   });
 
   it("end the worker if their port is in use", async (t) => {

@@ -200,3 +200,13 @@ it("a worker whose heartbeats are refused does not run a job with one attempt ag
   await (await main.enqueue("next")).result(WAIT);
   assert.deepEqual(runs, ["slow", "next"]);
 });
+
+it("a refused worker names the proxy's cause, and says that it does not use the option fetch", async (t) => {
+  const site = await server(t);
+  const body = "<html><title>400 No required SSL certificate was sent</title></html>";
+  const jobs = site.client({ url: (await proxy(t, site, () => ({ status: 400, body }))).url, fetch });
+  await assert.rejects(
+    work(jobs, [jobs.define("main").handle(() => {})], { handleSignals: false }),
+    /No required SSL certificate.*does not use the option fetch/,
+  );
+});

@@ -102,7 +102,7 @@ describe("the option unwind", { concurrency: 3 }, () => {
 
   for (const [unwind, expected] of [
     [true, ["released"]],
-    [undefined, []],
+    [undefined, ["second", "released"]],
     [false, []],
   ]) {
     it(`decides what runs in a stopping worker if it is ${unwind}`, async (t) => {

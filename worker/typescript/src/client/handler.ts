@@ -56,6 +56,7 @@ export interface Job extends StepMethods {
    * Shows a whole percentage from 0 to 100, and up to 500 characters of text, on the dashboard and in `status()`.
    * Rejects if the worker has lost the job's lease. You need not await it: while one value is being sent, only the
    * latest further one is kept. `data` is a JSON value of up to 1,024 bytes; any other is left out with a warning.
+   * A report that a later run only replays is ignored.
    *
    * @throws `TypeError` at once if `percent` is not a number or `message` is not a string. Pass an object as `data`.
    */
@@ -90,8 +91,8 @@ export interface JobContext extends Job, FlowMethods {
   emit(value: unknown): void;
   /**
    * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change
-   * during a run. Once it has been true, it stays true: later steps of the run, such as a refund, no longer restore the
-   * attempts. That needs a server of version 0.1.3 or later.
+   * during a run. Once it has been true, it stays true: later steps and waits of the run, such as a refund, no longer
+   * restore the attempts. Steps need a server of version 0.1.3 for that, and waits 0.1.4.
    */
   isLastAttempt(): boolean;
   /** The running turn, such as `"turns:3"` or `"shops:1@pages:7"`, or undefined outside of loops. */
@@ -132,7 +133,9 @@ export interface SingleOptions extends HandlerOptions {
    * `finally` blocks and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run
    * too.
    *
-   * Otherwise those promises never settle. Defaults to `false`, and with `defaults: 2027` to `true`.
+   * Otherwise those promises never settle. Defaults to `false`, and with `defaults` to `true`. If neither is set, a
+   * handler whose text has `finally` or `using` is not released at its next step when the worker stops, and has until
+   * `stopTimeout` to finish.
    */
   unwind?: boolean | undefined;
 }
@@ -169,6 +172,9 @@ export interface ManyLimits {
   concurrency: number;
 }
 
+/** @internal What becomes of a handler's `finally` blocks at a stop. `finish` lets the handler run to its end. */
+export type Cleanup = "unwind" | "finish" | "skip";
+
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
 export class Handler {
   static {
@@ -182,7 +188,7 @@ export class Handler {
   readonly isolate: boolean | undefined;
   readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
   readonly #hasDefaultPayload: boolean;
-  readonly #unwinds: boolean;
+  readonly #cleanup: Cleanup;
 
   /** @internal */
   constructor(
@@ -202,14 +208,19 @@ export class Handler {
     this.isolate = optional(flag, "isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
     const text = Function.prototype.toString.call(run);
-    this.#unwinds = flag("unwind", options.unwind ?? !!source.producer.options.defaults);
+    const unwinds = flag("unwind", options.unwind ?? !!source.producer.options.defaults);
+    const mayHaveCleanup = options.unwind === undefined && /\bfinally\s*\{|\busing\s+[\w$]+\s*=/.test(text);
+    this.#cleanup = unwinds ? "unwind" : mayHaveCleanup ? "finish" : "skip";
     // A length of 0 means a default value, unless the function has no parameters or passes them on with `...`.
     this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(text);
   }
 
-  /** @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. */
-  call(payloads: unknown[], jobs: RunningJob[]): unknown {
-    const { around, aroundMany } = this.source.producer.options;
+  /**
+   * @internal Calls the function inside its `around` hook. Without `many`, there is exactly one job. `asReported`
+   * replaces the outcome of a run with the one that counts.
+   */
+  call(payloads: unknown[], jobs: RunningJob[], asReported: (run: Promise<unknown>) => Promise<unknown>): unknown {
+    const { around, aroundMany, defaults = 0 } = this.source.producer.options;
     const own = this.#run;
     // A returned error is thrown here, so that the hook sees it as an error too.
     const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
@@ -238,9 +249,9 @@ export class Handler {
     // An absent payload arrives as null, to which a default value would not apply.
     const payload =
       payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
-    return wrap(around, jobs[0], () =>
-      jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#unwinds),
-    );
+    const supervised = (): Promise<unknown> =>
+      jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#cleanup);
+    return wrap(around, jobs[0], around && defaults >= 2028 ? () => asReported(supervised()) : supervised);
   }
 }
 

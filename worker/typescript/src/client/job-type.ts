@@ -176,7 +176,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * for the job in the queue of this type, and then in all queues.
    *
    * With `outbox`, its methods wait about 3 s for an unknown job, which may be a committed row that the server has not
-   * read yet. It defaults to `false`, and with `defaults: 2027` to whether the id can be that of a row.
+   * read yet. It defaults to `false`, and with `defaults` to whether the id can be that of a row.
    */
   @optionsLast(2)
   byId(id: string, options: { queue?: string; outbox?: boolean } = {}): JobHandle<Result, Payload> {

@@ -34,7 +34,7 @@ export interface JobDefaults<Payload = unknown> {
   maxAttempts?: number | undefined;
   /**
    * Whether a run uses no attempt if its worker is lost or is stopped. Even a job with one attempt can then start
-   * twice. Three lost workers still make it dead. Defaults to `false`, and with `defaults: 2027` to whether the job has
+   * twice. Three lost workers still make it dead. Defaults to `false`, and with `defaults` to whether the job has
    * several attempts.
    */
   redeliver?: boolean | undefined;

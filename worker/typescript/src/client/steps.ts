@@ -135,7 +135,7 @@ type Results<Jobs, Failed> = {
  * - **After a cancellation or a timeout,** the next step or wait throws the reason of `job.signal`. If the handler uses
  *   `job.signal`, the step that was running throws it too and is not saved, because it may have stopped early.
  * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them,
- *   and releases the job without using an attempt. The run ends as at a suspension.
+ *   and releases the job without using an attempt. The run ends as at a suspension. See `unwind` for an exception.
  * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its
  *   record, so the next attempt skips the work. With the development checks, a step that has used an older, still open
  *   transaction of `pg` or of `sql.begin` in postgres.js 4, also through a library, throws a {@link Dead} error instead
@@ -271,6 +271,9 @@ export interface FlowMethods {
    * Asks to be woken if the job is cancelled. Await it once, before the first step that may have to be undone. In the
    * run after a cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails
    * with the error of `undo`. The run ends as at a suspension.
+   *
+   * A cancellation lets the running steps finish, and ends the run at the next step or wait. With `defaults: 2028`, it
+   * also aborts `job.signal` if no step is running.
    *
    * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A
    * list of compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step

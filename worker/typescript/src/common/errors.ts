@@ -55,7 +55,7 @@ export class Unreachable extends WindlassError {
 
 /**
  * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the
- * disk is low, or the database takes no writes. The client has retried for `giveUpAfter`; with `defaults: 2027` it does
+ * disk is low, or the database takes no writes. The client has retried for `giveUpAfter`; with `defaults` it does
  * so only for the database. The code is `unreachable`.
  *
  * If this error or {@link QueueFull} escapes from a handler, the job is snoozed for a quarter of its age, from 5 s to

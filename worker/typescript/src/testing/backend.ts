@@ -99,7 +99,8 @@ export class MemoryBackend implements Backend {
         entry.output.close(name);
         return response;
       },
-      wait: async (waits) => steps.wait(waits),
+      wait: async (waits, keepsAttempts) => steps.wait(waits, keepsAttempts),
+      isCancelRequested: async () => steps.isCancelRequested,
       now: async () => Date.now() + this.now,
       wakeOnCancel: async () => {
         if ((steps.onCancel ??= "wake") === "wake") return;

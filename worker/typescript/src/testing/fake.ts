@@ -41,7 +41,7 @@ export interface Recorded extends OutgoingJob {
  * Records jobs and messages instead of sending them. {@link fake} returns it.
  *
  * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated
- *   `idempotencyKey` records no second job. With `defaults: 2027`, a rollback through `pg` removes the job again.
+ *   `idempotencyKey` records no second job. With `defaults`, a rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It keeps output and progress. `follow()` throws after the last event of a waiting job, unless a job is running.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
@@ -201,6 +201,7 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     ...(recorded.liveLog && { [LIVE_LOG_HEADER]: "1" }),
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
+    ...(steps && job.last_progress && { "windlass-progress": "" }),
     ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
     ...(steps?.cancelledAt && { "windlass-cancelled-at": String(steps.cancelledAt) }),
   };
@@ -227,6 +228,7 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     payload: copyOf(recorded.payload),
   };
   return new RunningJob(delivery, {
+    releaseOnStop: false,
     emit: (_, event) => entry.output.add(event),
     async progress(_, percent, message, data) {
       job.last_progress = { percent, message, ...(data && { data: decode(data) }) };

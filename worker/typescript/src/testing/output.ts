@@ -21,6 +21,8 @@ export class MemoryOutput {
   progressReports = 0;
   readonly #parts = new Map<string | undefined, Part>();
   #compensations = 0;
+  /** The offset at which a step or turn with values was last saved. */
+  #lastSaved = 0;
 
   add(json: string | undefined): void {
     if (!json) {
@@ -36,7 +38,8 @@ export class MemoryOutput {
     this.#parts.set(name, part);
     const { early } = part;
     const earlier = part.values.slice(part.reached);
-    const same = earlier.find((it) => it.json === json && !early.includes(it));
+    const movable = earlier.filter(({ offset }, index) => index === 0 || offset <= this.#lastSaved);
+    const same = movable.find((it) => it.json === json && !early.includes(it));
     if (same) {
       early.push(same);
       if (earlier.slice(0, early.length).every((it) => early.includes(it))) part.reached += early.splice(0).length;
@@ -55,6 +58,8 @@ export class MemoryOutput {
 
   /** A step starts afresh, and so does a job without steps. Other values are compared with those of the earlier run. */
   startRun(hasSteps: boolean, compensates: boolean): void {
+    // A later run of the compensation must not supersede the handler's values either.
+    if (this.#compensations === 1) for (const name of this.#parts.keys()) this.#supersede(name);
     if (compensates) this.#compensations++;
     for (const [name, part] of this.#parts) {
       part.reached = part.early.length = 0;
@@ -65,7 +70,7 @@ export class MemoryOutput {
   /** Makes the values of a saved step or turn final, or without a name those of the handler. */
   close(name?: string): void {
     this.#supersede(name);
-    this.#parts.delete(name);
+    if (this.#parts.delete(name)) this.#lastSaved = this.offset;
   }
 
   /** By default it keeps the values that this run has repeated. */

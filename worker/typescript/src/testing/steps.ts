@@ -55,6 +55,7 @@ export class MemorySteps {
   wokenBy: string | undefined;
   /** The header `windlass-cancelled-at`. */
   cancelledAt: number | undefined;
+  isCancelRequested = false;
   readonly #job: JobJson;
   readonly #clock: { now: number };
   readonly #saved = new Map<string, Step>();
@@ -66,7 +67,6 @@ export class MemorySteps {
   readonly #counts = new Map<string, number>();
   /** The waits at which the job is suspended. */
   #awaited: string[] = [];
-  #isCancelRequested = false;
   #writtenAt = 0;
 
   constructor(job: JobJson, clock: { now: number }) {
@@ -92,10 +92,10 @@ export class MemorySteps {
       if (wait?.state !== "signalled" || wait.turn) this.#waits.delete(loser);
     }
     this.#saved.set(name, { state: "saved", json, at: this.#stamp() });
-    return { cancelled: this.#isCancelRequested && this.onCancel === "wake" };
+    return { cancelled: this.isCancelRequested && this.onCancel === "wake" };
   }
 
-  wait(waits: WaitJson[]): StepJson[] {
+  wait(waits: WaitJson[], keepsAttempts = false): StepJson[] {
     if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
     const [{ now }, at] = [this.#clock, this.#stamp()];
     const ended = waits.flatMap((request) => {
@@ -110,7 +110,7 @@ export class MemorySteps {
     if (ended.length > 0) return ended;
     this.#awaited = waits.map(({ name }) => name);
     const reason = `waits for ${waits.flatMap(({ name, signals }) => signals ?? name).join(" or ")}`;
-    Object.assign(this.#job, { state: "scheduled", attempt: 0, reason });
+    Object.assign(this.#job, { state: "scheduled", attempt: keepsAttempts ? this.#job.attempt - 1 : 0, reason });
     return [];
   }
 
@@ -170,13 +170,13 @@ export class MemorySteps {
 
   /** A running job goes on until its next save, wait or failure. */
   requestCancel(): void {
-    this.#isCancelRequested = true;
+    this.isCancelRequested = true;
     if (this.#job.state !== "running") this.wakeIfCancelled();
   }
 
   /** Returns whether it has woken the job for its compensation. */
   wakeIfCancelled(): boolean {
-    if (!this.#isCancelRequested || this.onCancel !== "wake") return false;
+    if (!this.isCancelRequested || this.onCancel !== "wake") return false;
     this.onCancel = "woken";
     this.cancelledAt = this.#stamp();
     this.#job.attempt = 0;

@@ -5,6 +5,9 @@ import type { Reply, Request } from "./request.js";
 
 const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 
+/** The title of a proxy's error page often names the cause, and is expected within this many characters. */
+const TITLE_SEARCH_LENGTH = 2_000;
+
 /** Servers before 0.1.3 state no reason, so it is read from the code and the message. */
 const REASONS = Object.entries({
   unknown_route: /^(method_not_allowed|unsupported|not_found .*\/api\/v1\/)/,
@@ -88,9 +91,9 @@ export function responseError(url: string, { status, text }: Reply): WindlassErr
   }
   const hint =
     status === 413 ? "; a proxy limits the size of requests, in nginx with client_max_body_size" : portHint(url);
-  return new WindlassError("http", `${url} responded with status ${status}, but not as a Windlass server does${hint}`, {
-    status,
-  });
+  const title = /<title>([ -;=?-~]{1,200})<\/title>/i.exec(text.slice(0, TITLE_SEARCH_LENGTH))?.[1];
+  const problem = `${url} responded with status ${status}, but not as a Windlass server does`;
+  return new WindlassError("http", `${problem}${title ? ` ("${title}")` : ""}${hint}`, { status });
 }
 
 /** Returns the error for a successful response with the JSON of another program, such as a proxy or a test's stub. */

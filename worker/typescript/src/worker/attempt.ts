@@ -52,7 +52,7 @@ export async function attempt(
   let outcomes: Outcome[];
   const context = new CallContext(jobs, producer, owner);
   try {
-    const call = (): unknown => runAs(context, () => handler.call(payloads, jobs));
+    const call = (): unknown => runAs(context, () => handler.call(payloads, jobs, (run) => asReported(jobs[0], run)));
     const returned = await (telemetry ? telemetry.inside(jobs, call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
     if (handler.many && returned === undefined && jobs.some((job) => job.canNoticeStop && job.stopReason))
@@ -93,6 +93,17 @@ export async function attempt(
 function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
   if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
   return jobs.some((job) => job.isCausedByStopping(outcome.error));
+}
+
+/** Keeps the hook `around` from taking a stop for a failure, or an unfinished attempt for a success. */
+async function asReported(job: RunningJob, run: Promise<unknown>): Promise<unknown> {
+  const own = await run.then<Outcome, Outcome>(
+    (result) => ({ ok: true, result }),
+    (error) => ({ ok: false, error }),
+  );
+  const outcome = afterStop(job, own);
+  if (outcome.ok) return outcome.result;
+  throw isFailure(outcome) && !job.countsAsFailure(outcome.error) ? job.firstStopReason : outcome.error;
 }
 
 /** Returns the outcome that counts if the job's signal was aborted. */

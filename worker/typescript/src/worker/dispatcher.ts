@@ -57,7 +57,11 @@ export class Dispatcher {
     this.#log = log;
     this.#onFailure = onFailure;
     const call: JobCall = (name, ...args) => network.call(name, ...args);
-    this.#link = { ...linkTo(call), emit: (lease, event) => network.emit(lease, event) };
+    this.#link = {
+      ...linkTo(call),
+      releaseOnStop: settings.releaseOnStop,
+      emit: (lease, event) => network.emit(lease, event),
+    };
     this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call, log);
   }
 
@@ -277,8 +281,7 @@ export class Dispatcher {
 
   /** `note` says what became of a handler that did not stop by itself. */
   end(job: RunningJob, outcome: Outcome, note?: string): void {
-    if (!job.hasEnded)
-      this.#report(job, conclude(job, outcome, { log: this.#log, releaseOnStop: this.#settings.releaseOnStop, note }));
+    if (!job.hasEnded) this.#report(job, conclude(job, outcome, this.#log, note));
   }
 
   /** Returns a job that has not started to its queue. */

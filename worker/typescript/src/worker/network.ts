@@ -3,6 +3,7 @@
 import tls from "node:tls";
 import { Worker as Thread } from "node:worker_threads";
 import type { Log } from "../common.js";
+import { shareProbes } from "./probes.js";
 import type { Calls, FromThread, LeaseState, Report, ThreadSettings, ToThread } from "./protocol.js";
 import { Replies } from "./replies.js";
 import { THREAD_SOURCE } from "./thread-source.js";
@@ -30,10 +31,18 @@ export interface NetworkEvents {
 export class Network {
   readonly #thread: Thread;
   readonly #replies = new Replies();
+  readonly #leaveProbes: (() => void) | undefined;
   #crash: unknown;
 
   constructor(settings: ThreadSettings, events: NetworkEvents) {
-    this.#thread = startThread(settings);
+    const { probe: address } = settings;
+    const readiness = new Int32Array(new SharedArrayBuffer(4));
+    this.#thread = startThread({ ...settings, readiness });
+    if (address) {
+      const serve = (others: Int32Array[]): void =>
+        this.#thread.postMessage({ type: "probes", address, others } satisfies ToThread);
+      this.#leaveProbes = shareProbes(address, { readiness, serve });
+    }
     this.#thread.on("message", (message: FromThread) => {
       if (message.type === "log") return events.log(message.level, message.message);
       if (message.type === "lease") return events.onLease(message.lease, message.state);
@@ -82,6 +91,7 @@ export class Network {
     // In Bun 1.3 a thread that is ending does not keep the process alive, which would exit before `work` has resolved.
     const keepAlive = setInterval(() => {}, 1_000);
     await this.#thread.terminate().finally(() => clearInterval(keepAlive));
+    this.#leaveProbes?.();
   }
 }
 

@@ -24,6 +24,8 @@ export interface ThreadSettings {
   stopTimeoutMs: number | undefined;
   releaseOnStop: boolean;
   stopUnconfirmed: boolean;
+  /** Shared with the thread that serves the probes. */
+  readiness?: Int32Array;
   /** The trusted certificates of the main thread, which a new thread does not inherit. */
   certificates?: string[] | undefined;
 }
@@ -97,6 +99,8 @@ export type ToThread =
   /** The answer to `overdue`. */
   | { type: "alive" }
   | { type: "pong" }
+  /** The thread serves the probes, also for the other workers of the process. */
+  | { type: "probes"; address: ProbeAddress; others: Int32Array[] }
   /** The process is exiting, and waits until the thread notifies `done`. */
   | { type: "exit"; reason: string; isInterruption: boolean; done: Int32Array };
 

@@ -5,24 +5,16 @@ import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
 import { describe, summarise } from "./describe.js";
 import { NoRoom } from "./no-room.js";
-import { RELEASE, type Report, startsOnlyOnce } from "./protocol.js";
+import { RELEASE, type Report } from "./protocol.js";
 import { encodeResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
+import { Cancelled, Interrupted, Released, TimedOut } from "./stop-reasons.js";
 
-interface Circumstances {
-  log: Log;
-  releaseOnStop: boolean;
-  /** How the worker has ended a handler that did not stop by itself. */
-  note?: string | undefined;
-}
-
-/** Returns undefined for a suspended job, whose lease the server has already ended. */
-export function conclude(
-  job: RunningJob,
-  outcome: Outcome,
-  { log, releaseOnStop, note }: Circumstances,
-): Report | undefined {
+/**
+ * Returns undefined for a suspended job, whose lease the server has already ended. `note` says how the worker has ended
+ * a handler that did not stop by itself.
+ */
+export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: string): Report | undefined {
   if (job.isSuspended) return undefined;
   if (outcome.ok) return success(job, outcome.result, log);
   const { error } = outcome;
@@ -48,36 +40,40 @@ export function conclude(
     body: JSON.stringify({ error: job.withLog(text), ...next }),
   });
   const noted = (text: string): string => (note ? `${text}; ${note}` : text);
-  if (error === job.firstStopReason && error instanceof Interrupted) {
-    const isDead = startsOnlyOnce(job.delivery, releaseOnStop);
+  const reason = job.firstStopReason;
+  if (error === reason && error instanceof Interrupted) {
+    const isDead = job.countsAsFailure(error);
     log(
       isDead ? "error" : "warn",
       `${subject} ${error.event} and ${isDead ? "is dead, because it has only one attempt" : "returns to the queue"}`,
     );
     return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
-  const hasFailedInTime = job.hasSettled && job.firstStopReason instanceof TimedOut && error !== job.firstStopReason;
-  const reason = hasFailedInTime ? undefined : job.firstStopReason;
-  if (
-    reason instanceof TimedOut ||
-    reason instanceof Cancelled ||
-    (reason instanceof LeaseLost && !(reason instanceof Interrupted))
-  ) {
+  // The server uses the same texts for a cancellation and a timeout.
+  if (reason && !job.countsAsFailure(error)) {
     log("warn", `${subject} has stopped: ${noted(reason.message)}`);
-    // The server uses the same texts for a timeout and a cancellation.
-    if (reason instanceof TimedOut) return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
     return reason instanceof Cancelled
       ? fail(noted("cancelled on request"), { outcome: "cancelled" })
       : fail(describe(error));
   }
+  // The job may only have waited for the others of its call.
+  if (reason instanceof TimedOut && (error === reason || !job.hasSettled)) {
+    log(isLast(job) ? "error" : "warn", `${subject} ${failed(job, isLast(job))}: ${noted(reason.message)}`);
+    return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
+  }
   const text = note ? `${describe(error)}\n${note}` : describe(error);
-  const attempt = job.countedAttempt;
-  const isLast = error instanceof Dead || attempt >= job.maxAttempts;
-  log("error", `${subject} failed in attempt ${attempt} of ${job.maxAttempts}${isLast ? " and is dead" : ""}: ${text}`);
+  log("error", `${subject} ${failed(job, error instanceof Dead || isLast(job))}: ${text}`);
   return fail(
     text,
     error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {},
   );
+}
+
+const isLast = (job: RunningJob): boolean => job.countedAttempt >= job.maxAttempts;
+
+function failed(job: RunningJob, isDead: boolean): string {
+  const event = `failed in attempt ${job.countedAttempt} of ${job.maxAttempts}`;
+  return isDead ? `${event} and is dead` : `will be retried after it ${event}`;
 }
 
 function success(job: RunningJob, result: unknown, log: Log): Report {

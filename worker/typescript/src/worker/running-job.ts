@@ -1,8 +1,8 @@
 // A job from its delivery until its outcome is known.
 
-import type { Job, JobContext } from "../client/handler.js";
+import type { Cleanup, Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
-import { LIVE_LOG_HEADER, type Logger, parseResponse, RunEnded, sleep, withMember } from "../common.js";
+import { LIVE_LOG_HEADER, type Logger, parseResponse, RunEnded, sleep, Snooze, withMember } from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -10,12 +10,12 @@ import { describe } from "./describe.js";
 import type { JobCall } from "./isolate/protocol.js";
 import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./process/group-signals.js";
-import type { Delivery, LeaseState } from "./protocol.js";
+import { type Delivery, type LeaseState, startsOnlyOnce } from "./protocol.js";
 import { encodeOutput } from "./results.js";
 import { StepRun } from "./steps/run.js";
 import { serverSteps, type StepBackend } from "./steps/step-backend.js";
 import { UNWIND_MS, Unwinding } from "./steps/unwinding.js";
-import { Cancelled, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
+import { Cancelled, Interrupted, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
 import { callMethod, STEP_METHODS, type StepMethod } from "./steps.js";
 
@@ -27,6 +27,7 @@ const VALUE_BYTES_MAX = 64 * 1024;
 
 /** How a running job reaches the server. */
 export interface JobLink {
+  releaseOnStop: boolean;
   /** `event` is the JSON of an event of the HTTP API, or undefined for one that was dropped. */
   emit(lease: string, event: string | undefined): void;
   /** `data` is JSON. */
@@ -41,7 +42,7 @@ export interface JobLink {
 /** How a run ends without its handler: with an error, or as a success after a compensation. */
 type Ending = { error: unknown } | "compensated";
 
-export function linkTo(call: JobCall): Omit<JobLink, "emit"> {
+export function linkTo(call: JobCall): Pick<JobLink, "progress" | "steps"> {
   return {
     progress: (...args) => call("progress", ...args),
     steps: (job) =>
@@ -93,7 +94,9 @@ export class RunningJob implements JobContext {
   hasReturned = false;
   hasEnded = false;
   isWorkerStopping = false;
-  /** Whether `isLastAttempt()` has returned true, so that steps no longer restore the attempts. */
+  /** Whether a stopping worker lets the handler begin further steps, so that it reaches its `finally` blocks. */
+  finishesAtStop = false;
+  /** Whether `isLastAttempt()` has returned true, so that steps and waits no longer restore the attempts. */
   keepsAttempts = false;
   /** Whether the server may have suspended the job without the response having arrived. */
   isWaitInFlight = false;
@@ -137,6 +140,11 @@ export class RunningJob implements JobContext {
 
   get payload(): unknown {
     return this.#delivery.payload;
+  }
+
+  /** Whether the job is dead after an interruption. */
+  get startsOnlyOnce(): boolean {
+    return startsOnlyOnce(this.#delivery, this.#link.releaseOnStop);
   }
 
   /** Whether a stop can make the handler's work end early without an error. */
@@ -235,11 +243,16 @@ export class RunningJob implements JobContext {
     return sending;
   };
 
+  get #mayReplayProgress(): boolean {
+    return "windlass-progress" in this.headers && "windlass-steps" in this.headers;
+  }
+
   async #reportProgress(percent: number, message: string, data: unknown): Promise<void> {
     const whole = Math.min(100, Math.max(0, Math.trunc(percent) || 0));
     const text = message.slice(0, PROGRESS_LENGTH_MAX).toWellFormed();
     const json = data === undefined ? undefined : encodeOutput(this, "progress data", data, PROGRESS_DATA_BYTES_MAX);
-    if (!this.hasEnded) this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text, json)));
+    if (!this.hasEnded && !(this.#mayReplayProgress && this.#steps?.values.isReplaying))
+      this.applyState(await this.waitForServer(this.#link.progress(this.lease, whole, text, json)));
     if (this.stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 
@@ -273,12 +286,13 @@ export class RunningJob implements JobContext {
   }
 
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
-  supervise(producer: Producer, run: () => Promise<unknown>, unwinds: boolean): Promise<unknown> {
+  supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const settle = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
       // A hook may call `next()` again.
       if (this.#interruption) return settle(this.#interruption);
-      const unwinding = unwinds ? new Unwinding() : undefined;
+      this.finishesAtStop = cleanup === "finish";
+      const unwinding = cleanup === "unwind" ? new Unwinding() : undefined;
       const warn = (text: string): void => producer.log("warn", `the handler of job ${this.id} (${this.kind}) ${text}`);
       let isRunning = true;
       let timer: NodeJS.Timeout | undefined;
@@ -311,7 +325,9 @@ export class RunningJob implements JobContext {
           warn(`has failed after the end of its run: ${describe(error)}`);
         onEnd(false, () => reject(error));
       };
-      run().then((result) => onEnd(true, () => resolve(result)), onError);
+      // `progress` needs the steps in order to recognise a replayed report, and a handler need not await it.
+      const running = this.#mayReplayProgress ? this.#stepsFor("progress").values.load().then(run, run) : run();
+      running.then((result) => onEnd(true, () => resolve(result)), onError);
     });
   }
 
@@ -460,6 +476,14 @@ export class RunningJob implements JobContext {
     if (!this.stopReason) return;
     this.#hasThrownStopReason = true;
     throw this.stopReason;
+  }
+
+  /** Returns whether the server counts the attempt as failed if it ends with this error. */
+  countsAsFailure(error: unknown): boolean {
+    const reason = this.firstStopReason;
+    if (this.isSuspended || error instanceof Snooze) return false;
+    if (reason instanceof Interrupted) return error !== reason || this.startsOnlyOnce;
+    return !(reason instanceof Cancelled || reason instanceof LeaseLost);
   }
 
   /** Marks the outcome as known. */

@@ -102,7 +102,8 @@ export interface WorkOptions {
   maxMemory?: Size | undefined;
   /**
    * The `HOST:PORT` at which to serve `/healthz`, which fails while the event loop is blocked, and `/readyz`. Defaults
-   * to `WINDLASS_PROBE`; an empty text means no probes. `work` rejects if the port is in use.
+   * to `WINDLASS_PROBE`; an empty text means no probes. The workers of one process share the port, and `work` rejects if
+   * another program uses it.
    */
   probe?: string | undefined;
   /** Stops the worker gracefully when it is aborted. */
@@ -111,8 +112,9 @@ export interface WorkOptions {
    * Whether the worker stops at SIGTERM and SIGINT, and in Node at a SIGHUP for which the application has no listener.
    * With `false`, it installs no listeners for them. Defaults to `true`.
    *
-   * The worker raises the signal again 5 s after its stop if an interrupted handler or a job's subprocess is still
-   * running, or if the process still listens on a port. Add your own listener to prevent that.
+   * The worker raises the signal again 5 s after its stop if an interrupted handler is still running. With `defaults`,
+   * it also does so if a job's subprocess is left or the process still listens on a port. Without `defaults`, it ends any
+   * other process after 20 s. Add your own listener to prevent that.
    */
   handleSignals?: boolean | undefined;
   /**

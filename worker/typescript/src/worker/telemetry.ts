@@ -3,12 +3,11 @@
 import { AsyncResource } from "node:async_hooks";
 import type { Handler, Source } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
-import { Snooze, within } from "../common.js";
+import { within } from "../common.js";
 import { capture, inScope } from "../telemetry/sentry.js";
 import type { Span } from "../telemetry/spans.js";
 import type { Outcome } from "./attempt.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, LeaseLost } from "./stop-reasons.js";
 
 /** How long a job process waits for its events and spans to be sent. */
 const FLUSH_MS_MAX = 1_000;
@@ -61,10 +60,9 @@ export class Telemetry {
     if (!this.#open.delete(job)) return;
     const { spans } = this.#producer;
     const { sentry } = this.#producer.options;
-    const failure = outcome.ok || outcome.error instanceof Snooze ? undefined : outcome;
-    const isJobsOwn = !(job.firstStopReason instanceof Cancelled || job.firstStopReason instanceof LeaseLost);
+    const failure = !outcome.ok && job.countsAsFailure(outcome.error) ? outcome : undefined;
     try {
-      if (sentry && failure && isJobsOwn) this.#within(span, () => capture(sentry, job, failure.error));
+      if (sentry && failure) this.#within(span, () => capture(sentry, job, failure.error));
     } catch {
       // A failure of Sentry must not keep the outcome from being reported.
     }

@@ -65,7 +65,7 @@ class Runner {
   readonly #assignment: Assignment;
   readonly #handlers: Map<string, Handler>;
   readonly #replies = new Replies();
-  readonly #link: JobLink = {
+  readonly #link: Omit<JobLink, "releaseOnStop"> = {
     ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
     emit: (lease, event) => send({ type: "emit", lease, event }),
     onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
@@ -123,11 +123,14 @@ class Runner {
     const { releaseOnStop, maxMemoryBytes = Infinity } = this.#assignment;
     const resources = activeResources();
     send({ type: "begun" });
-    const jobs = (this.#jobs = deliveries.map((delivery) => new RunningJob(delivery, this.#link)));
+    const jobs = (this.#jobs = deliveries.map(
+      (delivery) => new RunningJob(delivery, { ...this.#link, releaseOnStop }),
+    ));
     for (const job of jobs) {
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
       job.onStop = (reason) => {
         if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });
+        if (reason instanceof Cancelled) send({ type: "cancelled", lease: job.lease });
         if (!isUncaught(reason)) return;
         send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });
         void recordEarly(handler, job);
@@ -137,7 +140,7 @@ class Runner {
     }
     const reports = new Map<string, Report | undefined>();
     await attempt(handler, jobs, (job, outcome) => {
-      reports.set(job.lease, conclude(job, outcome, { log: handler.source.producer.log, releaseOnStop }));
+      reports.set(job.lease, conclude(job, outcome, handler.source.producer.log));
       job.end();
     });
     this.#jobs = [];

@@ -8,10 +8,21 @@ import { addSharedListener, hasOtherListener } from "./process-events.js";
 import { hasLeftSubprocesses, killLeftSubprocesses } from "./subprocesses.js";
 
 /**
- * How long the process may stay alive after a signal has stopped its worker, so that the code after `work` can clean
- * up.
+ * How long after a signal has stopped its worker the process logs what keeps it alive. It ends then if that would never
+ * end by itself.
  */
-const EXIT_DELAY_MS = 5_000;
+const CHECK_DELAY_MS = 5_000;
+/** Without `defaults`, the process ends after this time in any case, unless the application listens for the signal. */
+const EXIT_DELAY_MS = 20_000;
+
+/** The entries of `getActiveResourcesInfo` in plain words. */
+const RESOURCE_NAMES: Record<string, string> = {
+  Timeout: "timers",
+  TCPSocketWrap: "open connections",
+  TCPServerWrap: "listening ports",
+  ProcessWrap: "subprocesses",
+  MessagePort: "threads",
+};
 
 /** Node resets an ignored SIGHUP at its start. Bun does not, so a listener would undo `nohup` there. */
 const SIGNALS = IS_BUN ? STOP_SIGNALS : ([...STOP_SIGNALS, "SIGHUP"] as const);
@@ -20,7 +31,7 @@ const SIGNALS = IS_BUN ? STOP_SIGNALS : ([...STOP_SIGNALS, "SIGHUP"] as const);
  * The first signal stops the worker gracefully. The second interrupts its jobs at once. Call the returned function when
  * the worker has stopped: it lets the signal end a process that would not end by itself.
  */
-export function listenForSignals(worker: Worker, log: Log): () => void {
+export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean): () => void {
   let last: { signal: NodeJS.Signals; at: number } | undefined;
   let isForced = false;
   let isHandledByApplication = false;
@@ -43,21 +54,33 @@ export function listenForSignals(worker: Worker, log: Log): () => void {
   return () => {
     for (const remove of removers) remove();
     stoppingWorkers.delete(onApplicationDone);
-    // The application's own shutdown may take any time, but cannot end the handlers that are left.
-    const mustEnd = isForced || wasRaisedAgain || worker.hasReleasedJobs;
-    if (!last || (isHandledByApplication && !mustEnd)) return;
+    if (!last) return;
     const { signal } = last;
-    // A listener of the application or of another worker decides for itself when the process ends.
     const raise = (): void => {
+      // A listener of the application or of another worker decides for itself when the process ends.
       if (process.listenerCount(signal) > 0) return;
-      // The code after `work` may take any time, but a port or a job's subprocess would keep the process for ever.
-      const mayListen = IS_BUN || process.getActiveResourcesInfo().includes("TCPServerWrap");
-      if (!mustEnd && !mayListen && !hasLeftSubprocesses()) return;
       log("info", `ending the process; listen for ${signal} if its shutdown needs more time`);
       // A signal ends the process without the event `exit`.
       killLeftSubprocesses();
       process.kill(process.pid, signal);
     };
-    setTimeout(raise, isForced ? 0 : EXIT_DELAY_MS).unref();
+    const check = (): void => {
+      const alive = IS_BUN ? [] : process.getActiveResourcesInfo();
+      log("info", `the process is still running ${CHECK_DELAY_MS} ms after its worker has stopped${causes(alive)}`);
+      // The application's own shutdown may take any time, but cannot end the handlers that are left.
+      if (wasRaisedAgain || worker.hasReleasedJobs) return raise();
+      if (isHandledByApplication) return;
+      if (!hasDefaults) return void setTimeout(raise, EXIT_DELAY_MS - CHECK_DELAY_MS).unref();
+      // The code after `work` may take any time, but a port or a job's subprocess would keep the process for ever.
+      if (IS_BUN || alive.includes("TCPServerWrap") || hasLeftSubprocesses()) raise();
+    };
+    setTimeout(isForced ? raise : check, isForced ? 0 : CHECK_DELAY_MS).unref();
   };
+}
+
+/** Leaves out pipes and terminals, because Node lists those of stdout and stderr too. */
+function causes(resources: string[]): string {
+  const names = resources.filter((type) => !/^(Pipe|TTY)Wrap$/.test(type)).map((type) => RESOURCE_NAMES[type] ?? type);
+  const counted = [...new Set(names)].map((name) => `${name} (${names.filter((other) => other === name).length})`);
+  return counted.length > 0 ? `, because of its ${counted.join(", ")}; close them after work()` : "";
 }

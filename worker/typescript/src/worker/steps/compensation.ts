@@ -1,9 +1,14 @@
 // Asks the server to wake the job after a cancellation, and runs the compensation when it has.
 
-import { errorIn, flag } from "../../common.js";
+import { errorIn, flag, setRealTimeout } from "../../common.js";
 import { lacksRoute, tooOld } from "../../transport.js";
+import { currentCall } from "../call-context.js";
+import { Cancelled } from "../stop-reasons.js";
 import type { Operation } from "./place.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
+
+/** How often a handler that is in no step asks whether its job was cancelled. */
+const CANCELLATION_POLL_MS = 1_000;
 
 export async function onCancel(
   run: StepRun,
@@ -21,6 +26,21 @@ export async function onCancel(
   if (run.onCancelState === "woken") return compensate(run, operation, undo);
   // No step may have an effect before the server knows that it must be undone.
   await run.holdSteps(run.track(operation, () => register(run, operation)));
+  // The requests must not count as work of the handler, which would delay a suspension.
+  if ((run.producer.options.defaults ?? 0) >= 2028) currentCall.exit(() => stopWhenCancelled(run));
+}
+
+/** The server does not interrupt a job with a compensation, because it cannot know whether a step is running. */
+function stopWhenCancelled(run: StepRun): void {
+  const { job, backend } = run;
+  const isOver = (): boolean => job.hasReturned || job.isInterrupted || job.stopReason !== undefined;
+  const check = async (): Promise<void> => {
+    if (isOver()) return;
+    const isCancelled = run.isIdle() && (await backend.isCancelRequested().catch(() => false));
+    if (isCancelled && run.isIdle() && !isOver()) job.abort(new Cancelled());
+    else stopWhenCancelled(run);
+  };
+  setRealTimeout(() => void check(), CANCELLATION_POLL_MS).unref();
 }
 
 async function register(run: StepRun, operation: Operation): Promise<void> {

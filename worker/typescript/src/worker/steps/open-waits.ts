@@ -142,8 +142,9 @@ export class OpenWaits {
         `which ${run.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`,
       );
     }
+    const requests = waits.map(({ request }) => request);
     await run.maySuspend(operation, async () => {
-      const ended = await run.backend.wait(waits.map(({ request }) => request)).catch((error) => {
+      const ended = await run.backend.wait(requests, run.job.keepsAttempts).catch((error) => {
         if (lacksKey(error) || (hasCode(error, "conflict") && run.values.steps.has(operation.name)))
           run.refuse(tooOld(operation.label));
         throw error;

@@ -251,7 +251,7 @@ export class StepRun {
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
     this.#checkNotStopped(operation);
     // A step inside another one is part of work that has already begun.
-    if ((this.job.isWorkerStopping || this.#hasReached("expired")) && !operation.inside) {
+    if (((this.job.isWorkerStopping && !this.job.finishesAtStop) || this.#hasReached("expired")) && !operation.inside) {
       void this.enter("releasing");
       throw RUN_HAS_ENDED;
     }

@@ -60,6 +60,7 @@ export async function save(run: StepRun, operation: Operation, value: unknown): 
 export async function saved(run: StepRun, { name }: Operation): Promise<unknown> {
   run.checked(() => stepName(name));
   await run.values.load();
+  run.values.isReplayOver = true;
   const json = run.values.steps.get(name)?.json;
   if (!json || failureIn(json)) return undefined;
   const value = run.decode(name, json);
@@ -137,6 +138,7 @@ export async function runStep(
   const retryWait = failureIn(values.steps.get(name)?.json)?.wait;
   run.checked(() => values.checkRoom("steps", name));
   run.checkMayWork(operation);
+  values.isReplayOver = true;
   let value: unknown;
   let failure: string | undefined;
   const stepTry = { hasEnded: false, hasEmitted: false };
@@ -249,6 +251,7 @@ async function write(
   if (!failureIn(json)?.unsaved && !values.hasBytesFor(name, json))
     throw new Refused(`${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
   run.checked(() => values.checkRoom("steps", name));
+  values.isReplayOver = true;
   const isProgress = forget || !values.steps.has(name);
   // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
   if (isProgress && !job.keepsAttempts) job.hasAdvanced = true;

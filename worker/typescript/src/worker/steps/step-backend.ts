@@ -53,15 +53,20 @@ export interface StepBackend {
   /** `cancelled` means that the job should be released for its compensation. */
   save(name: string, json: string, options: SaveOptions): Promise<{ cancelled?: boolean; expired?: boolean }>;
   /** Returns the waits that have ended, or none if the job is suspended. An older server gets only the first. */
-  wait(waits: WaitJson[]): Promise<StepJson[]>;
+  wait(waits: WaitJson[], keepsAttempts: boolean): Promise<StepJson[]>;
   now(): Promise<number>;
   wakeOnCancel(): Promise<void>;
+  /** Returns whether the job was cancelled after `wakeOnCancel`. */
+  isCancelRequested(): Promise<boolean>;
 }
 
 export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBackend {
   const path = `/jobs/${id}/steps`;
-  const post = <Body>(route: string, expects: string, fields?: object): Promise<Body> =>
-    call({ method: "POST", path: `/jobs/${id}/${route}`, body: JSON.stringify({ lease, ...fields }), expects });
+  const post = <Body>(route: string, expects: string, fields?: object, optional?: object): Promise<Body> => {
+    const body = JSON.stringify({ lease, ...fields, ...optional });
+    const olderBody = optional && JSON.stringify({ lease, ...fields });
+    return call({ method: "POST", path: `/jobs/${id}/${route}`, body, olderBody, expects });
+  };
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
@@ -71,10 +76,12 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
       const olderBody = abandon || keepsAttempts ? encode() : undefined;
       return call({ method: "PUT", path: `${path}/${segment(name)}`, body, olderBody, expects: "count", mayRace });
     },
-    async wait(waits) {
+    async wait(waits, keepsAttempts) {
       const [{ name, signals, until_ms }] = waits;
+      const optional = keepsAttempts ? { keep_attempts: true } : undefined;
       try {
-        if (waits.length > 1 || until_ms) return (await post<{ ended: StepJson[] }>("waits", "ended", { waits })).ended;
+        if (waits.length > 1 || until_ms || optional)
+          return (await post<{ ended: StepJson[] }>("waits", "ended", { waits }, optional)).ended;
       } catch (error) {
         if (!lacksRoute(error)) throw error;
       }
@@ -86,5 +93,10 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
     },
     now: async () => (await serverTime(call)) ?? Date.now(),
     wakeOnCancel: () => post("wake-on-cancel", "count"),
+    async isCancelRequested() {
+      const path = `/jobs/${id}?queue=${encodeURIComponent(queue)}`;
+      const { headers } = await call<{ headers: [string, string][] }>({ method: "GET", path, expects: "headers" });
+      return new Map(headers).get(ON_CANCEL_HEADER) === "requested";
+    },
   };
 }

@@ -32,10 +32,12 @@ export class StepValues {
   /** Both tables are valid only after `load`. */
   readonly steps = new Map<string, Known>();
   readonly waits = new Map<string, Known>();
+  /** Whether the run has begun new work, or has read a cursor from which it continues. */
+  isReplayOver = false;
   readonly #backend: StepBackend;
   readonly #wokenBy: string | undefined;
   /** The entries of earlier runs that this run has not reached. */
-  readonly #ahead = new WeakSet<Known>();
+  readonly #ahead = new Set<Known>();
   /** The newest entry that it has reached. Older ones were skipped, as a step inside a finished one is. */
   #reached: Known | undefined;
   /** The ended waits that it has reached since the last step began or wait returned. */
@@ -93,6 +95,11 @@ export class StepValues {
     for (const [name, known] of this[table]) if (this.#ahead.has(known) && !this.#isPassed(known)) return name;
   }
 
+  get isReplaying(): boolean {
+    if (!this.isReplayOver) for (const known of this.#ahead) if (!this.#isPassed(known)) return true;
+    return false;
+  }
+
   #isPassed(known: Known): boolean {
     return !!this.#reached && isBefore(known, this.#reached);
   }
@@ -127,6 +134,7 @@ export class StepValues {
 
   #account(table: Table, name: string, sign: 1 | -1): void {
     const known = this[table].get(name);
+    if (known && sign < 0) this.#ahead.delete(known);
     if (!known || !isCounted(table, name)) return;
     this.#count += sign;
     this.#bytes += sign * byteLength(known.json);

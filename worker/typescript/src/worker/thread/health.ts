@@ -16,10 +16,14 @@ const STACK_WAIT_MS = 500;
 export class Health {
   isStopping = false;
   readonly #sessions: Session[];
+  readonly #readiness: Int32Array | undefined;
+  /** The readiness of the other workers of this process, once this thread serves the probes. */
+  #others: Int32Array[] | undefined;
   #unanswered = 0;
 
-  constructor(sessions: Session[], post: (message: FromThread) => void) {
+  constructor(sessions: Session[], post: (message: FromThread) => void, readiness: Int32Array | undefined) {
     this.#sessions = sessions;
+    this.#readiness = readiness;
     void this.#watch(post);
   }
 
@@ -27,7 +31,14 @@ export class Health {
     this.#unanswered = 0;
   }
 
-  serve(address: ProbeAddress): void {
+  get #isReady(): boolean {
+    return !this.isStopping && this.#sessions.some(({ isServing }) => isServing);
+  }
+
+  serve(address: ProbeAddress, others: Int32Array[]): void {
+    const isListening = this.#others !== undefined;
+    this.#others = others;
+    if (isListening) return;
     const server = createServer(({ url = "" }, response) => {
       const text = this.#answer(url.split("?")[0]);
       response
@@ -46,13 +57,14 @@ export class Health {
   #answer(path: string): string | undefined {
     if (path !== "/healthz" && path !== "/readyz") return undefined;
     if (this.#unanswered > UNANSWERED_MAX) return "blocked";
-    const isReady = !this.isStopping && this.#sessions.some(({ isServing }) => isServing);
+    const isReady = this.#isReady && this.#others?.every((readiness) => Atomics.load(readiness, 0) === 1);
     return isReady || path === "/healthz" ? "ok" : "not ready";
   }
 
   async #watch(post: (message: FromThread) => void): Promise<never> {
     for (;;) {
       await sleep(CHECK_EVERY_MS);
+      if (this.#readiness) Atomics.store(this.#readiness, 0, Number(this.#isReady));
       const missed = this.#unanswered++;
       if (missed === 0) post({ type: "ping" });
       if (missed >= UNANSWERED_MAX) for (const session of this.#sessions) void session.notify("blocked");

@@ -21,8 +21,7 @@ const sessions = settings.endpoints.map(
 );
 const blockedStop =
   settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
-const health = new Health(sessions, post);
-if (settings.probe) health.serve(settings.probe);
+const health = new Health(sessions, post, settings.readiness);
 // A lease contains the id of its worker, which differs between the namespaces.
 const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
 
@@ -47,6 +46,7 @@ parentPort?.on("message", async (message: ToThread) => {
   if (message.type === "report") return sessionOf(message.lease).report(message.lease, message);
   if (message.type === "emit") return sessionOf(message.lease).emit(message.lease, message.event);
   if (message.type === "pong") return health.onAnswer();
+  if (message.type === "probes") return health.serve(message.address, message.others);
   if (message.type === "alive") return blockedStop?.onAnswer();
   if (message.type === "exit") {
     await inAll((session) =>

@@ -292,7 +292,9 @@ export class Session {
     for (const { lease, claim } of this.#open) if (take(claim, "network")) this.report(lease, RELEASE);
     await this.flush();
     if (!this.hasOpenJobs) return this.leave();
-    await this.notify("lost", JSON.stringify({ reason }));
+    // The pending fetch may get jobs until the server has this request.
+    const started = [...this.#leases.values()].map(({ id }) => id);
+    await this.notify("lost", JSON.stringify({ reason, started }), JSON.stringify({ reason }));
   }
 
   /** After this, the server does not count the loss of the worker as a crash of its jobs. */
@@ -301,10 +303,10 @@ export class Session {
   }
 
   /** Errors are ignored, because the server ends the leases in any case. */
-  notify(event: string, body?: string): Promise<unknown> {
+  notify(event: string, body?: string, olderBody?: string): Promise<unknown> {
     return Promise.allSettled(
       [...this.#workers].map((id) =>
-        this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS),
+        this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body, olderBody }, LEAVE_TIMEOUT_MS),
       ),
     );
   }

@@ -1,0 +1,78 @@
+// Tests of what a cancellation does to a running handler, its hook and its compensation.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { project } from "./support/project.js";
+import { launch, server, startWorker, until } from "./support/server.js";
+
+describe("a cancellation", { concurrency: true }, () => {
+  for (const [defaults, inStep, first] of [
+    [2028, false, "cancelled"],
+    [2028, true, "worked"],
+    [2027, false, "worked"],
+  ]) {
+    it(`leaves a handler with onCancel ${first}, with the defaults ${defaults} and inStep: ${inStep}`, async (t) => {
+      const site = await server(t);
+      const jobs = site.client({ defaults });
+      const [main, events] = [jobs.define("main"), []];
+      const handler = main.handle(async (_, job) => {
+        await job.onCancel(() => events.push("compensated"));
+        const work = async () => {
+          await main.byId(job.id).cancel();
+          await sleep(first === "worked" ? 2_500 : 600_000, undefined, { signal: job.signal }).catch(() => {});
+          events.push(job.signal.reason?.code ?? "worked");
+        };
+        await (inStep ? job.step("work", work) : work());
+        await job.sleep("rest", "1h");
+      });
+      startWorker(t, jobs, [handler]);
+      await site.state(await main.enqueue(), "cancelled");
+      assert.deepEqual(events, [first, "compensated"]);
+    });
+  }
+
+  it("kills an isolated handler with onCancel that ignores its signal", async (t) => {
+    const site = await server(t);
+    const app = `
+      import { Windlass } from "windlass-queue";
+      import { work } from "windlass-queue/worker";
+      const jobs = new Windlass({ defaults: 2028 });
+      const main = jobs.define("main");
+      await work(jobs, [main.handle(async (_, job) => {
+        await job.onCancel(() => console.log("compensated"));
+        await main.byId(job.id).cancel();
+        await new Promise((resolve) => setTimeout(resolve, 600_000));
+      })], { isolate: true });`;
+    const cwd = project(t, { "app.js": app });
+    const worker = launch(t, process.execPath, ["app.js"], { cwd, env: { WINDLASS_URL: site.url } });
+    await site.state(await site.client().define("main").enqueue(), "cancelled");
+    await until(() => worker.lines.includes("compensated"));
+  });
+
+  for (const [defaults, expected] of [
+    [2027, ["interrupted", "returned"]],
+    [2028, ["the job was cancelled", "the job timed out after 100 ms"]],
+  ]) {
+    it(`and a timeout reach the hook around as ${expected[0]} with the defaults ${defaults}`, async (t) => {
+      const [site, seen] = [await server(t), []];
+      const around = (_, next) =>
+        next().then(
+          () => seen.push("returned"),
+          ({ message }) => seen.push(message),
+        );
+      const jobs = site.client({ defaults, around });
+      const main = jobs.define("main", { maxAttempts: 1 });
+      const handler = main.handle(async (cancels, job) => {
+        await Promise.all([once(job.signal, "abort"), cancels && main.byId(job.id).cancel()]);
+        if (cancels) throw new Error("interrupted");
+      });
+      await jobs.enqueueMany([main.job(true), main.job(false, { timeout: 100 })]);
+      startWorker(t, jobs, [handler], { concurrency: 1 });
+      await until(() => seen.length === 2);
+      assert.deepEqual(seen, expected);
+      await until(() => site.logged.some((line) => /attempt 1 of 1 and is dead: the job timed out/.test(line)));
+    });
+  }
+});
