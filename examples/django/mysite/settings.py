@@ -23,7 +23,7 @@ TASKS = {
     "default": {
         "BACKEND": "windlass_queue.django.Backend",
         "QUEUES": ["default", "mail"],
-        "OPTIONS": {"defaults": 2027, "redeliver": True},
+        "OPTIONS": {"defaults": 2028, "redeliver": True},
     },
 }
 
