@@ -451,7 +451,8 @@ async fn error_of_the_application_in_a_loop_keeps_its_type() {
         job.repeat("pages", 0, turn).await
     }
     for uses_anyhow in [false, true] {
-        let builder = builder().on_error(|error: &std::io::Error| Verdict::dead(error)).handle("k", read);
+        let builder =
+            builder().on_error(|error: &std::io::Error, _| Some(Verdict::dead(error))).handle("k", read);
         assert_eq!(verdict(builder, job(uses_anyhow)).await, Verdict::dead("no such page"));
     }
 }

@@ -58,11 +58,14 @@ export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: str
   }
   // The job may only have waited for the others of its call.
   if (reason instanceof TimedOut && (error === reason || !job.hasSettled)) {
-    log(isLast(job) ? "error" : "warn", `${subject} ${failed(job, isLast(job))}: ${noted(reason.message)}`);
+    log(
+      isLast(job) ? "error" : "warn",
+      `${subject} ${fate(job, "was stopped", isLast(job))}: ${noted(reason.message)}`,
+    );
     return fail(noted(`the job ran longer than its timeout of ${reason.timeoutMs} ms`));
   }
   const text = note ? `${describe(error)}\n${note}` : describe(error);
-  log("error", `${subject} ${failed(job, error instanceof Dead || isLast(job))}: ${text}`);
+  log("error", `${subject} ${fate(job, "failed", error instanceof Dead || isLast(job))}: ${text}`);
   return fail(
     text,
     error instanceof Dead ? { outcome: "dead" } : error instanceof Retry ? { retry_in_ms: error.afterMs } : {},
@@ -71,8 +74,8 @@ export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: str
 
 const isLast = (job: RunningJob): boolean => job.countedAttempt >= job.maxAttempts;
 
-function failed(job: RunningJob, isDead: boolean): string {
-  const event = `failed in attempt ${job.countedAttempt} of ${job.maxAttempts}`;
+function fate(job: RunningJob, what: string, isDead: boolean): string {
+  const event = `${what} in attempt ${job.countedAttempt} of ${job.maxAttempts}`;
   return isDead ? `${event} and is dead` : `will be retried after it ${event}`;
 }
 
