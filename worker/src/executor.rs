@@ -265,6 +265,9 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     // A late attempt has failed, whatever the handler returns. A handler that blocks its thread also keeps
     // the timer from firing, so the clock decides.
     let Some(deadline) = passed_deadline() else {
+        if let Ending::Returned(verdict) = &ending {
+            job.notice_cancellation(verdict).await;
+        }
         if matches!(ending, Ending::Returned(Verdict::Retry { .. } | Verdict::Snooze(_))) {
             // `try_join!` or `timeout` may have dropped the future of blocking work, which still runs.
             tokio::select! {

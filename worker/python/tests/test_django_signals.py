@@ -29,6 +29,7 @@ from django.dispatch import receiver
 from django.tasks import task
 from django.tasks.signals import task_finished
 from django.utils.log import AdminEmailHandler
+from windlass_queue import current_job
 
 def note(text):
     with open("trace", "a") as file:
@@ -46,6 +47,9 @@ async def export(how):
         os._exit(70)
     if how == "fail":
         raise ValueError("broken")
+    if how == "compensate":
+        await (job := current_job()).aon_cancel(lambda: note("undone"))
+        await job.asleep("rest", "1h")
     if how == "wait":
         note("begun")
         await asyncio.sleep(600)
@@ -99,3 +103,13 @@ def test_exception_has_one_traceback_with_debug(server, start):
     worker, job = start("fail", DEBUG="1")
     until(lambda: server.request("GET", job)["state"] == "dead")
     assert [worker.log().count(text) for text in ("Traceback", "state=FAILED")] == [1, 1]
+    assert "tasks.py" in worker.log().partition("Traceback")[2].splitlines()[1].partition("reports")[2]
+
+
+def test_compensation_sends_one_signal(server, start, trace):
+    worker, job = start("compensate")
+    until(trace.read_text)
+    server.request("POST", f"{job}/cancel")
+    until(lambda: server.request("GET", job)["state"] == "cancelled")
+    worker.process.terminate()
+    assert (worker.wait(), trace.read_text().split()) == (0, ["READY", "undone", "FAILED"])

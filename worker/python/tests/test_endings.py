@@ -148,3 +148,24 @@ def test_background_tasks_go_on_after_a_failure(server, defaults):
 
     with running_worker(app):
         start.enqueue().result(DEADLINE)
+
+
+@both_ways
+@pytest.mark.parametrize("timeout", ["2s", "1h"], ids=["timeout", "cancellation"])
+def test_stop_cancels_the_branches_of_a_failed_run(server, start_worker, trace, flag, timeout):
+    start_worker(server, ENDING, flag, "--stuck-timeout=1h", DEFAULTS="2028")
+    handle = ending.leave_branch.using(timeout=timeout).enqueue(trace)
+    until(trace.read_text)
+    if timeout == "1h":
+        handle.cancel()
+    until(lambda: handle.status().state in ("dead", "cancelled"))
+    is_killed = timeout == "1h" and flag == "--isolate"
+    assert trace.read_text().split() == ["failed"] + ["ended"] * (not is_killed)
+
+
+@both_ways
+def test_failure_of_a_cancelled_job_is_not_logged_as_its_death(server, start_worker, flag):
+    worker = start_worker(server, ENDING, flag)
+    handle = ending.fail_after_cancellation.enqueue()
+    until(lambda: handle.status().state == "cancelled")
+    assert ("compensates next" in worker.log(), problems(worker)) == (True, [])

@@ -12,7 +12,7 @@ from pydantic import BaseModel
 from support import DEADLINE, running_worker
 
 from windlass_queue import Unique, Windlass, current_job
-from windlass_queue._core import encode_marked, loads_unmarked, without_defaults
+from windlass_queue._core import encode_marked, loads_marked, without_defaults, without_marked
 
 
 class Line(BaseModel):
@@ -113,5 +113,26 @@ def test_result_has_its_defaults_and_python_readers_see_them_as_unset(server, de
 def test_marks_of_a_result_hide_only_its_defaults(plain, name, indent):
     plain.pop(name, None)
     data = encode_marked([plain], [((0,), {name: {"inner": 1}})])
-    assert (json.loads(data), loads_unmarked(data)) == ([plain | {name: {"inner": 1}}], [plain])
-    assert loads_unmarked(json.dumps(plain, indent=indent, separators=(",", " \t:")).encode()) == plain
+    assert json.loads(data) == loads_marked(data) == [plain | {name: {"inner": 1}}]
+    assert without_marked(loads_marked(data)) == [plain]
+    assert without_marked(loads_marked(json.dumps(plain, indent=indent, separators=(",", " \t:")).encode())) == plain
+
+
+def test_reader_without_the_same_default_gets_the_stored_one(server):
+    app = Windlass(server.url, timeout=DEADLINE, defaults=2028)
+
+    class Changed(BaseModel):
+        count: int = 2
+
+    @app.job
+    def load() -> Line:
+        return Line()
+
+    @app.job
+    def read(plain: dict, changed: Changed) -> list[int]:
+        return [plain["count"], changed.count]
+
+    flow = app.workflow()
+    flow.add(read, (line := flow.add(load)), line)
+    with running_worker(app):
+        assert flow.start().result(timeout=DEADLINE) == [1, 1]

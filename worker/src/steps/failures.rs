@@ -228,6 +228,26 @@ impl JobCtx {
         Ok(())
     }
 
+    /// Returns whether a job with a compensation is known to be cancelled, or `None` if it no longer runs.
+    async fn is_cancel_requested(&self) -> Option<bool> {
+        let handle = self.own_client().job(self.id()).in_queue(self.queue().as_str());
+        let Ok(view) = handle.status().await else { return Some(false) };
+        let view = view.filter(|view| view.state == JobState::Running)?;
+        Some(OnCancel::of(&view.headers) == Some(OnCancel::Requested))
+    }
+
+    /// Notes a cancellation that has come before a failure. The server then runs the compensation instead of
+    /// a retry, so the failure must not be logged as the job's death.
+    pub(crate) async fn notice_cancellation(&self, verdict: &Verdict) {
+        if matches!(verdict, Verdict::Retry { .. } | Verdict::Dead { .. })
+            && self.running().steps.has_compensation()
+            && self.running().stop.reason().is_none()
+            && Box::pin(self.is_cancel_requested()).await == Some(true)
+        {
+            self.running().stop.raise(StopLevel::Cancelled);
+        }
+    }
+
     /// Like [`on_cancel`](JobCtx::on_cancel), but the steps, loops, sleeps and children of `undo` have names
     /// of their own, which begin with `undo:`. They run even if the job has used the same names.
     ///
@@ -274,11 +294,8 @@ async fn stop_when_cancelled(running: Weak<RunningJob>) {
         if state.activity.has_steps() {
             continue;
         }
-        let Ok(view) = job.own_client().job(job.id()).in_queue(job.queue().as_str()).status().await else {
-            continue;
-        };
-        let Some(view) = view.filter(|view| view.state == JobState::Running) else { return };
-        if OnCancel::of(&view.headers) == Some(OnCancel::Requested) {
+        let Some(is_cancelled) = job.is_cancel_requested().await else { return };
+        if is_cancelled {
             // This comes first, so that no step begins after the check.
             state.is_cancelled.store(true, Ordering::Release);
             if !state.activity.has_steps() {

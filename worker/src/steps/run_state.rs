@@ -1,7 +1,7 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
@@ -66,6 +66,10 @@ impl Steps {
 
     pub(crate) fn has_reset_attempts(&self) -> bool {
         self.state.get().is_some_and(|state| state.keeps_attempts.get() == Some(&false))
+    }
+
+    pub(super) fn has_compensation(&self) -> bool {
+        self.state.get().is_some_and(|state| state.has_on_cancel.load(Ordering::Acquire))
     }
 
     pub(super) fn has_running(&self) -> bool {

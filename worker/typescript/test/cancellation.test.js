@@ -33,6 +33,19 @@ describe("a cancellation", { concurrency: true }, () => {
     });
   }
 
+  it("is logged instead of the failure of a handler with onCancel", async (t) => {
+    const site = await server(t);
+    const jobs = site.client();
+    const main = jobs.define("main", { maxAttempts: 1 });
+    const handler = main.handle(async (_, job) => {
+      await job.onCancel(() => {});
+      await job.step("work", () => main.byId(job.id).cancel().then(assert.fail));
+    });
+    startWorker(t, jobs, [handler]);
+    await site.state(await main.enqueue(), "cancelled");
+    assert.deepEqual(site.logged.join().match(/is dead|was cancelled/g), ["was cancelled"]);
+  });
+
   it("kills an isolated handler with onCancel that ignores its signal", async (t) => {
     const site = await server(t);
     const app = `
@@ -75,4 +88,21 @@ describe("a cancellation", { concurrency: true }, () => {
       await until(() => site.logged.some((line) => /attempt 1 of 1 and is dead: the job timed out/.test(line)));
     });
   }
+});
+
+it("the crash of an isolated job after a new step is logged with its restored attempts", async (t) => {
+  const site = await server(t);
+  const app = `
+    import { Windlass } from "windlass-queue";
+    import { work } from "windlass-queue/worker";
+    const jobs = new Windlass();
+    await work(jobs, [jobs.define("main").handle(async (_, job) => {
+      if (job.attempt === 2) await job.step("new", () => 1);
+      process.exit(3);
+    })], { isolate: true });`;
+  const cwd = project(t, { "app.js": app });
+  const worker = launch(t, process.execPath, ["app.js"], { cwd, env: { WINDLASS_URL: site.url } });
+  await site.client().define("main", { maxAttempts: 2, backoff: "fixed:1ms" }).enqueue();
+  await until(() => worker.errors.some((line) => line.includes("is dead")));
+  assert.deepEqual(worker.errors.join().match(/attempt \d/g), ["attempt 1", "attempt 1", "attempt 2"]);
 });

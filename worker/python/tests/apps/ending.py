@@ -64,3 +64,29 @@ async def fan_out(trace: Path, snoozes: bool) -> None:
         note(trace, "again")
 
     await asyncio.gather(asyncio.gather(send()), fail_once())
+
+
+@jobs.job(max_attempts=1)
+async def leave_branch(trace: Path) -> None:
+    async def send():
+        try:
+            await asyncio.sleep(600)
+        finally:
+            note(trace, "ended")
+
+    async def fail():
+        note(trace, "failed")
+        raise ConnectionError
+
+    await asyncio.gather(send(), fail())
+
+
+@jobs.job(max_attempts=1)
+def fail_after_cancellation() -> None:
+    def work():
+        fail_after_cancellation.handle(job.id).cancel()
+        raise ConnectionError
+
+    job = current_job()
+    job.on_cancel(lambda: None)
+    job.step("work", work)

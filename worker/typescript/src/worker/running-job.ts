@@ -69,6 +69,7 @@ export class RunningJob implements JobContext {
   readonly token: Job["token"];
   /** Called when the job gets its first reason to stop. */
   onStop: ((reason: Error) => void) | undefined;
+  onAdvance: (() => void) | undefined;
   /** Set when its handler is called. */
   context: CallContext | undefined;
   telemetry: Telemetry | undefined;
@@ -177,6 +178,12 @@ export class RunningJob implements JobContext {
 
   get throttles(): number {
     return Number(this.headers["windlass-throttles"] ?? 0);
+  }
+
+  /** Notes that a new step has restored the job's attempts. */
+  advance(): void {
+    if (!this.hasAdvanced) this.onAdvance?.();
+    this.hasAdvanced = true;
   }
 
   /** The number of this attempt as the server now counts it. */

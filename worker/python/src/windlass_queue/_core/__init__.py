@@ -69,4 +69,13 @@ from .series import UnreadSignals, gap_test, number_in, place_in_series, positio
 from .subprocesses import ISOLATED_MARK_VARIABLE, has_subprocesses, kill_marked, kill_trees, marking, stat
 from .threads import async_form, awaited_methods, in_daemon_thread, in_thread, must_be_awaited, start_thread
 from .unsent import unsent_error, unsent_jobs
-from .unset_fields import UNSET_HEADER, KeyedDefaults, Unset, encode_marked, loads_unmarked, without_defaults
+from .unset_fields import (
+    UNSET_HEADER,
+    KeyedDefaults,
+    Unset,
+    encode_marked,
+    has_marks,
+    loads_marked,
+    without_defaults,
+    without_marked,
+)

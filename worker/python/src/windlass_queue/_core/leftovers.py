@@ -14,7 +14,7 @@ LEFTOVER_POLL = 0.05
 class Leftovers:
     """The work that one call has started outside its own thread or task. Any thread may use it."""
 
-    __slots__ = ("_futures", "_processes", "branches")
+    __slots__ = ("_futures", "_processes", "branches", "uncancelled")
 
     def __init__(self) -> None:
         self._futures: set[Future[Any]] = set()
@@ -22,6 +22,8 @@ class Leftovers:
         self._processes: dict[int, int] = {}
         #: The branches of `asyncio.gather` that were still running when the handler failed.
         self.branches: list[asyncio.Task[Any]] = []
+        #: Those that have not been cancelled. A second cancellation would interrupt a branch's clean-up.
+        self.uncancelled: list[asyncio.Task[Any]] = []
 
     def add_future(self, future: Future[Any]) -> None:
         self._futures.add(future)
@@ -37,6 +39,11 @@ class Leftovers:
             if start_time(pid) != started:
                 self._processes.pop(pid, None)
         return list(self._processes)
+
+    def cancel_branches(self) -> None:
+        while self.uncancelled:
+            task = self.uncancelled.pop()
+            task.get_loop().call_soon_threadsafe(task.cancel)
 
     def has_branches(self) -> bool:
         return not all(task.done() for task in self.branches)

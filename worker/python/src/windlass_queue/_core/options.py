@@ -219,7 +219,8 @@ DEFAULTS = (2027, 2028)
 
 
 def wrong_defaults(value: object) -> str:
-    return f"defaults must be the number {value if value in map(str, DEFAULTS) else DEFAULTS[-1]}, not {value!r}"
+    meant = next((version for version in DEFAULTS if value == str(version)), DEFAULTS[-1])
+    return f"defaults must be the number {meant}, not {value!r}"
 
 
 def has_defaults(chosen: int | None, version: int) -> bool:

@@ -46,6 +46,8 @@ class RunningJob:
         self.stop_reason: StopReason | None = None
         #: Why the worker has interrupted the handler through no fault of the job, as at its stop timeout.
         self.interruption: str | None = None
+        #: Whether a cancellation leads to a compensation instead of a stop, and whether that has succeeded in this run.
+        self.may_compensate, self.has_compensated = ON_CANCEL_HEADER in self.headers and not self.is_cancelled, False
         #: Set when the run has learnt that the job was cancelled, and that its compensation follows.
         self.will_compensate = False
         #: Called after the worker has set `stop` or `has_returned`.

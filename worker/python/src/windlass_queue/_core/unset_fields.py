@@ -83,12 +83,43 @@ def encode_marked(result: Any, unset: Unset) -> bytes:
     return _PREFIXED.sub(r'\t"\1" \t:', text).encode()
 
 
-def loads_unmarked(data: bytes) -> Any:
-    """Like `json.loads`, but leaves out the defaults that `encode_marked` has added."""
+class _MarkedDict(dict[str, Any]):
+    """An object that has marked members, or contains such an object."""
+
+    marked: Sequence[str] = ()
+
+
+class _MarkedList(list[Any]):
+    """A list that contains an object with marked members."""
+
+
+def loads_marked(data: bytes) -> Any:
+    """Like `json.loads`, but remembers which members `encode_marked` has added."""
     if b'" \t:' not in data:
         return json.loads(data.decode())
-    text = _MARKED.sub(rf'"{_PREFIX}":'.encode(), data).decode()
-    return json.loads(text, object_pairs_hook=lambda pairs: {name: it for name, it in pairs if name != _PREFIX})
+    return _with_marks(json.loads(_MARKED.sub(rf'"{_PREFIX}\1":'.encode(), data).decode()))
+
+
+def _with_marks(value: Any) -> Any:
+    if isinstance(value, list):
+        items = [_with_marks(item) for item in value]
+        return _MarkedList(items) if any(map(has_marks, items)) else items
+    if not isinstance(value, dict):
+        return value
+    members = _MarkedDict({name.removeprefix(_PREFIX): _with_marks(item) for name, item in value.items()})
+    members.marked = [name.removeprefix(_PREFIX) for name in value if name.startswith(_PREFIX)]
+    return members if members.marked or any(map(has_marks, members.values())) else dict(members)
+
+
+def has_marks(value: Any) -> bool:
+    return isinstance(value, (_MarkedDict, _MarkedList))
+
+
+def without_marked(value: Any) -> Any:
+    """Returns a part of the value of `loads_marked` without the defaults."""
+    if isinstance(value, _MarkedDict):
+        return {name: without_marked(item) for name, item in value.items() if name not in value.marked}
+    return [without_marked(item) for item in value] if isinstance(value, _MarkedList) else value
 
 
 def _keyed_paths(body: dict[str, Any]) -> list[list[str]]:

@@ -9,8 +9,8 @@ import math
 from asyncio import CancelledError
 from collections.abc import Iterable, Sequence
 
-from .._core import REDELIVER_HEADER, Fate, RunningJob, log, pause, safe_text, unsent_error
-from .._errors import Dead, Retry, Snooze
+from .._core import REDELIVER_HEADER, Fate, RunningJob, log, offload, pause, safe_text, unsent_error
+from .._errors import Dead, Retry, Snooze, WindlassError
 from . import endings, sentry
 from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, Outcome, failure
 
@@ -31,7 +31,14 @@ async def pause_despite_stop(seconds: float) -> None:
 
 
 async def until_stop_is_noticed(jobs: Sequence[RunningJob], outcomes: Sequence[Outcome]) -> None:
-    """Waits briefly if a subprocess may have ended by a stop signal that has not reached the worker yet."""
+    """Finds out whether a failure is due to a stop or is overtaken by a cancellation that the worker does not know yet."""
+    for job, outcome in zip(jobs, outcomes, strict=True):
+        # The server does not interrupt a job with a compensation, but runs that instead of a retry.
+        if job.may_compensate and not job.will_compensate and (outcome.action == "fail" or job.has_timed_out()):
+            end_timeouts(jobs)
+            with contextlib.suppress(WindlassError, CancelledError):
+                job.will_compensate = await offload(job.flows.is_cancel_requested, job)
+    # A subprocess may get a stop signal before the worker does.
     if any(it.is_from_subprocess for it in outcomes) and not all(job.is_worker_stopping for job in jobs):
         end_timeouts(jobs)
         await pause_despite_stop(_SIGNAL_LAG)
@@ -65,7 +72,7 @@ def _fate(job: RunningJob, outcome: Outcome) -> Fate:
         return "lost" if job.attempt < job.max_attempts or REDELIVER_HEADER in job.headers else "lost for good"
     if outcome.action == "ack":
         return "cancelled" if job.is_cancelled else "succeeded"
-    if job.stop_reason == "cancelled":
+    if job.will_compensate or job.stop_reason == "cancelled":
         return "compensates" if job.will_compensate else "cancelled"
     if outcome.action != "fail":
         return "continues"

@@ -18,6 +18,7 @@ from .._core import (
     encode_json,
     encode_marked,
     is_from_subprocess,
+    loads_marked,
     log,
     room_delay_ms,
     safe_text,
@@ -43,7 +44,7 @@ OF_ATTEMPT = {"windlass_attempt": True}
 #: The fates of a job whose attempt has failed.
 FAILURES: tuple[Fate, ...] = ("retried", "dead")
 #: The modules whose frames lead to a handler.
-_CALLERS = ("windlass_queue", "contextlib", "asyncio", "concurrent")
+_CALLERS = ("windlass_queue", "contextlib", "asyncio", "concurrent", "asgiref")
 
 
 class Outcome(NamedTuple):
@@ -60,7 +61,7 @@ class Outcome(NamedTuple):
 
     #: The cause of a snooze. It is an optional member of the report, which an older server refuses.
     reason: str = ""
-    #: The JSON to send in place of the result in `body`, which lacks the defaults of unset fields.
+    #: The JSON to send for the result in `body`, if that has marks for the defaults of unset fields.
     full_result: bytes = b""
     #: How the worker has ended the attempt, as the log says it. It is empty for the handler's own outcome.
     event: str = ""
@@ -116,7 +117,9 @@ def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool, wit
             return SUCCEEDED
         if size <= _RESULT_BYTES_MAX:
             full = encode_marked(plain, unset) if unset and with_defaults else b""
-            return Outcome("ack", {"result": plain}, full_result=full if len(full) <= _RESULT_BYTES_MAX else b"")
+            if 0 < len(full) <= _RESULT_BYTES_MAX:
+                return Outcome("ack", {"result": loads_marked(full)}, full_result=full)
+            return Outcome("ack", {"result": plain})
         problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
     except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
         if (work := find_unfinished(result, is_strict=is_strict)) is not None:

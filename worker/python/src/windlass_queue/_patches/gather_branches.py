@@ -19,9 +19,10 @@ def track_branches(loop: asyncio.AbstractEventLoop, owner: Leftovers, *, cancel:
             continue
         if (gather := _ended_gather(task, owner)) is not None:
             owner.branches.append(task)
-            # A second cancellation would interrupt the branch's clean-up.
-            if cancel and not getattr(gather, "_cancel_requested", False):
-                loop.call_soon_threadsafe(task.cancel)
+            if not getattr(gather, "_cancel_requested", False):
+                owner.uncancelled.append(task)
+    if cancel:
+        owner.cancel_branches()
 
 
 def _ended_gather(branch: asyncio.Future[Any], owner: Leftovers) -> asyncio.Future[Any] | None:

@@ -41,8 +41,10 @@ async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) 
         steps.check_awaited()
         steps.checks.check_awaited()
         await run.until(run.is_idle)
+        job.has_compensated = run.ending is None
         run.end("compensated", "on_cancel")
     run.check_alive()
+    job.may_compensate = True
     if has_defaults(steps.app.defaults, 2028):
         steps.on_finish = (finished := threading.Event()).set
         start_thread("cancellation", _stop_when_cancelled, steps, finished)

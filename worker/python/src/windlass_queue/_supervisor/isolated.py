@@ -203,6 +203,9 @@ class _Process:
             wait(flushes)
             deadline = time.monotonic() + self._options.stuck_timeout
             while has_branches and call.leftovers.has_branches() and time.monotonic() < deadline:
+                # After any other stop, the worker kills this process.
+                if all(job.has_timed_out() for job in call.jobs):
+                    call.leftovers.cancel_branches()
                 time.sleep(POLL)
             self._worker.send(True)
 

@@ -8,7 +8,7 @@ import json
 import re
 from typing import Any
 
-from .._core import loads_unmarked
+from .._core import loads_marked
 
 #: The keys of the values that applications choose, any other string, brackets and commas.
 _TOKEN = re.compile(rb'"(?:payload|result)":|"[^"\\]*(?:\\.[^"\\]*)*"|[\[\]{},]')
@@ -22,9 +22,9 @@ UNREADABLE_PAYLOAD, UNREADABLE_RESULT = "unreadable_payload", "unreadable_result
 def parse_response(data: bytes) -> Any:
     """Like `json.loads`. A payload or result that Python cannot read gets the Base64 form of content that is not JSON."""
     try:
-        return loads_unmarked(data)
+        return loads_marked(data)
     except (ValueError, RecursionError):
-        return loads_unmarked(_with_readable_values(data))
+        return loads_marked(_with_readable_values(data))
 
 
 def _with_readable_values(data: bytes) -> bytes:

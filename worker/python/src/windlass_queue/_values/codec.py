@@ -13,7 +13,7 @@ from typing import Any
 import pydantic
 import pydantic_core
 
-from .._core import Unset
+from .._core import Unset, has_marks, without_marked
 from .comparison import Comparison, at, check_validated, fingerprint, is_built_in
 from .iterables import read_iterators, with_lists
 from .models import Omitted, adjust, locate
@@ -141,6 +141,15 @@ class Codec:
 
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
+        whole = self._decode(value)
+        if has_marks(value):
+            # The defaults in a result stay unset only if this reader has the same ones.
+            with contextlib.suppress(Exception):
+                if (given := self._decode(without_marked(value))) == whole:
+                    return given
+        return whole
+
+    def _decode(self, value: Any) -> Any:
         try:
             # Strict models accept the JSON form of a date or UUID only if they read it from JSON text.
             return self._adapter.validate_json(pydantic_core.to_json((value,)))[0]

@@ -195,9 +195,12 @@ class Calls:
             track_branches(self._loop, call.leftovers, cancel=self._apps[call.handler].defaults is None)
         if not (has_failed or call.leftovers.branches) or not call.leftovers.describe():
             return
+        deadline = max((job.deadline for job in call.jobs), default=0)
         end_timeouts(call.jobs)
         limit, ended_at = self._options.stuck_timeout, time.monotonic()
         while (leftover := call.leftovers.describe()) and not all(job.has_ended for job in call.jobs):
+            if call.stopped_at is not None or time.monotonic() > deadline:
+                call.leftovers.cancel_branches()
             if call.stopped_at is not None:
                 self.kill_subprocesses(call)
             if time.monotonic() > ended_at + limit:

@@ -94,7 +94,8 @@ def handler_for(task: AnyTask) -> Handler:
             update(attempt.result, _return_value=plain)
             return plain
         except BaseException as error:
-            outcome = SUSPENDED if isinstance(error, Suspended) else outcomes_of([job], error)[job]
+            if not job.has_compensated:
+                outcome = SUSPENDED if isinstance(error, Suspended) else outcomes_of([job], error)[job]
             raise
         finally:
             await attempt.finish(outcome)

@@ -186,6 +186,8 @@ export class JobProcess {
         ?.abort(Object.assign(new Error(message.error), { stack: message.error }));
     } else if (message?.type === "suspended") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.suspend();
+    } else if (message?.type === "advanced") {
+      this.#jobs.find(({ lease }) => lease === message.lease)?.advance();
     } else if (message?.type === "cancelled") {
       this.#jobs.find(({ lease }) => lease === message.lease)?.abort(new Cancelled());
     } else if (message?.type === "emit") {

@@ -54,7 +54,7 @@ export type FromProcess =
    */
   | { type: "subprocesses"; found: ProcessInfo[] }
   | { type: "emit"; lease: string; event: string | undefined }
-  | { type: "suspended" | "cancelled"; lease: string }
+  | { type: "suspended" | "cancelled" | "advanced"; lease: string }
   | { type: "uncaught"; lease: string; error: string }
   /**
    * The failure has reached Sentry and OpenTelemetry, so the worker must not record it again if it kills the process.

@@ -127,6 +127,8 @@ class Runner {
       (delivery) => new RunningJob(delivery, { ...this.#link, releaseOnStop }),
     ));
     for (const job of jobs) {
+      // If this process dies, the worker logs whether the job is dead.
+      job.onAdvance = () => send({ type: "advanced", lease: job.lease });
       // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
       job.onStop = (reason) => {
         if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });

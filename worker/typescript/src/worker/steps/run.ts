@@ -8,7 +8,7 @@ import type { Producer } from "../../client/producer.js";
 import { Dead, hasCode, messageOf, never, parseValue, quote, within } from "../../common.js";
 import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
-import { LeaseLost } from "../stop-reasons.js";
+import { Cancelled, LeaseLost } from "../stop-reasons.js";
 import { Calls } from "./calls.js";
 import { Names } from "./names.js";
 import { OpenWaits } from "./open-waits.js";
@@ -301,6 +301,9 @@ export class StepRun {
     const forgotten = hasReturned && this.calls.forgottenBy(subject, (call) => call.isCompensation || !isCompensation);
     if (!this.isIdle()) await this.until(this.isIdle);
     if (this.#phase === "cancelled") this.job.release();
+    // The server does not interrupt a job with a compensation, but runs that instead of a retry.
+    const mayBeCancelled = !hasReturned && this.onCancelState && !this.isWoken && !this.job.isInterrupted;
+    if (mayBeCancelled && (await this.backend.isCancelRequested().catch(() => false))) this.job.abort(new Cancelled());
     if (this.#verdict) throw this.#verdict;
     if (forgotten) throw new Dead(forgotten);
   }

@@ -254,7 +254,7 @@ async function write(
   values.isReplayOver = true;
   const isProgress = forget || !values.steps.has(name);
   // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
-  if (isProgress && !job.keepsAttempts) job.hasAdvanced = true;
+  if (isProgress && !job.keepsAttempts) job.advance();
   // Only these values are never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
   try {
