@@ -14,7 +14,8 @@ spec:
     matchLabels: { app.kubernetes.io/name: windlass }
   # Create the pods in parallel. Updates still replace them one at a time, from the highest ordinal down.
   podManagementPolicy: Parallel
-  # Wait before replacing the next pod, so that workers have time to reconnect and resume their jobs.
+  # Some versions of Kubernetes ignore this pause with the policy Parallel. Workers keep their jobs without it,
+  # because they have a whole lease to reach each new owner.
   minReadySeconds: 15
   template:
     metadata:

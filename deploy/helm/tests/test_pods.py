@@ -21,17 +21,67 @@ SERVICE = f"{NETWORK}.1"
 SINGLE = "postgres.enabled=false", "tls.secret=", "tls.issuerRef=null"
 
 
+class StrictLoader(yaml.SafeLoader):
+    """Refuses a duplicate key, of which Kubernetes would silently use the last."""
+
+    def construct_mapping(self, node, deep=False):
+        keys = [key.value for key, _ in node.value]
+        assert len(keys) == len(set(keys)), f"a duplicate key in {keys}"
+        return super().construct_mapping(node, deep)
+
+
+def pod_of(workload):
+    return workload["spec"].get("jobTemplate", workload)["spec"]["template"]["spec"]
+
+
+def names(entries):
+    return [it["name"] for it in entries]
+
+
 def render(*settings):
     command = ["helm", "template", "jobs", HELM / "windlass", "-n", "shop", "-f", HELM / "tests/everything.yaml"]
     text = subprocess.check_output([*command, *(f"--set={it}" for it in settings)], text=True)
     text = text.replace("jobs.shop.svc:", f"{SERVICE}:").replace("jobs-nodes:", f"{SERVICE}:")
-    return {it["kind"]: it for it in yaml.safe_load_all(text) if it}
+    return {it["kind"]: it for it in yaml.load_all(text, StrictLoader) if it}
 
 
 class Values(unittest.TestCase):
     def test_resources_of_a_worker_replace_the_defaults(self):
         pod = render("workers.shell.resources.requests.memory=1Gi")["Deployment"]["spec"]["template"]["spec"]
         self.assertEqual(pod["containers"][0]["resources"], {"requests": {"memory": "1Gi"}})
+
+    def test_fields_of_pod_are_added_to_those_of_the_chart(self):
+        fields = [f"pod.{key}[0].name=own-{key}" for key in ("initContainers", "containers", "volumes")]
+        fields += ["pod.volumes[1].name=secret", "pod.terminationGracePeriodSeconds=99", "pod.restartPolicy=Always"]
+        zone = "topologyKey=topology.kubernetes.io/zone", "whenUnsatisfiable=ScheduleAnyway", "maxSkew=2"
+        fields += [f"pod.topologySpreadConstraints[0].{it}" for it in zone]
+        settings = *fields, *(f"workers.shell.{it}" for it in fields)
+        cluster = render(*settings, "postgres.backup.claim=copies", "workers.shell.apply.tokenSecret=deploy")
+        single = render(*settings, *SINGLE, "backup.claim=copies", "backup.restore=true")
+        for objects, kind in [(cluster, it) for it in ("StatefulSet", "Deployment", "CronJob", "Job")] + [
+            (single, it) for it in ("StatefulSet", "Job")
+        ]:
+            pod, is_job = pod_of(objects[kind]), kind.endswith("Job")
+            self.assertEqual(names(pod["initContainers"])[0], "own-initContainers")
+            self.assertEqual(names(pod["containers"])[1:], [] if is_job else ["own-containers"])
+            self.assertEqual([names(pod["volumes"]).count(it) for it in ("own-volumes", "secret")], [1, 1])
+            self.assertEqual((pod["terminationGracePeriodSeconds"], pod["restartPolicy"] == "Never"), (99, is_job))
+        self.assertEqual([it["maxSkew"] for it in pod_of(cluster["StatefulSet"])["topologySpreadConstraints"]], [2, 1])
+
+    def test_server_takes_labels_variables_and_mounts(self):
+        server = render("podLabels.team=a", "env[0].name=TZ", "volumeMounts[0].name=ca")["StatefulSet"]
+        self.assertEqual(server["spec"]["template"]["metadata"]["labels"], {"app.kubernetes.io/name": "jobs", "team": "a"})
+        (container,) = pod_of(server)["containers"]
+        self.assertEqual([names(container[key])[-1] for key in ("env", "volumeMounts")], ["TZ", "ca"])
+
+    def test_job_applies_the_declarations_with_its_own_token(self):
+        objects = render("workers.shell.apply.tokenSecret=deploy", "tls.bundle=trust")
+        self.assertEqual(objects["Job"]["spec"]["template"]["metadata"]["labels"]["app.kubernetes.io/name"], "jobs-worker")
+        for kind, secret, flag in ("Job", "deploy", "--apply"), ("Deployment", "worker", "--shell"):
+            pod = pod_of(objects[kind])
+            token, authorities = pod["volumes"][-1]["projected"]["sources"]
+            found = token["secret"]["name"], authorities["configMap"]["name"], pod["containers"][0]["command"][-1]
+            self.assertEqual(found, (secret, "trust", flag))
 
     def test_tag_that_yaml_reads_as_a_number_is_refused(self):
         with self.assertRaises(subprocess.CalledProcessError):

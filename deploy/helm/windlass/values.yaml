@@ -64,15 +64,23 @@ settings: {}
 # Host names that the HTTP port accepts, beside those of the Service and the Ingress.
 hosts: []
 clusterDomain: cluster.local
-# Further fields of the servers' pod specification, such as nodeSelector and tolerations.
+# Further fields of the servers' pod specification, such as nodeSelector and tolerations. Its containers, init
+# containers, volumes and spread constraints are added to the chart's, except an entry with a name that the chart uses.
 pod: {}
+podLabels: {}
 podAnnotations: {}
+# Further variables and mounts of the server's container, and of the Job that restores a backup.
+env: []
+volumeMounts: []
 
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, for the name RELEASE.NAMESPACE.svc. It turns TLS on.
   secret: ""
   # Lets cert-manager fill that Secret, for example { kind: ClusterIssuer, name: internal }.
   issuerRef: {}
+  # A ConfigMap whose key ca.crt has the authorities that workers trust, instead of the Secret's. It can have both the old
+  # and the new authority during a change.
+  bundle: ""
 
 ingress:
   # The host name of the dashboard and the HTTP API. It turns the Ingress on.
@@ -116,6 +124,12 @@ workerDefaults:
   command: []
   # A Secret whose key `token` has a token with the role worker. It is required.
   tokenSecret: ""
+  # A Job that stores the application's schedules, limits and subscriptions after each installation and upgrade.
+  apply:
+    # A Secret whose key `token` has a token with the role operator. It turns the Job on.
+    tokenSecret: ""
+    # Defaults to the worker's command with --apply, which suits Python.
+    command: []
   replicas: 1
   env: []
   envFrom: []

@@ -61,7 +61,26 @@ native: 7421
 {{- /* Service links would add WINDLASS_… variables, which would be read as settings. */}}
 {{- $pod := dict "automountServiceAccountToken" false "enableServiceLinks" false "securityContext" $security }}
 {{- with .pullSecrets }}{{ $_ := set $pod "imagePullSecrets" . }}{{ end }}
-{{- toYaml (mergeOverwrite $pod .pod) }}
+{{- /* The template that includes this one writes the keys in `own` itself. */}}
+{{- $pod = mergeOverwrite $pod (deepCopy (.pod | default dict)) }}
+{{- range .own }}{{ $_ := unset $pod . }}{{ end }}
+{{- toYaml $pod }}
+{{- end }}
+
+{{/* The entries of a list in `pod`, except those with a name that the chart uses. Takes the list, those names and an indent. */}}
+{{- define "windlass.further" -}}
+{{- range index . 0 }}
+{{- if not (has .name (index $ 1)) }}{{ toYaml (list .) | nindent (index $ 2) }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The source of a projected volume that has the certificate authorities as ca.crt. */}}
+{{- define "windlass.authorities" -}}
+{{- with .Values.tls.bundle -}}
+configMap: { name: {{ . }}, items: [{ key: ca.crt, path: ca.crt }] }
+{{- else -}}
+secret: { name: {{ .Values.tls.secret }}, items: [{ key: ca.crt, path: ca.crt }] }
+{{- end }}
 {{- end }}
 
 {{- define "windlass.containerSecurity" -}}

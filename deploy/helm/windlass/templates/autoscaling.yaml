@@ -8,6 +8,7 @@ spec:
   secretTargetRef:
     - { parameter: token, name: {{ .tokenSecret }}, key: token }
     {{- with $.Values.tls.secret }}
+    # Only KEDA before 2.18 uses it.
     - { parameter: ca, name: {{ . }}, key: ca.crt }
     {{- end }}
 ---

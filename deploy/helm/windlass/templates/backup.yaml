@@ -5,7 +5,10 @@
 {{- if and $nightly.claim (not .Values.postgres.enabled) }}{{ fail "without PostgreSQL, set backup instead of postgres.backup" }}{{ end }}
 {{- if and $backup.bucket $backup.claim }}{{ fail "set only one of backup.bucket and backup.claim" }}{{ end }}
 {{- if and $backup.bucket (not (or $backup.secret $backup.role)) }}{{ fail "backup.bucket needs backup.secret or backup.role" }}{{ end }}
-{{- $pod := include "windlass.pod" (dict "user" 10001 "pod" .Values.pod "pullSecrets" .Values.image.pullSecrets) }}
+{{- /* A further container would keep a Job from ending. */}}
+{{- $own := list "restartPolicy" "containers" "volumes" }}
+{{- $volumes := (.Values.pod | default dict).volumes }}
+{{- $pod := include "windlass.pod" (dict "user" 10001 "pod" .Values.pod "own" $own "pullSecrets" .Values.image.pullSecrets) }}
 {{- $resources := printf "{ requests: { cpu: 100m, memory: 256Mi }, limits: { memory: %dMi } }" (add 256 (mul 2 .Values.memoryMiB .Values.namespaces)) }}
 {{- if $backup.restore }}
 # Fills the server's volume. The command refuses a data directory that is not empty.
@@ -34,16 +37,21 @@ spec:
           {{- with $backup.secret }}
           envFrom: [{ secretRef: { name: {{ . }} } }]
           {{- end }}
+          {{- with .Values.env }}
+          env: {{ toJson . }}
+          {{- end }}
           {{- include "windlass.containerSecurity" true | nindent 10 }}
           resources: {{ $resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/windlass }
-            # For a private CA in SSL_CERT_FILE.
+            # For a private CA in AWS_CA_BUNDLE.
             - { name: secret, mountPath: /etc/windlass/secret, readOnly: true }
             {{- if $backup.claim }}
             - { name: backup, mountPath: {{ $target }}, readOnly: true }
             {{- end }}
+            {{- with .Values.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
+        {{- include "windlass.further" (list $volumes (list "backup" "data" "secret") 8) }}
         - name: data
           persistentVolumeClaim: { claimName: data-{{ .Release.Name }}-0 }
         - name: secret
@@ -83,6 +91,7 @@ spec:
                 - { name: backup, mountPath: /var/lib/windlass-backup }
                 - { name: secret, mountPath: /etc/windlass/secret, readOnly: true }
           volumes:
+            {{- include "windlass.further" (list $volumes (list "backup" "secret") 12) }}
             - name: backup
               persistentVolumeClaim: { claimName: {{ $nightly.claim }} }
             - name: secret
@@ -92,9 +101,7 @@ spec:
                   - secret:
                       name: {{ include "windlass.secret" . }}
                       items: [{ key: admin-token, path: admin-token }]
-                  {{- with .Values.tls.secret }}
-                  - secret:
-                      name: {{ . }}
-                      items: [{ key: ca.crt, path: ca.crt }]
+                  {{- if .Values.tls.secret }}
+                  - {{ include "windlass.authorities" . }}
                   {{- end }}
 {{- end }}

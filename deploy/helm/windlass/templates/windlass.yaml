@@ -1,4 +1,9 @@
 {{- $postgres := .Values.postgres }}
+{{- $pod := .Values.pod | default dict }}
+{{- $own := list "terminationGracePeriodSeconds" "containers" "volumes" }}
+{{- if $postgres.enabled }}{{ $own = concat $own (list "topologySpreadConstraints" "initContainers") }}{{ end }}
+{{- $spread := dict }}
+{{- range $pod.topologySpreadConstraints }}{{ $_ := set $spread (print .topologyKey " " .whenUnsatisfiable) true }}{{ end }}
 {{- /* Kubernetes would refuse this object, but only after Helm has changed the configuration and the policies. */}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- if ne $postgres.enabled (empty .spec.volumeClaimTemplates) }}
@@ -23,22 +28,24 @@ spec:
     matchLabels: {{ include "windlass.labels" . }}
   # Create the pods in parallel. Updates still replace them one at a time, from the highest ordinal down.
   podManagementPolicy: Parallel
-  # Wait before replacing the next pod, so that workers have time to reconnect and resume their jobs.
+  # Some versions of Kubernetes ignore this pause with the policy Parallel. Workers keep their jobs without it,
+  # because they have a whole lease to reach each new owner.
   minReadySeconds: 15
   template:
     metadata:
-      labels: {{ include "windlass.labels" . }}
+      labels: {{ if .Values.podLabels }}{{ merge (include "windlass.labels" . | fromYaml) .Values.podLabels | toJson }}{{ else }}{{ include "windlass.labels" . }}{{ end }}
       annotations:
         windlass/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- with omit (.Values.podAnnotations | default dict) "windlass/config" }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      {{- include "windlass.pod" (dict "user" 10001 "pod" .Values.pod "pullSecrets" .Values.image.pullSecrets) | nindent 6 }}
+      {{- include "windlass.pod" (dict "user" 10001 "pod" $pod "own" $own "pullSecrets" .Values.image.pullSecrets) | nindent 6 }}
       # Longer than the slowest shutdown, which takes about 30 s: 5 s for requests, twice 10 s for queues, and
       # twice 3 s for connections.
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: {{ $pod.terminationGracePeriodSeconds | default 60 }}
       {{- if $postgres.enabled }}
       topologySpreadConstraints:
-        {{- if $postgres.separateMachines }}
+        {{- with $pod.topologySpreadConstraints }}{{ toYaml . | nindent 8 }}{{ end }}
+        {{- if and $postgres.separateMachines (not (hasKey $spread "kubernetes.io/hostname DoNotSchedule")) }}
         # Two nodes on one machine would fail together.
         - maxSkew: 1
           minDomains: {{ max 1 $postgres.replicas }}
@@ -47,13 +54,16 @@ spec:
           labelSelector:
             matchLabels: {{ include "windlass.labels" . }}
         {{- end }}
+        {{- if not (hasKey $spread "topology.kubernetes.io/zone ScheduleAnyway") }}
         # Prefer two nodes in one zone to a node that cannot be scheduled.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{ include "windlass.labels" . }}
+        {{- end }}
       initContainers:
+        {{- include "windlass.further" (list $pod.initContainers (list "migrate" "windlass") 8) }}
         # Creates or upgrades the tables. If it fails, the update stops, and the other nodes go on.
         - name: migrate
           image: {{ include "windlass.image" . }}
@@ -108,6 +118,7 @@ spec:
             - { name: WINDLASS_SERVER, value: "{{ include "windlass.host" . }}:7421" }
             - { name: WINDLASS_TLS_CA, value: /etc/windlass/tls/ca.crt }
             {{- end }}
+            {{- with .Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             {{- range $name, $port := include "windlass.tcpPorts" . | fromYaml }}
             - { name: {{ $name }}, containerPort: {{ $port }} }
@@ -159,7 +170,10 @@ spec:
             {{- if .Values.backup.claim }}
             - { name: backup, mountPath: {{ include "windlass.backupTarget" . }} }
             {{- end }}
+            {{- with .Values.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- include "windlass.further" (list $pod.containers (list "migrate" "windlass") 8) }}
       volumes:
+        {{- include "windlass.further" (list $pod.volumes (list "backup" "config" "data" "migration" "secret" "tls") 8) }}
         {{- with .Values.backup.claim }}
         - name: backup
           persistentVolumeClaim: { claimName: {{ . }} }
