@@ -6,12 +6,15 @@
 //!   the same name, and the target needs no conditional writes.
 //! - A *generation* is a stretch of the log without a gap for one store. Each needs a base of its own.
 //!
-//! `objects` has the names and formats, `claim` decides who may continue a target, `uploader` writes it, and
-//! `contents` reads it. All I/O goes through the traits below, whose methods may block.
+//! `objects` has the names and formats, `claim` decides who may continue a target, and `uploader` writes
+//! it. `runs` and `contents` read it, and `restorable` finds its holes. All I/O goes through the traits below,
+//! whose methods may block.
 
 mod claim;
 mod contents;
 mod objects;
+mod restorable;
+mod runs;
 mod uploader;
 
 use std::ops::Range;
@@ -22,6 +25,7 @@ use serde::{Deserialize, Serialize};
 pub use self::claim::Claim;
 pub use self::contents::{Contents, Replay};
 pub use self::objects::{Base, fuzz};
+pub use self::restorable::{Omission, Period};
 pub use self::uploader::{BackupStatus, Settings, Uploader};
 use crate::store::Epoch;
 use crate::time::Timestamp;
@@ -29,7 +33,7 @@ use crate::time::Timestamp;
 /// The id of a store's namespace, as a big-endian number. It is 0 for `default`.
 pub type StoreId = u128;
 
-/// The folder with an empty object for each run.
+/// The folder with an empty object for each run, and for each question whether a run goes on.
 pub const RUNS: &str = "runs";
 /// The folder of the log.
 pub const LOG: &str = "log";

@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::objects::Run;
+use super::objects::{Origin, Run};
 use super::{Contents, TargetError};
+use crate::time::Timestamp;
 
 /// The number of unconfirmed runs that a claim remembers.
 const ATTEMPTS_MAX: usize = 16;
@@ -16,6 +17,8 @@ pub struct Claim {
     run: String,
     /// In a restored copy, the last log object at the time of the restore.
     restored_end: Option<u64>,
+    /// The time that was chosen for that restore.
+    restored_to: Option<Timestamp>,
     /// Later runs, whose first request may or may not have arrived.
     attempts: Vec<String>,
 }
@@ -33,6 +36,21 @@ impl Claim {
     #[must_use]
     pub fn of_copy(target: &str, contents: &Contents) -> Claim {
         Claim { restored_end: Some(contents.end), ..Claim::of_run(target, contents.newest_run()) }
+    }
+
+    /// Records the time to which the copy was restored, or `None` for the last state.
+    #[must_use]
+    pub fn restored_to(self, at: Option<Timestamp>) -> Claim {
+        Claim { restored_to: at, ..self }
+    }
+
+    pub(super) fn is_copy_of(&self, run: &str) -> bool {
+        self.restored_end.is_some() && !run.is_empty() && self.run == run
+    }
+
+    pub(super) fn origin(&self, parent: &str, is_take_over: bool) -> Origin {
+        let (is_restored, restored_to) = (self.restored_end.is_some(), self.restored_to);
+        Origin { parent: parent.to_owned(), is_take_over, is_restored, restored_to }
     }
 
     pub(super) fn of_run(target: &str, run: &str) -> Claim {

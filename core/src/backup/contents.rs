@@ -1,10 +1,10 @@
-//! Reads a target: its runs and bases, the restorable periods, and the changes after a base.
+//! Reads a target: its runs and bases, and the changes after a base.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::objects::{Base, LogObject, Run, Tracks};
-use super::{ALL_NAMES, BASES, LOG, PARTS, RUNS, StoreId, Target, TargetError};
+use super::{ALL_NAMES, BASES, LOG, PARTS, StoreId, Target, TargetError, runs};
 use crate::series::HOUR_MS;
 use crate::store::Epoch;
 use crate::time::Timestamp;
@@ -14,11 +14,21 @@ const READS_MAX: u64 = 16;
 /// The time within which a running server follows a base with the next one, in milliseconds.
 const RECENT_MS: u64 = 25 * HOUR_MS;
 
+/// Returns `None` for an object that is missing or damaged.
+pub(super) fn intact<T>(read: Result<T, TargetError>) -> Result<Option<T>, TargetError> {
+    match read {
+        Err(TargetError::Damaged(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 /// The runs and bases of a target. The objects of runs that were superseded are left out.
 #[derive(Debug, Default)]
 pub struct Contents {
     /// The newest run, and then its ancestors.
     pub(super) runs: Vec<Run>,
+    /// The runs that no other continues, except the newest.
+    pub(super) rivals: Vec<Run>,
     /// The number of the last log object, or 0.
     pub(super) end: u64,
     /// In the order of the log.
@@ -32,15 +42,17 @@ pub struct Replay {
     is_done: bool,
     /// The store has all changes that were confirmed before this time.
     pub reached: Timestamp,
-    /// Why later changes are missing, if the replay has ended early.
+    /// Why later changes are missing.
     pub problem: Option<String>,
+    /// Describes the changes that are missing on purpose, after a rollback or take-over.
+    pub abandoned: Vec<String>,
 }
 
 impl Replay {
     /// Begins after a base.
     #[must_use]
     pub fn after(base: &Base) -> Replay {
-        Replay { base: base.clone(), is_done: false, reached: base.at, problem: None }
+        Replay { base: base.clone(), is_done: false, reached: base.at, problem: None, abandoned: Vec::new() }
     }
 
     fn fail(&mut self, problem: String) {
@@ -60,6 +72,13 @@ impl Replay {
         {
             if cut.at > until {
                 self.is_done = true;
+                if let Some(since) = cut.since.filter(|since| *since < until) {
+                    let [since, at] = [since, cut.at].map(|time| time.to_rfc3339());
+                    self.fail(format!(
+                        "the changes between {since} and {at} have no times, as after a crash or an outage of \
+                         the target; --at {at} includes all of them"
+                    ));
+                }
                 return Ok(());
             }
             apply(cut.batches, batches)?;
@@ -71,6 +90,7 @@ impl Replay {
             Some(track) => {
                 (self.reached, self.is_done) = (self.reached.max(track.at.min(until)), track.at > until);
             }
+            None if self.reached >= until => self.is_done = true,
             None => self.fail("the backup has a gap".to_owned()),
         }
         Ok(())
@@ -84,31 +104,52 @@ impl Contents {
     /// Returns the error of the target.
     pub fn read(target: &dyn Target) -> Result<Contents, TargetError> {
         let mut contents = Contents::read_runs(target)?;
-        let Some(newest) = contents.runs.first() else { return Ok(contents) };
-        let mut bases =
+        let bases =
             Vec::from_iter(target.list(BASES, ALL_NAMES)?.iter().filter_map(|name| Base::parse(name)));
-        bases.retain(|base| contents.run_of(base.logged) == base.run);
-        let from = bases.last().map_or(0, |base| base.logged).max(newest.first);
-        let names = target.list(LOG, &LogObject::name(from, "")..ALL_NAMES.end)?;
-        let end =
-            names.iter().rev().find_map(|name| LogObject::number_in(name, &newest.id)).unwrap_or(from - 1);
-        bases.retain(|base| base.logged <= end);
-        (contents.end, contents.bases) = (end, bases);
+        if !contents.find_end(target, &bases)? {
+            (contents.runs, contents.rivals) = runs::lineage(runs::recovered(target, &bases)?);
+            contents.find_end(target, &bases)?;
+        }
         Ok(contents)
     }
 
-    /// Like [`read`](Self::read), but only [`newest_run`](Self::newest_run) is known afterwards.
+    /// Sets the end of the log and the valid bases. Returns `false` if runs seem to be missing.
+    fn find_end(&mut self, target: &dyn Target, bases: &[Base]) -> Result<bool, TargetError> {
+        let (Some(newest), Some(oldest)) = (self.runs.first(), self.runs.last()) else { return Ok(false) };
+        let mut valid = Vec::from_iter(bases.iter().filter(|it| self.run_of(it.logged) == it.run).cloned());
+        let from = valid.last().map_or(0, |base| base.logged).max(newest.first);
+        let names = target.list(LOG, &LogObject::name(from - 1, "")..ALL_NAMES.end)?;
+        let objects = || names.iter().filter_map(|name| LogObject::parse_name(name));
+        // A base is stored before its log object. If the object before that is missing too, both were lost.
+        let end = objects().rfind(|(_, run)| *run == newest.id).map_or(from, |(number, _)| number);
+        let has_all_runs = objects().all(|(_, run)| *run <= *newest.id)
+            && bases.iter().all(|base| base.from > oldest.first && base.run <= newest.id);
+        valid.retain(|base| base.logged <= end);
+        (self.end, self.bases) = (end, valid);
+        Ok(has_all_runs)
+    }
+
+    /// Returns the newest run that has an object in [`RUNS`](super::RUNS), with a single request. Only
+    /// [`newest_run`](Self::newest_run) is known afterwards.
     ///
     /// # Errors
     /// Returns the error of the target.
     pub fn read_runs(target: &dyn Target) -> Result<Contents, TargetError> {
-        let mut runs: Vec<Run> = Vec::new();
-        for run in target.list(RUNS, ALL_NAMES)?.iter().rev().filter_map(|name| Run::parse(name)) {
-            if runs.last().is_none_or(|child| child.parent == run.id) {
-                runs.push(run);
-            }
+        let (runs, rivals) = runs::lineage(runs::registered(target)?);
+        Ok(Contents { runs, rivals, ..Contents::default() })
+    }
+
+    /// Returns the newest run, or `None` if the target has no object of a backup at all.
+    ///
+    /// # Errors
+    /// Returns the error of the target.
+    pub fn any_run(target: &dyn Target) -> Result<Option<String>, TargetError> {
+        if let Some(newest) = Contents::read(target)?.runs.into_iter().next() {
+            return Ok(Some(newest.id));
         }
-        Ok(Contents { runs, ..Contents::default() })
+        let parts = target.list(PARTS, ALL_NAMES)?;
+        let mut runs = parts.iter().filter_map(|name| name.split('_').next());
+        Ok(runs.rfind(|id| Run::is_named_in(id)).map(str::to_owned))
     }
 
     /// Returns the id of the newest run, or an empty string if the target has no backup.
@@ -122,7 +163,7 @@ impl Contents {
         self.runs.get(self.runs.partition_point(|run| run.first > number)).map_or("", |run| &run.id)
     }
 
-    fn log<'a>(
+    pub(super) fn log<'a>(
         &'a self,
         target: &'a dyn Target,
         numbers: RangeInclusive<u64>,
@@ -140,10 +181,8 @@ impl Contents {
 
     /// Returns the tracks after a log object, or none if it is missing or damaged.
     pub(super) fn tracks_at(&self, target: &dyn Target, number: u64) -> Result<Tracks, TargetError> {
-        match self.log(target, number.max(1)..=number).next() {
-            None | Some((_, Err(TargetError::Damaged(_)))) => Ok(Tracks::new()),
-            Some((_, object)) => Ok(object?.tracks),
-        }
+        let object = self.log(target, number.max(1)..=number).next().map(|(_, object)| intact(object));
+        Ok(object.transpose()?.flatten().unwrap_or_default().tracks)
     }
 
     /// Returns the highest epoch at the end of the log.
@@ -178,14 +217,22 @@ impl Contents {
         at: Option<Timestamp>,
         mut apply: impl FnMut(usize, u32, &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Some(from) = replays.iter().map(|replay| replay.base.from).min() else { return Ok(()) };
-        for (number, object) in self.log(target, from..=self.end) {
+        let (until, last) = (at.unwrap_or(Timestamp::MAX), self.tracks_at(target, self.end)?);
+        // A store without changes may have a much older base than the others, and needs no log.
+        for replay in replays.iter_mut() {
+            let base = &replay.base;
+            if let Some(track) =
+                last.get(&base.store).filter(|it| it.generation == base.generation && it.mark.lsn == base.lsn)
+            {
+                (replay.reached, replay.is_done) = (replay.reached.max(track.at.min(until)), true);
+            }
+        }
+        let from = replays.iter().filter(|replay| !replay.is_done).map(|replay| replay.base.from).min();
+        for (number, object) in self.log(target, from.unwrap_or(self.end + 1)..=self.end) {
             let open = replays.iter_mut().enumerate().filter(|(_, it)| !it.is_done && number >= it.base.from);
             for (index, replay) in open {
                 match &object {
-                    Ok(object) => replay.take(object, at.unwrap_or(Timestamp::MAX), |count, bytes| {
-                        apply(index, count, bytes)
-                    })?,
+                    Ok(object) => replay.take(object, until, |count, bytes| apply(index, count, bytes))?,
                     Err(error @ TargetError::Damaged(_)) => replay.fail(error.to_string()),
                     Err(error) => return Err(error.clone().into()),
                 }
@@ -194,35 +241,19 @@ impl Contents {
                 break;
             }
         }
-        Ok(())
-    }
-
-    /// Returns the namespaces with the periods that can be restored, provided that no object is damaged.
-    ///
-    /// # Errors
-    /// Returns the error of the target.
-    pub fn periods(
-        &self,
-        target: &dyn Target,
-    ) -> Result<Vec<(&str, RangeInclusive<Timestamp>)>, TargetError> {
-        let (mut bases, mut periods) = (Vec::from_iter(&self.bases), Vec::new());
-        bases.sort_by_key(|base| (base.store != 0, &base.namespace, base.generation));
-        for generation in bases.chunk_by(|a, b| (a.store, a.generation) == (b.store, b.generation)) {
-            let (first, last) = (generation[0], generation[generation.len() - 1]);
-            let later =
-                bases.iter().find(|base| base.store == first.store && base.generation > first.generation);
-            let mut number = later.map_or(self.end, |base| base.generation - 1);
-            let end = loop {
-                match self.tracks_at(target, number)?.get(&first.store) {
-                    Some(track) if (first.generation + 1..=number).contains(&track.generation) => {
-                        number = track.generation - 1;
+        for omission in self.omissions(target)? {
+            for replay in replays.iter_mut().filter(|replay| omission.affects(&replay.base, until)) {
+                match omission.since {
+                    None => replay.abandoned.push(omission.text.clone()),
+                    Some(since) if since <= replay.reached || replay.problem.is_none() => {
+                        (replay.reached, replay.problem) =
+                            (replay.reached.min(since), Some(omission.text.clone()));
                     }
-                    track => break track.map_or(last.at, |track| track.at.max(last.at)),
+                    Some(_) => {}
                 }
-            };
-            periods.push((first.namespace.as_str(), first.at..=end));
+            }
         }
-        Ok(periods)
+        Ok(())
     }
 
     /// Checks by their names that no object is missing which a restore may need.

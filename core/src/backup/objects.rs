@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Mark, StoreId};
+use super::{LOG, Mark, StoreId, Target, TargetError};
 use crate::namespace::NamespaceName;
 use crate::time::Timestamp;
 
@@ -45,6 +45,11 @@ impl Run {
         (run.first > 0 && Run::is_named_in(id)).then_some(run)
     }
 
+    /// Returns the name of the object that asks whether a run goes on.
+    pub(super) fn question_for(id: &str) -> String {
+        format!("{id}.question")
+    }
+
     /// Whether a name contains the id of a run. Other objects are the user's, and are never deleted.
     pub(super) fn is_named_in(name: &str) -> bool {
         name.split(['_', '.']).filter_map(|field| field.split_once('-')).any(|(count, random)| {
@@ -53,6 +58,18 @@ impl Run {
                 && u32::from_str_radix(random, 16).is_ok()
         })
     }
+}
+
+/// How a run has begun. Version 0.1.3 does not store it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) parent: String,
+    /// Whether the run replaces its parent's data on purpose.
+    pub(super) is_take_over: bool,
+    /// Whether its data directory was restored from a continuous backup.
+    pub(super) is_restored: bool,
+    /// The time that was chosen for that restore.
+    pub(super) restored_to: Option<Timestamp>,
 }
 
 /// A complete archive of one store.
@@ -122,6 +139,9 @@ pub(super) struct Track {
     /// All changes that were durable by this time have been sent.
     pub(super) at: Timestamp,
     pub(super) base: LastBase,
+    /// The last log object of the generation that has a cut with `since`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) untimed: Option<u64>,
 }
 
 /// The state from which the next base becomes due. It is in the target, so that restarts do not postpone one.
@@ -133,7 +153,7 @@ pub(super) enum LastBase {
     Sent {
         at: Timestamp,
         bytes: u64,
-        /// The size of the log since then, which a restore must read.
+        /// The size of the store's changes since then, which a restore must read.
         log_bytes: u64,
     },
 }
@@ -148,6 +168,9 @@ pub(super) struct Cut {
     pub(super) lsn: u64,
     pub(super) batches: u32,
     pub(super) bytes: usize,
+    /// Set if the records may be much older than `at`, as after a restart. They are newer than this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) since: Option<Timestamp>,
 }
 
 /// An object of the log. It is one line of JSON, followed by the batches of its cuts.
@@ -156,6 +179,9 @@ pub(super) struct LogObject {
     /// The state after the cuts.
     pub(super) tracks: Tracks,
     pub(super) cuts: Vec<Cut>,
+    /// Only the first object of a run has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) origin: Option<Origin>,
     #[serde(skip)]
     pub(super) batches: Vec<Bytes>,
 }
@@ -165,9 +191,17 @@ impl LogObject {
         format!("{number:016}_{run}")
     }
 
-    /// Returns the number in a name, if the object is of this run.
-    pub(super) fn number_in(name: &str, run: &str) -> Option<u64> {
-        fields(name).filter(|[_, own]| *own == run).and_then(|[text, _]| number(text))
+    /// Returns the number and the run in a name.
+    pub(super) fn parse_name(name: &str) -> Option<(u64, &str)> {
+        let [text, run] =
+            fields(name).filter(|[_, run]| Run::is_named_in(run) && !run.contains(['.', '_']))?;
+        Some((number(text).filter(|number| *number > 0)?, run))
+    }
+
+    pub(super) fn read(target: &dyn Target, number: u64, run: &str) -> Result<LogObject, TargetError> {
+        let names = [LogObject::name(number, run)];
+        let object = target.get(LOG, &names).pop().transpose()?.and_then(LogObject::decode);
+        object.ok_or_else(|| TargetError::Damaged(format!("{LOG}/{}", names[0])))
     }
 
     pub(super) fn encode(&self) -> Bytes {

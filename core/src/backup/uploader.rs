@@ -5,6 +5,7 @@
 mod bases;
 mod log;
 mod prune;
+mod succession;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -52,16 +53,26 @@ pub struct BackupStatus {
     pub lag_ms: u64,
     /// Whether the last upload has failed.
     pub is_failing: bool,
-    /// The time of the oldest base.
+    /// The oldest time that can be restored.
     pub oldest: Option<Timestamp>,
+    /// The number of gaps since then, whose times cannot be restored.
+    pub gaps: usize,
+}
+
+/// The records up to `lsn` have become durable between the times `since` and `at`.
+#[derive(Clone, Copy)]
+struct Note {
+    since: Timestamp,
+    at: Timestamp,
+    lsn: u64,
 }
 
 /// An open store, and the times at which its journal has grown.
 #[derive(Clone)]
 struct Followed {
     source: Arc<dyn Source>,
-    /// Times with the last record that was durable by then, for the records that have not been sent.
-    notes: VecDeque<(Timestamp, u64)>,
+    /// The times of the records that have not been sent.
+    notes: VecDeque<Note>,
     /// The time of the last look at the journal, and its end.
     seen: (Timestamp, Mark),
 }
@@ -82,18 +93,26 @@ struct State {
     position: Option<Position>,
     /// The end of the run that this server may continue. A full target must be pruned before it can.
     inherited: Option<Position>,
+    /// The last run of this process that was no longer the newest.
+    ended_run: Option<String>,
+    question: Option<succession::Question>,
+    /// Whether a log object must be sent even without changes.
+    owes_answer: bool,
     /// Whether every store must begin a generation, because objects were deleted.
     lacks_objects: bool,
     in_flight: Option<log::Upload>,
     /// The bases that wait for the log, with their sizes in bytes.
     finished: Vec<(Base, u64)>,
     attempts: u64,
-    oldest: BTreeMap<StoreId, Timestamp>,
+    /// The beginnings of the restorable periods.
+    periods: BTreeMap<StoreId, Vec<Timestamp>>,
     /// When old objects were last looked for. `None` if a base has been added since.
     pruned_at: Option<Timestamp>,
     may_delete: bool,
     log_error: Option<TargetError>,
     base_error: Option<TargetError>,
+    /// The first time at which old objects could not be deleted, and the last error.
+    delete_error: Option<(Timestamp, TargetError)>,
 }
 
 impl State {
@@ -103,7 +122,7 @@ impl State {
 
     fn lag_ms(&self, store: StoreId, now: Timestamp) -> u64 {
         match (self.last_base(store), self.stores.get(&store).and_then(|it| it.notes.front())) {
-            (Some(LastBase::MissingSince(at)), _) | (_, Some(&(at, _))) => now.since_ms(at),
+            (Some(LastBase::MissingSince(at)), _) | (_, Some(&Note { at, .. })) => now.since_ms(at),
             _ => 0,
         }
     }
@@ -133,8 +152,9 @@ impl Uploader {
         let (end, now, mut state) = (source.end(), self.host.now(), self.state());
         let known = state.stores.remove(&store).filter(|known| known.seen.1.salt == end.salt);
         let mut notes = known.map(|known| known.notes).unwrap_or_default();
-        notes.retain(|(_, lsn)| *lsn < end.lsn);
-        notes.push_back((now, end.lsn));
+        notes.retain(|note| note.lsn < end.lsn);
+        // The journal has no times, so the age of the records of an earlier process is unknown.
+        notes.push_back(Note { since: Timestamp(0), at: now, lsn: end.lsn });
         state.stores.insert(store, Followed { source, notes, seen: (now, end) });
     }
 
@@ -161,8 +181,9 @@ impl Uploader {
                 continue;
             };
             if end.lsn > followed.seen.1.lsn {
+                let since = followed.notes.get(NOTES_MAX - 1).map_or(followed.seen.0, |last| last.since);
                 followed.notes.truncate(NOTES_MAX - 1);
-                followed.notes.push_back((now, end.lsn));
+                followed.notes.push_back(Note { since, at: now, lsn: end.lsn });
             }
             followed.seen = (now, end);
         }
@@ -173,10 +194,12 @@ impl Uploader {
     pub fn status(&self, store: StoreId) -> BackupStatus {
         let (now, state) = (self.host.now(), self.state());
         let is_failing = state.log_error.is_some() || state.base_error.is_some();
+        let periods = state.periods.get(&store).map_or(&[][..], Vec::as_slice);
         BackupStatus {
             is_failing,
             lag_ms: state.lag_ms(store, now),
-            oldest: state.oldest.get(&store).copied(),
+            oldest: periods.first().copied(),
+            gaps: periods.len().saturating_sub(1),
         }
     }
 
@@ -195,12 +218,13 @@ impl Uploader {
             matches!(state.last_base(*store), Some(LastBase::Sent { at, .. }) if now.since_ms(at) > 2 * bases::AGE_MS_MAX)
         });
         let error = state.log_error.as_ref().or(state.base_error.as_ref());
-        let what = match error {
+        let undeleted = state.delete_error.as_ref().filter(|(at, _)| now.since_ms(*at) >= bases::AGE_MS_MAX);
+        let (what, error) = match error {
             // The lag begins again at a start, which must not end the alert.
-            Some(_) if state.position.is_none() => "is not running".to_owned(),
-            _ if lag_ms >= LAG_MS_MAX => format!("lacks the last {} minutes", lag_ms / MINUTE_MS),
-            Some(_) if has_old_base => "has had no full copy for two days".to_owned(),
-            _ => return None,
+            Some(_) if state.position.is_none() => ("is not running".to_owned(), error),
+            _ if lag_ms >= LAG_MS_MAX => (format!("lacks the last {} minutes", lag_ms / MINUTE_MS), error),
+            Some(_) if has_old_base => ("has had no full copy for two days".to_owned(), error),
+            _ => ("has deleted no old objects for a day".to_owned(), Some(&undeleted?.1)),
         };
         let why = error.map_or_else(|| "the target is slow".to_owned(), ToString::to_string);
         Some(format!("the backup to {} {what}: {why}", self.settings.target))

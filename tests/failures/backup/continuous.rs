@@ -192,6 +192,17 @@ fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     site.run("backup ~/copy --from TARGET", 6, "it ends there because the object log/")?;
     site.run("store check ~/copy --verify", 2, "check it with `windlass doctor")?;
     ensure!(site.jobs_in("copy")? == 2);
+    let report = site.run("store check TARGET --verify", 6, "")?;
+    let run = report.split(" --backup-take-over ").nth(1).and_then(|rest| rest.split(';').next());
+    site.server
+        .setting
+        .env
+        .push(("WINDLASS_BACKUP_TAKE_OVER".to_owned(), run.unwrap_or_default().to_owned()));
+    site.server.restart()?;
+    site.catch_up();
+    site.server.stop()?;
+    site.run("backup ~/renewed --from TARGET", 0, "a take-over")?;
+    ensure!(site.jobs_in("renewed")? == 3);
     site.objects("parts")?.iter().try_for_each(fs::remove_file)?;
     site.run("backup ~/nothing --from TARGET", 6, "the object parts/")?;
     ensure!(!site.path("nothing").exists());
@@ -305,6 +316,66 @@ fn outdated_copy_does_not_continue_the_backup_until_it_takes_over() -> Result<()
     )?;
     ensure!((site.jobs_in("new")?, site.jobs_in("old")?) == (1, 5));
     site.refused_run("data", "another data directory").map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn restored_copy_takes_the_target_only_when_told_and_the_original_resumes() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    site.run("backup ~/copy --from TARGET", 0, "")?;
+    let run = site.refused_run("copy", "the original has written")?;
+    let copy = Server::start(&site.path("copy"), &["--backup-to", &site.target, "--backup-take-over", &run])?;
+    site.api.until("/alerts", |alerts| alerts.to_string().contains("another data directory"));
+    enqueue(&site.api, 3);
+    drop(copy);
+    site.catch_up();
+    site.server.stop()?;
+    site.run("backup ~/last --from TARGET", 0, "a take-over has abandoned")?;
+    ensure!(site.jobs_in("last")? == 3);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    let away = site.path("away");
+    for (name, is_away, code, mentions) in [("whole", false, 0, ""), ("holed", true, 6, "have no times")] {
+        if is_away {
+            fs::rename(&site.target, &away)?;
+        }
+        enqueue(&site.api, 1);
+        site.server.stop()?;
+        let at = Clock::system().now().wall.to_rfc3339();
+        // A shorter time counts as the precision of a restore.
+        std::thread::sleep(Duration::from_secs(3));
+        site.server.restart()?;
+        if is_away {
+            fs::rename(&away, &site.target)?;
+        }
+        site.catch_up();
+        site.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
+        ensure!(site.run("store check TARGET", 0, "")?.contains("default, after a gap") == is_away);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn backup_without_its_runs_is_restored_and_refused_by_an_empty_server() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    for _ in 0..2 {
+        site.server.restart()?;
+        enqueue(&site.api, 1);
+        site.server.stop()?;
+    }
+    for (folder, code) in [("runs", 0), ("log", 6), ("bases", 3)] {
+        fs::remove_dir_all(Path::new(&site.target).join(folder))?;
+        site.run(&format!("server {ONLY_NATIVE} --data-dir ~/new --backup-to TARGET"), 1, "it has a backup")?;
+        site.run(&format!("backup ~/without-{folder} --from TARGET"), code, "")?;
+    }
+    ensure!((site.jobs_in("without-runs")?, site.jobs_in("without-log")?) == (2, 0));
+    Ok(())
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! knows the one before it, so the state of a store is the number of its last change.
 
 mod fakes;
+mod incidents;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +14,7 @@ use windlass_core::backup::{
 use windlass_core::series::HOUR_MS;
 use windlass_core::time::Timestamp;
 
-use self::fakes::{Change, Directory, Handle, Journal, Process, World, decode};
+use self::fakes::{Change, Directory, Handle, Journal, Process, RESTORED, World, decode};
 use crate::rng::Rng;
 pub use crate::routing::{Situations, Violation};
 
@@ -31,8 +32,11 @@ const KEPT: &str = "kept period is restorable";
 const BOUNDED: &str = "target stops growing";
 /// Without faults, the lag returns to 0 and `send_log` comes to an end.
 const CATCHES_UP: &str = "backup catches up";
+/// A restore without a problem or note has every change that the target had confirmed before its time.
+const COMPLETE: &str = "silent restores are complete";
 /// The names of all invariants.
-pub const INVARIANTS: [&str; 7] = [ONE_CONTENT, REAL_STATE, NO_GAP, ONLY_HEIR, KEPT, BOUNDED, CATCHES_UP];
+pub const INVARIANTS: [&str; 8] =
+    [ONE_CONTENT, REAL_STATE, NO_GAP, ONLY_HEIR, KEPT, BOUNDED, CATCHES_UP, COMPLETE];
 
 const STEPS: u32 = 400;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -54,6 +58,7 @@ pub fn run(seed: u64) -> Result<Situations, Violation> {
         match simulation.below(40) {
             0 | 1 => simulation.wait(simulation.below(16 * HOUR_MS)),
             2 | 3 => simulation.settle(),
+            4 if simulation.below(4) == 0 => simulation.have_incident(),
             _ => simulation.step(),
         }
     }
@@ -88,7 +93,14 @@ impl Simulation {
         settings.take_over.clone_from(&take_over);
         let (process, started) = (world.processes.len(), world.now);
         let uploader = Arc::new(Uploader::new(self.handle(process, 0), self.handle(process, 0), settings));
-        world.processes.push(Process { uploader, directory, started, take_over, busy: [false; 2] });
+        world.processes.push(Process {
+            uploader,
+            directory,
+            started,
+            take_over,
+            has_run: false,
+            busy: [false; 2],
+        });
         world.directories[directory].process = Some(process);
         world.directories[directory].epoch += 1;
         let stores = world.directories[directory].stores();
@@ -122,13 +134,15 @@ impl Simulation {
             35..52 => self.uploader(process).note(),
             52..75 => self.on_thread(process, 0, |uploader| _ = uploader.send_log()),
             75..88 => self.on_thread(process, 1, |uploader| _ = uploader.prune().and(uploader.send_bases())),
-            88..92 => self.on_thread(process, 0, |uploader| self.check_run(directory, uploader)),
+            88 => self.on_thread(process, 0, |uploader| _ = uploader.is_asked()),
+            89..92 => self.on_thread(process, 0, |uploader| self.check_run(directory, uploader)),
             92 => _ = self.start(directory, None),
             93 | 94 => {
                 let store = self.world().create_store(directory).unwrap_or(store);
                 self.uploader(process).follow(store, self.handle(process, store));
             }
-            95 | 96 => self.check_restores(store),
+            95 => self.check_restores(store),
+            96 => self.check_damaged_restore(store),
             97.. if has_rivals => self.start_rival(directory),
             _ => {}
         }
@@ -145,7 +159,7 @@ impl Simulation {
     }
 
     fn check_run(&self, directory: usize, uploader: &Uploader) {
-        let newest = self.contents().newest_run().to_owned();
+        let newest = Contents::read_runs(self).unwrap_or_default().newest_run().to_owned();
         if uploader.check_run().is_ok() {
             self.world().directories[directory].newest_seen = newest;
         }
@@ -166,8 +180,8 @@ impl Simulation {
                 for (store, journal) in &mut copy.journals {
                     *journal = Journal::new(salt, state(*store, at).unwrap_or(0), journal.exists);
                 }
-                (copy.claim, copy.runs) = (Claim::of_copy("", &contents), vec![newest]);
-                (copy.origin, copy.behind) = ("run of a restored copy", None);
+                (copy.claim, copy.runs) = (Claim::of_copy("", &contents).restored_to(at), vec![newest]);
+                (copy.origin, copy.behind) = (RESTORED, None);
             }
             2 => {
                 let Some(old) = self.world().old_snapshot.replace(copy) else { return };
@@ -188,6 +202,18 @@ impl Simulation {
 
     /// Returns the restored state, and checks that no change before it is missing.
     fn restore(&self, contents: &Contents, base: &Base, at: Option<Timestamp>) -> (usize, Replay) {
+        let (state, replay) = self.restore_despite_damage(contents, base, at);
+        let is_whole = replay.problem.as_ref().is_none_or(|it| !it.contains("missing"));
+        self.world().ensure(is_whole, KEPT, || format!("{replay:?}"));
+        (state, replay)
+    }
+
+    fn restore_despite_damage(
+        &self,
+        contents: &Contents,
+        base: &Base,
+        at: Option<Timestamp>,
+    ) -> (usize, Replay) {
         let parts = self.get(PARTS, &Vec::from_iter(base.part_names()));
         let archive = decode(&Vec::from_iter(parts.into_iter().flatten().flatten()));
         self.world().ensure(archive.len() == 2, KEPT, || format!("{base:?} lacks parts"));
@@ -200,8 +226,7 @@ impl Simulation {
             Ok::<_, TargetError>(())
         });
         let [replay] = replays;
-        let is_whole = replayed.is_ok() && replay.problem.as_ref().is_none_or(|it| !it.contains("missing"));
-        self.world().ensure(is_whole, KEPT, || format!("{replay:?}"));
+        self.world().ensure(replayed.is_ok(), KEPT, || format!("{replay:?}"));
         (state, replay)
     }
 
@@ -219,9 +244,11 @@ impl Simulation {
             world.ensure(is_real, REAL_STATE, || format!("{state} at {at:?} from {replay:?}"));
             let is_daily = bases.windows(2).all(|pair| pair[0].at.since_ms(pair[1].at) >= DAY_MS);
             let is_excused = world.has_skews || world.has_rivals || world.has_drops;
-            world.ensure(is_excused || is_daily && replay.problem.is_none(), NO_GAP, || format!("{bases:?}"));
-            replay.problem.iter().for_each(|_| world.reach("gap"));
+            let has_gap = replay.problem.as_ref().is_some_and(|it| it.contains("gap"));
+            world.ensure(is_excused || is_daily && !has_gap, NO_GAP, || format!("{bases:?}"));
+            has_gap.then(|| world.reach("gap"));
         }
+        self.check_complete(store, at);
         let moments = self.world().moments.clone();
         // The oldest moment is the first to suffer from a wrong deletion.
         for index in [0, self.below(moments.len() as u64) as usize] {
@@ -232,7 +259,11 @@ impl Simulation {
 
     fn expect_state(&self, contents: &Contents, store: StoreId, at: Option<Timestamp>, state: usize) {
         let found = contents.bases_for(store, at).first().map(|base| self.restore(contents, base, at));
-        self.world().ensure(found.as_ref().is_some_and(|found| found.0 == state), KEPT, || {
+        let has_rivals = self.world().has_rivals;
+        let is_right = |(found, replay): &(usize, Replay)| {
+            *found == state && (at.is_some() || has_rivals || replay.problem.is_none())
+        };
+        self.world().ensure(found.as_ref().is_some_and(is_right), KEPT, || {
             format!("store {store} had {state} at {at:?}, but the restore gives {found:?} from {contents:?}")
         });
     }
@@ -248,7 +279,9 @@ impl Simulation {
         let mut process = running.unwrap_or_else(|| self.start(directory, None));
         let uploader = self.uploader(process);
         uploader.allow_deletions(self.world().may_delete());
-        if let Err(error) = uploader.check_run().and_then(|()| uploader.send_log()) {
+        // A restored copy first waits for an answer of the original.
+        let sent = uploader.check_run().and_then(|()| uploader.send_log()).inspect(|_| self.wait(6_000));
+        if let Err(error) = sent.and_then(|_| uploader.send_log()) {
             let has_rivals = self.world().has_rivals;
             self.world().ensure(has_rivals, NO_GAP, || error.to_string());
             process = self.start(directory, error.to_string().rsplit(' ').next().map(str::to_owned));
@@ -311,7 +344,7 @@ impl World {
 
     fn commit(&mut self, directory: usize, store: StoreId) {
         let own = &mut self.directories[directory];
-        self.changes.push(Change { previous: own.journal(store).state(), at: self.now });
+        self.changes.push(Change { store, previous: own.journal(store).state(), at: self.now });
         own.append(store, Some(self.changes.len() - 1));
     }
 

@@ -11,7 +11,7 @@ use crate::time::Timestamp;
 
 /// The age at which a base is followed by a new one, in milliseconds.
 pub(super) const AGE_MS_MAX: u64 = 24 * HOUR_MS;
-/// A base is also due when the log since the last one exceeds both its size and this, in bytes.
+/// A base is also due when the store's changes since the last one exceed both its size and this, in bytes.
 const LOG_BYTES_MIN: u64 = 256 << 20;
 
 fn is_due(last: LastBase, now: Timestamp) -> bool {

@@ -1,18 +1,17 @@
-//! Begins a run, and appends to the log.
-
-use std::sync::Arc;
+//! Appends to the log.
 
 use bytes::Bytes;
 
-use super::{Followed, Position, Uploader};
-use crate::backup::claim::foreign;
+use super::{Followed, Note, Position, Uploader};
 use crate::backup::objects::{Base, Cut, LastBase, LogObject, Track};
-use crate::backup::{BASES, Claim, Contents, Gap, LOG, Mark, RUNS, StoreId, TargetError};
+use crate::backup::{BASES, Gap, LOG, StoreId, TargetError};
 
 /// The approximate size of a cut's description, in bytes.
 const CUT_BYTES: usize = 100;
-/// A smaller object counts as this many bytes towards the next base, because each costs a restore a request.
+/// Smaller changes count as this many bytes towards the next base, because a restore needs a request for them.
 const REQUEST_BYTES: u64 = 32 << 10;
+/// A cut whose records may be older than this says so, in milliseconds. Notes are made once a second.
+const TIMED_MS_MAX: u64 = 2_000;
 /// A larger step back of the clock begins a generation, because a restore stops at the first later time.
 pub(super) const STEP_BACK_MS_MAX: u64 = 10_000;
 
@@ -31,14 +30,15 @@ impl Followed {
         &self,
         store: StoreId,
         track: &mut Track,
-        object: &mut LogObject,
+        (object, number): (&mut LogObject, u64),
         mut room: usize,
     ) -> Result<(), Gap> {
         let (now, end) = self.seen;
         if end.salt != track.mark.salt || end.lsn < track.mark.lsn {
             return Err(Gap::Diverged);
         }
-        for (at, lsn) in self.notes.iter().copied().chain([(now, end.lsn)]) {
+        let last = Note { since: now, at: now, lsn: end.lsn };
+        for Note { since, at, lsn } in self.notes.iter().copied().chain([last]) {
             if track.at.since_ms(at) > STEP_BACK_MS_MAX {
                 return Err(Gap::Dropped);
             }
@@ -48,7 +48,9 @@ impl Followed {
                 track.mark = changes.last;
                 if batches > 0 {
                     room = room.saturating_sub(bytes + CUT_BYTES);
-                    object.cuts.push(Cut { store, at, lsn: changes.last.lsn, batches, bytes });
+                    let since = Some(since.max(track.at)).filter(|since| at.since_ms(*since) > TIMED_MS_MAX);
+                    track.untimed = since.map(|_| number).or(track.untimed);
+                    object.cuts.push(Cut { store, at, lsn: changes.last.lsn, batches, bytes, since });
                     object.batches.push(changes.bytes.into());
                 }
             }
@@ -64,10 +66,10 @@ impl Followed {
     fn new_track(&self, generation: u64, old: Option<Track>) -> Track {
         let since = match old.map(|track| track.base) {
             Some(LastBase::MissingSince(since)) => since,
-            _ => self.notes.front().map_or(self.seen.0, |(at, _)| *at),
+            _ => self.notes.front().map_or(self.seen.0, |note| note.at),
         };
         let (at, mark) = self.seen;
-        Track { generation, mark, at, base: LastBase::MissingSince(since.min(at)) }
+        Track { generation, mark, at, base: LastBase::MissingSince(since.min(at)), untimed: None }
     }
 }
 
@@ -81,21 +83,9 @@ impl Uploader {
         let sent = self.send_next();
         let mut state = self.state();
         state.log_error = sent.clone().err();
-        sent.map(|()| state.stores.values().any(|followed| !followed.notes.is_empty()))
-    }
-
-    /// Ends the run if it is no longer the newest. Call it regularly, between calls of
-    /// [`send_log`](Self::send_log).
-    ///
-    /// # Errors
-    /// Returns the error of the target.
-    pub fn check_run(&self) -> Result<(), TargetError> {
-        let (contents, mut state) = (Contents::read_runs(&*self.target)?, self.state());
-        if state.position.take_if(|position| position.run != contents.newest_run()).is_some() {
-            state.in_flight = None;
-            state.oldest.clear();
-        }
-        Ok(())
+        sent.map(|()| {
+            state.position.is_some() && state.stores.values().any(|followed| !followed.notes.is_empty())
+        })
     }
 
     fn send_next(&self) -> Result<(), TargetError> {
@@ -103,7 +93,9 @@ impl Uploader {
             let state = self.state();
             (state.position.clone(), state.in_flight.clone())
         };
-        let position = position.map_or_else(|| self.begin_run(), Ok)?;
+        let Some(position) = position.map_or_else(|| self.begin_run(), |it| Ok(Some(it)))? else {
+            return Ok(());
+        };
         let Some(upload) = in_flight.or_else(|| self.prepare(&position)) else { return Ok(()) };
         self.state().in_flight = Some(upload.clone());
         upload.bases.iter().try_for_each(|base| self.target.put(BASES, &base.name(), Bytes::new()))?;
@@ -119,57 +111,16 @@ impl Uploader {
         Ok(())
     }
 
-    fn begin_run(&self) -> Result<Position, TargetError> {
-        let (contents, mut claim) = (Contents::read(&*self.target)?, self.host.claim());
-        let mut tracks = contents.tracks_at(&*self.target, contents.end)?;
-        let sources =
-            Vec::from_iter(self.state().stores.iter().map(|(store, it)| (*store, Arc::clone(&it.source))));
-        let is_rolled_back = sources.iter().any(|(store, source)| {
-            let sent =
-                tracks.get(store).map(|track| track.mark).filter(|mark| mark.salt == source.end().salt);
-            sent.is_some_and(|mark| source.read(mark, mark.lsn, 0).err() == Some(Gap::Diverged))
-        });
-        let newer = is_rolled_back
-            .then(|| ("the target has changes that this data directory lacks", contents.newest_run()));
-        if let Some((why, run)) = claim.objection(&self.settings.target, &contents).or(newer) {
-            if self.settings.take_over.as_deref() != Some(run) {
-                self.state().inherited = None;
-                return Err(foreign(why, run));
-            }
-            // The journal of a clone can look the same and yet differ, so every store begins a generation.
-            tracks
-                .values_mut()
-                .for_each(|track| track.mark = Mark { epoch: track.mark.epoch, ..Mark::default() });
-        }
-        let inherited = Position {
-            run: contents.newest_run().to_owned(),
-            next: contents.end + 1,
-            tracks: tracks.clone(),
-        };
-        self.state().inherited = Some(inherited);
-        let run = claim.next_run(&contents, self.host.random());
-        self.host.save_claim(&claim)?;
-        self.target.prepare()?;
-        // The first log object comes before the run, so that no later run can see the run without its tracks.
-        let first = LogObject { tracks, ..LogObject::default() };
-        self.target.put(LOG, &LogObject::name(run.first, &run.id), first.encode())?;
-        self.target.put(RUNS, &run.name(), Bytes::new())?;
-        self.host.save_claim(&Claim::of_run(&self.settings.target, &run.id))?;
-        let (position, mut state) =
-            (Position { run: run.id, next: run.first + 1, tracks: first.tracks }, self.state());
-        (state.position, state.inherited, state.pruned_at) = (Some(position.clone()), None, None);
-        Ok(position)
-    }
-
     /// Builds the next upload. Returns `None` if nothing has changed that a restore needs.
     fn prepare(&self, position: &Position) -> Option<Upload> {
-        let (stores, finished, may_delete, lacks_objects) = {
+        let (stores, finished, may_delete, lacks_objects, owes_answer) = {
             let mut state = self.state();
             (
                 state.stores.clone(),
                 state.finished.clone(),
                 state.may_delete,
                 std::mem::take(&mut state.lacks_objects),
+                std::mem::take(&mut state.owes_answer),
             )
         };
         let mut object = LogObject { tracks: position.tracks.clone(), ..LogObject::default() };
@@ -178,7 +129,7 @@ impl Uploader {
         for (store, followed) in &stores {
             let old = position.tracks.get(store).copied();
             let moved = old.filter(|_| !lacks_objects).and_then(|mut track| {
-                followed.read(*store, &mut track, &mut object, room).ok().map(|()| track)
+                followed.read(*store, &mut track, (&mut object, position.next), room).ok().map(|()| track)
             });
             object.tracks.insert(*store, moved.unwrap_or_else(|| followed.new_track(position.next, old)));
         }
@@ -193,16 +144,17 @@ impl Uploader {
         }
         if object.cuts.is_empty()
             && bases.is_empty()
+            && !owes_answer
             && object.tracks.values().all(|it| it.generation < position.next)
         {
             self.state().advance(Position { tracks: object.tracks, ..position.clone() });
             return None;
         }
-        let (now, weight) =
-            (self.host.now(), REQUEST_BYTES.max(object.cuts.iter().map(|cut| cut.bytes as u64).sum()));
+        let now = self.host.now();
         object.tracks.retain(|store, track| {
-            if let LastBase::Sent { log_bytes, .. } = &mut track.base {
-                *log_bytes = log_bytes.saturating_add(weight);
+            let own = object.cuts.iter().filter(|cut| cut.store == *store).map(|cut| cut.bytes as u64);
+            if let (LastBase::Sent { log_bytes, .. }, own @ 1..) = (&mut track.base, own.sum::<u64>()) {
+                *log_bytes = log_bytes.saturating_add(own.max(REQUEST_BYTES));
             }
             !may_delete
                 || now.since_ms(track.at) <= self.settings.keep_ms
@@ -224,7 +176,7 @@ impl super::State {
             if let Some(track) =
                 position.tracks.get(store).filter(|track| track.mark.salt == followed.seen.1.salt)
             {
-                followed.notes.retain(|(_, lsn)| *lsn > track.mark.lsn);
+                followed.notes.retain(|note| note.lsn > track.mark.lsn);
             }
         }
         self.finished.retain(|(base, _)| {

@@ -50,7 +50,7 @@ impl Uploader {
         // The names are listed before the run is checked, so that they include nothing of a newer run.
         let list = |folder| self.target.list(folder, ALL_NAMES);
         let (mut bases, mut parts, mut runs) = (list(BASES)?, list(PARTS)?, list(RUNS)?);
-        let contents = Contents::read(&*self.target)?;
+        let mut contents = Contents::read(&*self.target)?;
         if contents.newest_run() != position.run {
             return Ok(());
         }
@@ -62,7 +62,6 @@ impl Uploader {
             let exists = position.tracks.contains_key(&store) || self.host.name_of(store).is_some();
             needed(contents.bases_for(store, None), exists, now, keep_ms)
         }));
-        self.state().oldest = kept.iter().map(|base| (base.store, base.at)).collect();
         if !has_run && kept.len() == contents.bases.len() {
             return Ok(());
         }
@@ -73,11 +72,30 @@ impl Uploader {
         let from = in_use().map(|base| base.from).fold(position.next - 1, u64::min);
         bases.retain(|name| is_unused(name) && *name < LogObject::name(position.next, ""));
         parts.retain(is_unused);
-        runs.retain(|name| Run::parse(name).is_some_and(|run| *run.id < *contents.run_of(from)));
+        runs.retain(|name| name.split(['_', '.']).next() < Some(contents.run_of(from)));
         let log = self.target.list(LOG, ALL_NAMES.start..&LogObject::name(from, ""))?;
-        for (folder, mut names) in [(BASES, bases), (PARTS, parts), (LOG, log), (RUNS, runs)] {
+        let deleted = self.delete([(BASES, bases), (PARTS, parts), (LOG, log), (RUNS, runs)], now);
+        contents.bases.retain(|base| used.contains(&base.name()));
+        self.note_periods(&contents).and(deleted)
+    }
+
+    fn delete(&self, folders: [(&str, Vec<String>); 4], now: Timestamp) -> Result<(), TargetError> {
+        let deleted = folders.into_iter().try_for_each(|(folder, mut names)| {
             names.retain(|name| Run::is_named_in(name));
-            self.target.delete(folder, &names)?;
+            self.target.delete(folder, &names)
+        });
+        let mut state = self.state();
+        let since = state.delete_error.take().map_or(now, |(at, _)| at);
+        state.delete_error = deleted.clone().err().map(|error| (since, error));
+        deleted
+    }
+
+    fn note_periods(&self, contents: &Contents) -> Result<(), TargetError> {
+        let periods = contents.restorable(&*self.target, &contents.omissions(&*self.target)?)?;
+        let mut state = self.state();
+        state.periods.clear();
+        for period in periods {
+            state.periods.entry(period.store).or_default().push(*period.times.start());
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use indicatif::ProgressBar;
 use serde_json::json;
-use windlass_core::backup::{ALL_NAMES, Contents, Target, TargetError};
+use windlass_core::backup::{ALL_NAMES, Contents, Period, Target, TargetError};
 
 use super::{BackupArgs, on_signal, refusal, show_progress};
 use crate::cli::connect::block_on;
@@ -106,13 +106,14 @@ pub(super) fn restore(
     Ok(())
 }
 
-fn describe(Restored { namespace, reached, problem, .. }: &Restored) -> String {
+fn describe(Restored { namespace, reached, problem, abandoned, .. }: &Restored) -> String {
     let content = reached.map_or_else(
         || "without any data".to_owned(),
         |at| format!("with everything that was confirmed before {}", at.to_rfc3339()),
     );
     let problem = problem.as_ref().map(|why| format!("; it ends there because {why}")).unwrap_or_default();
-    format!("restored namespace {namespace} {content}{problem}")
+    let notes = String::from_iter(abandoned.iter().map(|text| format!("\n  note: {text}")));
+    format!("restored namespace {namespace} {content}{problem}{notes}")
 }
 
 /// Writes beside the folders, which would belong to the wrong user if this command created them.
@@ -145,7 +146,8 @@ pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result
         advice: "",
     };
     let contents = Contents::read(&*target).map_err(failed)?;
-    let (periods, mut findings) = (contents.periods(&*target).map_err(failed)?, Vec::new());
+    let omissions = contents.omissions(&*target).map_err(failed)?;
+    let (periods, mut findings) = (contents.restorable(&*target, &omissions).map_err(failed)?, Vec::new());
     if periods.is_empty() {
         // A new target is checked with --write.
         let detail = "there is no complete backup here".to_owned();
@@ -153,16 +155,33 @@ pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result
     } else {
         findings.push(finding("run", Ok(contents.newest_run().to_owned())));
     }
-    let mut previous = "";
-    for (namespace, period) in periods {
-        let gap = if std::mem::replace(&mut previous, namespace) == namespace { ", after a gap" } else { "" };
-        let [from, to] = [period.start(), period.end()].map(|at| at.to_rfc3339());
+    let mut previous = None;
+    for Period { store, namespace, times, .. } in periods {
+        let gap = if previous.replace(store) == Some(store) { ", after a gap" } else { "" };
+        // A clock that was ahead has dated changes in the future, and such a time cannot be chosen.
+        let end = value::now().max(*times.start()).min(*times.end());
+        let [from, to] = [*times.start(), end].map(|at| at.to_rfc3339());
         findings.push(finding("period", Ok(format!("{namespace}{gap}: {from} to {to}"))));
     }
-    findings.extend(contents.check_names(&*target).err().map(|error| finding("objects", Err(error))));
+    for omission in &omissions {
+        if let Some(base) = contents.bases_for(omission.store, None).first() {
+            let detail = format!("{}: {}", base.namespace, omission.text);
+            findings.push(Finding { name: "changes", ok: !omission.needs_repair(), detail, advice: "" });
+        }
+    }
+    let with_remedy = |error| match error {
+        TargetError::Damaged(_) => TargetError::Failed(format!(
+            "{error}; for new full copies, restart the server once with --backup-take-over {}; the old object \
+             is reported until it expires",
+            contents.newest_run()
+        )),
+        other => other,
+    };
+    let missing = contents.check_names(&*target).err();
+    findings.extend(missing.map(|error| finding("objects", Err(with_remedy(error)))));
     findings.extend(flags.write.then(|| finding("write", try_writing(&*target))));
     let verify =
         || contents.verify(&*target).map(|objects| format!("all {} objects are intact", count(objects)));
-    findings.extend(flags.verify.then(|| finding("verify", verify())));
+    findings.extend(flags.verify.then(|| finding("verify", verify().map_err(with_remedy))));
     Ok(findings)
 }

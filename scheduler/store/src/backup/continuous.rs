@@ -29,6 +29,10 @@ const CLAIM_FILE: &str = "BACKUP";
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the server looks for a newer run, and repeats a warning.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The least time between two looks for a question. They follow a note, so they are usually 2 s apart.
+const QUESTION_INTERVAL: Duration = Duration::from_millis(1_500);
+/// How long a start waits for the target's file system, which may be a network mount that hangs.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a refusal, and after a failed base or deletion.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -144,12 +148,12 @@ fn check_directory(target: &Path, data_dir: &Path) -> Result<(), String> {
 /// the old server may still run.
 fn check_new_store(target: &dyn Target, settings: &Settings, data_dir: &Path) -> Result<(), String> {
     let (dir, from) = (data_dir.display(), &settings.target);
-    let contents = Contents::read_runs(target).map_err(|error| {
+    let run = Contents::any_run(target).map_err(|error| {
         format!("{error}; {dir} is empty, so the server must know whether there is a backup")
     })?;
-    match contents.newest_run() {
-        run if run.is_empty() || settings.take_over.as_deref() == Some(run) => Ok(()),
-        run => Err(format!(
+    match run.filter(|run| settings.take_over.as_ref() != Some(run)) {
+        None => Ok(()),
+        Some(run) => Err(format!(
             "it has a backup, but {dir} is empty; restore it with `windlass backup {dir} --from {from}`, or \
              begin without data with --backup-take-over {run}"
         )),
@@ -168,7 +172,14 @@ impl ContinuousBackup {
         settings.target = location.to_string();
         let checked = location.open(with_role).and_then(|target| {
             if let Location::Directory(path) = &location {
-                check_directory(path, &server.data_dir)?;
+                let ((report, result), path, dir) = (sync_channel(1), path.clone(), server.data_dir.clone());
+                let checking =
+                    std::thread::Builder::new().spawn(move || report.send(check_directory(&path, &dir)));
+                checking.map_err(|error| error.to_string())?;
+                result.recv_timeout(DIRECTORY_TIMEOUT).unwrap_or_else(|_| {
+                    tracing::warn!(target: LOG_TARGET, "the directory of the backup does not respond");
+                    Ok(())
+                })?;
             }
             if matches!(is_in(&server.data_dir), Ok(false)) {
                 check_new_store(&*target, &settings, &server.data_dir)?;
@@ -197,8 +208,8 @@ impl ContinuousBackup {
 
     /// Begins to upload. Call it once the stores are open, so that they can be compared with the target.
     pub fn start(&self) -> std::io::Result<()> {
-        let [(stop, stopped), (wake_log, noted), (wake_bases, logged), (finish, finished)] =
-            [1; 4].map(sync_channel);
+        let [(stop, stopped), (wake_bases, logged), (finish, finished)] = [1; 3].map(sync_channel);
+        let (wake_log, noted) = sync_channel(1);
         let ([notes, log, bases], interval) = ([(); 3].map(|()| Arc::clone(&self.uploader)), self.interval);
         let thread = |name: &str| std::thread::Builder::new().name(name.to_owned());
         thread("backup-notes").spawn(move || keep_noting(&notes, interval, &stopped, &wake_log))?;
@@ -222,20 +233,30 @@ impl ContinuousBackup {
     }
 }
 
-fn keep_noting(uploader: &Uploader, interval: Duration, stopped: &Receiver<()>, wake_log: &SyncSender<()>) {
+/// After each note, it tells `wake_log` whether an upload is due.
+fn keep_noting(uploader: &Uploader, interval: Duration, stopped: &Receiver<()>, wake_log: &SyncSender<bool>) {
     let mut woken = Instant::now();
     while stopped.recv_timeout(interval.min(NOTE_INTERVAL)) == Err(RecvTimeoutError::Timeout) {
         uploader.note();
-        if woken.elapsed() >= interval && wake_log.try_send(()).is_ok() {
+        let is_due = woken.elapsed() >= interval;
+        if wake_log.try_send(is_due).is_ok() && is_due {
             woken = Instant::now();
         }
     }
     uploader.note();
-    let _ = wake_log.try_send(());
+    let _ = wake_log.send(true);
 }
 
-fn keep_sending_log(uploader: &Uploader, noted: &Receiver<()>, wake_bases: &SyncSender<()>) {
+fn keep_sending_log(uploader: &Uploader, noted: &Receiver<bool>, wake_bases: &SyncSender<()>) {
     let (mut checked, mut not_before, mut is_failing) = (Instant::now(), Instant::now(), false);
+    let mut polled = Instant::now();
+    // An upload would show an error of the target, so it follows an error too.
+    let mut is_asked = || {
+        polled.elapsed() >= QUESTION_INTERVAL && {
+            polled = Instant::now();
+            uploader.is_asked() != Ok(false)
+        }
+    };
     loop {
         let is_check_due = checked.elapsed() >= CHECK_INTERVAL;
         if is_check_due {
@@ -254,7 +275,8 @@ fn keep_sending_log(uploader: &Uploader, noted: &Receiver<()>, wake_bases: &Sync
             Err(TargetError::Foreign(_)) => not_before = Instant::now() + RETRY_PAUSE,
             _ => _ = wake_bases.try_send(()),
         }
-        if sent != Ok(true) && !noted.iter().any(|()| Instant::now() >= not_before) {
+        let goes_on = |is_due| !is_failing && is_asked() || is_due && Instant::now() >= not_before;
+        if sent != Ok(true) && !noted.iter().any(goes_on) {
             return;
         }
     }

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use windlass_core::backup::{RUNS, Target, TargetError};
+use windlass_core::backup::{BASES, LOG, PARTS, RUNS, Target, TargetError};
 
 const MAGIC: &[u8] = b"WINDLOBJ";
 const FORMAT: u32 = 1;
@@ -61,7 +61,9 @@ impl Location {
     /// Whether this is a bucket, or a directory to which a backup has been written.
     #[must_use]
     pub fn may_have_backup(&self) -> bool {
-        !matches!(self, Location::Directory(path) if matches!(path.join(RUNS).try_exists(), Ok(false)) || path.is_file())
+        let Location::Directory(path) = self else { return true };
+        let may_exist = |folder| !matches!(path.join(folder).try_exists(), Ok(false));
+        !path.is_file() && [RUNS, LOG, BASES, PARTS].into_iter().any(may_exist)
     }
 
     /// Creates a client, without a request. Its methods must not be called in an asynchronous task. Only

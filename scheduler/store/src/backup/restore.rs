@@ -50,6 +50,9 @@ pub struct Restored {
     pub reached: Option<Timestamp>,
     /// Why it lacks later changes.
     pub problem: Option<String>,
+    /// The changes that it lacks on purpose, after a rollback or take-over.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned: Vec<String>,
 }
 
 /// Reads the parts of a base as one stream.
@@ -100,6 +103,7 @@ impl<'a> Restore<'a> {
                         namespace: record.name.clone(),
                         reached: None,
                         problem: Some(error.to_string()),
+                        abandoned: Vec::new(),
                     });
                 }
                 Err(error) => return Err(error),
@@ -108,7 +112,7 @@ impl<'a> Restore<'a> {
         let (stores, replays): (Vec<_>, _) = begun.into_iter().unzip();
         restored.extend(self.replay(&stores, replays)?);
         stores.iter().try_for_each(|(_, store)| store.close()).map_err(failed)?;
-        save_claim(dir, &Claim::of_copy(place, &self.contents))?;
+        save_claim(dir, &Claim::of_copy(place, &self.contents).restored_to(self.at))?;
         Ok(restored)
     }
 
@@ -205,6 +209,7 @@ impl<'a> Restore<'a> {
                 namespace: record.name.clone(),
                 reached: Some(replay.reached),
                 problem: replay.problem,
+                abandoned: replay.abandoned,
             });
         }
         Ok(restored)

@@ -96,11 +96,12 @@ impl Database {
         let hosts = &self.url().hosts;
         let connection = self.connect_to(&hosts[host], addr).await?;
         let known = last.and_then(|last| last.timeline);
-        if last.is_some_and(|last| last.host == host) {
-            return Ok((Primary { host, addr, timeline: known }, connection));
-        }
         let timeline = timeout(super::database::STATEMENT_WAIT, timeline_of(&connection));
         let timeline = timeline.await.map_err(|_| "it does not answer".to_owned())?;
+        if last.is_some_and(|last| last.host == host) {
+            // The name may now lead to a promoted standby.
+            return Ok((Primary { host, addr, timeline: timeline.max(known) }, connection));
+        }
         let mut newest = (Primary { host, addr, timeline }, connection);
         let Some(timeline) = timeline else { return Ok(newest) };
         let others = (0..hosts.len()).filter(|other| *other != host);

@@ -13,7 +13,10 @@ use windlass_core::time::Timestamp;
 
 use super::{DAY_MS, HOUR_MS, KEEP_MS, ONE_CONTENT, ONLY_HEIR, Rng, Simulation, Situations, Violation};
 
+pub(super) const RESTORED: &str = "run of a restored copy";
+
 pub(super) struct Change {
+    pub(super) store: StoreId,
     pub(super) previous: usize,
     pub(super) at: Timestamp,
 }
@@ -92,6 +95,7 @@ pub(super) struct Process {
     pub(super) directory: usize,
     pub(super) started: Timestamp,
     pub(super) take_over: Option<String>,
+    pub(super) has_run: bool,
     /// Whether the threads for the log and for the bases are in a call.
     pub(super) busy: [bool; 2],
 }
@@ -106,6 +110,10 @@ pub(super) struct World {
     /// The chance that a request fails, per mille.
     failures: u32,
     pub(super) is_calm: bool,
+    /// Whether no request reaches the target.
+    pub(super) is_down: bool,
+    /// Whether a restored copy has begun a run, so that an original may resume.
+    has_restored_run: bool,
     pub(super) has_drops: bool,
     pub(super) has_rivals: bool,
     pub(super) has_skews: bool,
@@ -132,6 +140,8 @@ impl World {
             skew_ms: 0,
             failures: rng.pick(&[20, 100, 250]),
             is_calm: false,
+            is_down: false,
+            has_restored_run: false,
             has_drops: rng.chance(300),
             has_rivals: rng.chance(500),
             has_skews: rng.chance(300),
@@ -139,7 +149,7 @@ impl World {
             objects: BTreeMap::new(),
             ever_sent: BTreeMap::new(),
             late: Vec::new(),
-            changes: vec![Change { previous: 0, at: Timestamp(0) }],
+            changes: vec![Change { store: 0, previous: 0, at: Timestamp(0) }],
             directories: vec![Directory { journals, origin: "run of the original", ..Directory::default() }],
             servers: [0; 2],
             old_snapshot: None,
@@ -195,7 +205,7 @@ impl World {
     fn check_put(&mut self, process: usize, folder: &str, name: &str, body: &Bytes) {
         let earlier = self.ever_sent.insert(format!("{folder}/{name}"), body.clone());
         self.ensure(earlier.is_none_or(|it| it == body), ONE_CONTENT, || format!("{folder}/{name}"));
-        let Process { directory, started, ref take_over, .. } = self.processes[process];
+        let Process { directory, started, ref take_over, has_run, .. } = self.processes[process];
         let own = &mut self.directories[directory];
         match (folder, &Vec::from_iter(name.split('_').map(str::to_owned))[..]) {
             (LOG, [_, run]) => {
@@ -206,7 +216,12 @@ impl World {
                 let is_own = own.runs.iter().any(|run| !run.is_empty() && parent.ends_with(run));
                 let is_heir = parent.is_empty() || is_own && own.behind.as_ref() != Some(parent);
                 let (origin, is_allowed) = (own.origin, take_over.as_ref() == Some(parent));
-                self.ensure(is_heir || is_allowed, ONLY_HEIR, || format!("{name} is a {origin}"));
+                let may_resume = has_run && self.has_restored_run;
+                self.has_restored_run |= origin == RESTORED;
+                self.processes[process].has_run = true;
+                self.ensure(is_heir || is_allowed || may_resume, ONLY_HEIR, || {
+                    format!("{name} is a {origin}")
+                });
                 self.reach(if is_heir { origin } else { "take-over" });
                 // While two servers have run, either history may count. The clock can be an hour behind.
                 self.moments.retain(|(at, owner, ..)| *owner == directory || at.plus_ms(HOUR_MS) < started);
@@ -254,7 +269,7 @@ impl Handle {
         !world.is_calm && world.rng.chance(per_mille)
     }
 
-    /// Lets other threads run. Fails if the process has been killed, so that its calls have no more effect.
+    /// Lets other threads run. Fails during an outage, and if the process has been killed.
     fn pause(&self) -> Result<(), TargetError> {
         if self.chance(60) {
             (0..self.simulation.below(12)).for_each(|_| self.simulation.step());
@@ -266,7 +281,8 @@ impl Handle {
         let (uploader, may_delete) =
             (self.simulation.uploader(self.process), self.simulation.world().may_delete());
         uploader.allow_deletions(may_delete);
-        let is_alive = self.directory(|own| own.process == Some(self.process));
+        let is_alive =
+            self.directory(|own| own.process == Some(self.process)) && !self.simulation.world().is_down;
         is_alive.then_some(()).ok_or_else(|| TargetError::Failed("killed".to_owned()))
     }
 

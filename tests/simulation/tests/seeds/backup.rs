@@ -17,13 +17,17 @@ fn every_invariant_holds_on_every_seed() {
     }
     assert!(violations.is_empty(), "{}", violations.join("\n"));
     let expected = [
+        "damage",
         "gap",
+        "ignored changes",
         "kill",
         "late request",
+        "resumed original",
         "run of a clone",
         "run of a restored copy",
         "run of the original",
         "take-over",
+        "untimed changes",
     ];
     assert!(seeds.count() < 40 || reached == expected.into(), "{reached:?}");
 }

@@ -23,6 +23,7 @@ use windlass_core::backup::{Target, TargetError};
 use windlass_core::text;
 
 use super::{FORMAT, header, unpack};
+use crate::support::trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for the beginning of a response. It grows with the size of the request.
@@ -51,8 +52,11 @@ fn failed(error: object_store::Error) -> TargetError {
         .to_string();
     let element = |name| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
     TargetError::Failed(match element("Code").zip(element("Message")) {
+        Some((_, message)) if message.contains("Content-MD5") || message.contains("x-amz-checksum") => {
+            format!("the service responds: {message}; set AWS_CHECKSUM_ALGORITHM=sha256")
+        }
         Some((code, message)) => format!("the service responds with {code}: {message}"),
-        None if cause.contains("UnknownIssuer") => format!("{cause}; name the service's CA in SSL_CERT_FILE"),
+        None if cause.contains("UnknownIssuer") => format!("{cause}; name the service's CA in AWS_CA_BUNDLE"),
         None => format!("{cause:.300}; check the service, AWS_ENDPOINT_URL and AWS_REGION"),
     })
 }
@@ -152,7 +156,7 @@ impl Target for Bucket {
     }
 }
 
-/// Sends the requests of `object_store`, and trusts the system's certificates.
+/// Sends the requests of `object_store`, and trusts the system's certificates and `AWS_CA_BUNDLE`.
 #[derive(Debug, Clone)]
 struct Transport(legacy::Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>);
 
@@ -162,8 +166,16 @@ impl Transport {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let mut roots = trust::system_roots();
+        if let Some(path) = std::env::var_os("AWS_CA_BUNDLE").filter(|path| !path.is_empty()) {
+            let found = rustls_native_certs::load_certs_from_paths(Some(path.as_ref()), None);
+            // The variable may be meant for another program, and the system's certificates may be enough.
+            if roots.add_parsable_certificates(found.certs).0 == 0 {
+                tracing::warn!(path = %path.display(), errors = ?found.errors, "AWS_CA_BUNDLE has no certificate");
+            }
+        }
         let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(crate::support::trust::https_config())
+            .with_tls_config(trust::https_config_with(roots))
             .https_or_http()
             .enable_http1()
             .wrap_connector(tcp);

@@ -49,7 +49,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A snapshot continues a target that has later changes.",
         caught_by: &["only the heir writes"],
         edits: &[Edit {
-            file: "backup/uploader/log.rs",
+            file: "backup/uploader/succession.rs",
             find: ".or(newer)",
             plant: ".or(newer.filter(|_| !PLANTED))",
         }],
@@ -59,7 +59,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A superseded server goes on uploading.",
         caught_by: &["only the heir writes"],
         edits: &[Edit {
-            file: "backup/uploader/log.rs",
+            file: "backup/uploader/succession.rs",
             find: "position.run != contents.newest_run()",
             plant: "!PLANTED && position.run != contents.newest_run()",
         }],
@@ -102,6 +102,56 @@ pub const PLANTS: &[Plant] = &[
             file: "backup/contents.rs",
             find: ".max(RECENT_MS)",
             plant: ".max(if PLANTED { 0 } else { RECENT_MS })",
+        }],
+    },
+    Plant {
+        name: "backup-hides-a-second-writer",
+        bug: "A restore does not report the changes of a superseded run.",
+        caught_by: &["silent restores are complete"],
+        edits: &[Edit {
+            file: "backup/restorable.rs",
+            find: "if !self.repeats(",
+            plant: "if !PLANTED && !self.repeats(",
+        }],
+    },
+    Plant {
+        name: "backup-hides-untimed-changes",
+        bug: "Changes from before a restart count as made at the start.",
+        caught_by: &["silent restores are complete"],
+        edits: &[Edit {
+            file: "backup/uploader.rs",
+            find: "since: Timestamp(0), at: now",
+            plant: "since: if PLANTED { now } else { Timestamp(0) }, at: now",
+        }],
+    },
+    Plant {
+        name: "backup-hides-damage",
+        bug: "A replay ends at a damaged object without a problem.",
+        caught_by: &["silent restores are complete"],
+        edits: &[Edit {
+            file: "backup/contents.rs",
+            find: "replay.fail(error.to_string())",
+            plant: "if PLANTED { replay.is_done = true } else { replay.fail(error.to_string()) }",
+        }],
+    },
+    Plant {
+        name: "backup-needs-its-runs",
+        bug: "A backup is invisible without the objects of its runs.",
+        caught_by: &["silent restores are complete"],
+        edits: &[Edit {
+            file: "backup/contents.rs",
+            find: "if !contents.find_end(target, &bases)? {",
+            plant: "if !contents.find_end(target, &bases)? && !PLANTED {",
+        }],
+    },
+    Plant {
+        name: "backup-copy-does-not-ask",
+        bug: "A restored copy takes the target from an idle original.",
+        caught_by: &["only the heir writes"],
+        edits: &[Edit {
+            file: "backup/uploader/succession.rs",
+            find: "claim.is_copy_of(newest)",
+            plant: "!PLANTED && claim.is_copy_of(newest)",
         }],
     },
 ];
