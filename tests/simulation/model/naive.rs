@@ -639,7 +639,7 @@ impl Naive {
                 (lease.recovered, lease.is_suspect, lease.is_shared) = (true, false, false);
             }
         }
-        self.deadlines.values_mut().for_each(|at| *at = GRACE_MS);
+        self.deadlines.values_mut().for_each(|at| *at = LEASE_MS);
         self.totals = Totals::default();
     }
 

@@ -301,7 +301,7 @@ impl Leases {
             return (silent_ms + SLACK_MS < LEASE_MS)
                 .then(|| format!("its last message arrived {silent_ms} ms ago"));
         }
-        let ends_at = self.away.get(&worker).copied().unwrap_or(self.up_at + GRACE_MS);
+        let ends_at = self.away.get(&worker).copied().unwrap_or(self.up_at + LEASE_MS);
         (at + SLACK_MS < ends_at).then(|| format!("it has another {} ms to reconnect", ends_at - at))
     }
 }

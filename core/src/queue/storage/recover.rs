@@ -12,7 +12,7 @@ use crate::limits;
 use crate::queue::admission::size::{JobBytes, StepSizes};
 use crate::queue::effect::Effects;
 use crate::queue::groups::StartState;
-use crate::queue::machine::{DispatchMode, EffectsBuilder, JobSlot, Queue, QueueConfig};
+use crate::queue::machine::{EffectsBuilder, JobSlot, Queue, QueueConfig};
 use crate::queue::running::lease_batches::LeaseRecords;
 use crate::queue::running::leases::Lease;
 use crate::requests::StepState;
@@ -286,8 +286,8 @@ impl Recovery {
         });
     }
 
-    /// Returns the recovered queue and its first effects. Recovered leases are valid for the grace period,
-    /// during which their workers can resume them.
+    /// Returns the recovered queue and its first effects. Recovered leases are valid for at least a lease
+    /// time, during which their workers can resume them.
     #[must_use]
     pub fn finish(self, now: Now) -> (Queue, Effects) {
         let Recovery {
@@ -312,8 +312,9 @@ impl Recovery {
         queue.ids.set_now(now.wall);
         queue.ids.recovered();
         queue.ended.finish_recovery(now.wall);
-        // The workers of a former owner that hangs need most of a lease time to notice that.
-        let takeover_ms = if queue.config.dispatch == DispatchMode::Safe { queue.config.lease_ms } else { 0 };
+        // A load balancer admits workers only some time after a start, and those of a former owner that hangs
+        // need most of a lease time to notice that.
+        let takeover_ms = queue.config.lease_ms;
         let deadline = now.mono.plus_ms(queue.config.resume_grace_ms.max(takeover_ms));
         for mut lease in leased {
             lease.held_since = now.mono;

@@ -1,8 +1,7 @@
 //! The table of HTTP workers and their leases. It does no I/O and takes the time as an argument.
 //!
-//! A lease of more than 8 s begins anew when the server restarts. A shorter one then lasts for `--grace`, or
-//! for `--lease` with PostgreSQL. While a worker that sends heartbeats holds jobs, its fetches wait for at
-//! most half of its lease.
+//! A lease of more than 8 s begins anew when the server restarts. A shorter one then lasts for `--lease`.
+//! While a worker that sends heartbeats holds jobs, its fetches wait for at most half of its lease.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

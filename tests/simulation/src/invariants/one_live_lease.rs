@@ -126,7 +126,8 @@ impl Checker {
             Event::ServerUp { .. } => {
                 let leases =
                     facts.jobs.iter().filter_map(|(key, states)| Some((key.0, states.durable.lease?.of)));
-                self.deadlines = leases.map(|holder| (holder, at + self.grace_ms)).collect();
+                self.deadlines =
+                    leases.map(|holder| (holder, at + self.grace_ms.max(self.lease_ms))).collect();
                 return;
             }
             _ => return,
