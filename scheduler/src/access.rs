@@ -179,6 +179,16 @@ impl Access {
     /// Returns `Denied` if a token is required and is missing, unknown, expired or revoked, and `Unavailable`
     /// for a cluster token while the catalog cannot be read.
     pub fn identify(&self, text: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+        let caller = self.identify_by_last_catalog(text, from)?;
+        self.check_current(&caller).map(|()| caller)
+    }
+
+    /// Like [`identify`](Self::identify), for a port that checks each request that is not a read.
+    pub(crate) fn identify_by_last_catalog(
+        &self,
+        text: Option<&str>,
+        from: &str,
+    ) -> Result<Caller, ApiError> {
         if text.is_some_and(|text| self.inner.configured.own.as_ref().is_some_and(|own| own.is(text))) {
             return Ok(Caller::process().at(from));
         }
@@ -187,7 +197,6 @@ impl Access {
         }
         let caller = text.and_then(|text| self.known(windlass_core::text::value(text)));
         let caller = caller.ok_or_else(|| invalid_token(self.scope().name(), text))?;
-        self.check_current(&caller)?;
         Ok(caller.at(from))
     }
 

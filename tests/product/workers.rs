@@ -35,6 +35,9 @@ fn http_worker_keeps_its_limit_after_a_restart() {
     enqueue(&site, 9, &json!({"kind": "k"}));
     site.server.kill().unwrap();
     site.server.restart().unwrap();
+    // The limit of another worker changes while this one is not listed.
+    assert!(site.fetch(json!({"name": "other", "queues": ["none"], "wait_ms": 0})).is_empty());
+    site.ok("PUT /workers/other/limit", &json!({"concurrency": 0}));
     assert!(fetch(&site).is_empty());
     assert_eq!(site.get("/workers")[0]["status"], "quiet");
     limit(&site, Some(2));
@@ -44,6 +47,19 @@ fn http_worker_keeps_its_limit_after_a_restart() {
     assert_eq!(fetch(&site).len(), 1);
     limit(&site, None);
     assert_eq!(fetch(&site).len(), 5);
+}
+
+#[test]
+fn worker_that_is_admitted_five_seconds_after_a_restart_keeps_its_job() {
+    let mut site = Site::with(&["--lease", "1m"]);
+    enqueue(&site, 1, &json!({"kind": "k", "max_attempts": 1}));
+    // A longer lease of an HTTP worker is stored with its job.
+    let held = site.fetch(json!({"lease_ms": 8_000}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    held[0].ack(Value::Null);
+    site.until("/queues/default", |it| it["queue"]["succeeded_total"] == 1);
 }
 
 #[test]

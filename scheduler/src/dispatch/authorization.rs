@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use windlass_core::access::{AccessDenied, Caller, Operation, Target, allows, without_secrets};
+use windlass_core::access::{AccessDenied, Caller, Operation, Role, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
 use windlass_core::requests::{
@@ -69,7 +69,10 @@ impl DispatcherParts {
             other => denied(other),
         })?;
         self.check_reach(caller, operation)?;
-        self.access.check_current(caller)?;
+        // Reads go on, because Prometheus and the dashboard must show an outage of the database.
+        if !Role::Viewer.allows(operation.need()) {
+            self.access.check_current(caller)?;
+        }
         if !caller.grant.is_limited() {
             return Ok(());
         }

@@ -50,7 +50,7 @@ impl Backend for Dispatcher {
     }
 
     fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
-        self.parts.upgrade().ok_or_else(stopping)?.access.identify(token, from)
+        self.parts.upgrade().ok_or_else(stopping)?.access.identify_by_last_catalog(token, from)
     }
 
     fn is_live(&self, caller: &Caller) -> bool {

@@ -120,6 +120,19 @@ impl DispatcherParts {
         Err(ApiError::new(ErrorCode::Denied, text))
     }
 
+    /// Keeps a team in `default` from hiding the alerts about the whole server, which that namespace has.
+    pub(super) fn check_silence(&self, caller: &Caller, key: &str) -> Result<(), ApiError> {
+        let mut parts = key.split(':');
+        let is_of_server =
+            parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"));
+        if is_of_server && self.access.scope().name().is_default() && self.access.is_confined(caller) {
+            let text =
+                "this alert is about the whole server; use a token that was created with --all-namespaces";
+            return Err(ApiError::new(ErrorCode::Denied, text));
+        }
+        Ok(())
+    }
+
     /// Returns a page of the audit log. That of `default` also records the management of the installation.
     pub(super) fn audit_page(
         &self,

@@ -19,6 +19,8 @@ use crate::queue::worker_limits::key_of;
 
 /// The name of the stored limits. Workers keep their ids when the server restarts.
 const LIMITS: &str = "worker-limits";
+/// The number of limits that are kept for workers that are not connected.
+const ABSENT_LIMITS_MAX: usize = 1_000;
 
 impl DispatcherParts {
     pub(crate) fn load_worker_limits(&self) -> Result<(), ReadError> {
@@ -45,10 +47,13 @@ impl DispatcherParts {
             let text = format!("no worker has the id, name or host {text:?}; see `windlass worker list`");
             return Err(ApiError::new(ErrorCode::NotFound, text));
         }
-        // This also drops the limits of the workers that are gone.
         let limit_of = |it: &WorkerView| if is_chosen(it) { call.concurrency } else { limits.of(&it.id) };
-        let new: BTreeMap<_, _> =
+        let mut new: BTreeMap<_, _> =
             workers.iter().filter_map(|it| Some((key_of(&it.id), limit_of(it)?))).collect();
+        // A worker that is not listed may only be suspended or cut off.
+        let mut absent = limits.all.borrow().clone();
+        absent.retain(|id, _| connection_of(id).is_none() && !keys.contains(id) && !new.contains_key(id));
+        new.extend(absent.into_iter().take(ABSENT_LIMITS_MAX));
         // After a restart, the id of an AMQP connection may be that of another client.
         let stored =
             new.iter().filter(|(id, _)| connection_of(id).is_none()).map(|(id, limit)| (id.0, *limit));

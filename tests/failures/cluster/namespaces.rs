@@ -232,6 +232,8 @@ async fn worker_with_a_cluster_token_keeps_its_lease_while_the_main_database_is_
     fleet.postgres.kill()?;
     tokio::time::sleep(Duration::from_millis(fetched["lease_ms"].as_u64().context("no lease")? * 3 / 2))
         .await;
+    let metrics = http::send(node, "GET", "/metrics/owned", &[("Authorization", &bearer)], b"")?;
+    assert_eq!((metrics.status, post("/jobs", json!({"kind": "k"}))?.status), (200, 503));
     fleet.postgres.go()?;
     let is_accepted = async || post("/fetch", json!({"wait_ms": 0})).is_ok_and(|answer| answer.status == 200);
     until("the token is accepted again", TIMEOUT, is_accepted).await?;

@@ -218,6 +218,11 @@ fn reserved_management_is_closed_to_the_admins_of_default() {
     let dir = tempfile::tempdir().expect("a directory");
     let backup = format!("backup {} --namespace default", dir.path().join("copy").display());
     assert!(with(&team, &backup).err.contains("affects all namespaces"));
+    for key in ["server", "server:backup"] {
+        assert!(with(&team, &format!("alert silence {key} --for 1h")).err.contains("whole server"));
+        with(&ops, &format!("alert silence {key} --for 1h")).ok();
+    }
+    with(&team, "alert silence failure --for 1h").ok();
     assert!(with(&team, "token revoke ops").err.contains("there is no token"));
     assert_eq!([&team, &ops].map(|token| with(token, "audit").ok().out.contains("payroll")), [false, true]);
 }
