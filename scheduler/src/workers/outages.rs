@@ -4,6 +4,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use windlass_core::store::keys::meta_key;
 use windlass_core::store::{ReadError, Room, Write};
 use windlass_core::time::millis;
@@ -53,6 +55,7 @@ pub(crate) fn hold_leases_during_outages(
         clock.hold_leases(hold_ms(ms));
     }
     let mut available_at = clock.now().mono;
+    let mut writing: Option<BoxFuture<'static, Result<Option<u64>, _>>> = None;
     registry.background().repeat("hold the leases during an outage", async move || {
         let now = clock.now().mono;
         if writer.store().room() == Room::Closed
@@ -64,9 +67,13 @@ pub(crate) fn hold_leases_during_outages(
         } else {
             available_at = now;
             outage_ms = clock.leases_held_until(now).and(outage_ms);
-            if std::mem::replace(&mut stored_ms, outage_ms) != outage_ms {
-                // Waiting for the write would block this task if another outage began.
-                drop(writer.write(vec![record_of(outage_ms)], true));
+            // Waiting for the write would block this task if another outage began.
+            if let Some(result) = writing.as_mut().and_then(FutureExt::now_or_never) {
+                (stored_ms, writing) = (result.unwrap_or(stored_ms), None);
+            }
+            if writing.is_none() && stored_ms != outage_ms {
+                let (written, ms) = (writer.write(vec![record_of(outage_ms)], true), outage_ms);
+                writing = Some(written.map(move |result| result.map(|()| ms)).boxed());
             }
         }
         Ok(Next::after(tokio::time::sleep(CHECK_INTERVAL)))
