@@ -3,7 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::pki_types::pem::PemObject;
@@ -24,7 +24,10 @@ const CA_FILE_HINT: &str =
 
 /// The TLS client configuration, which encrypts connections and authenticates the server.
 #[derive(Clone)]
-pub(crate) struct Tls(TlsConnector);
+pub(crate) struct Tls {
+    connector: TlsConnector,
+    ca: Option<PathBuf>,
+}
 
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -48,13 +51,16 @@ impl Tls {
             .expect("the provider supports the default protocol versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
-        Ok(Tls(TlsConnector::from(Arc::new(config))))
+        Ok(Tls { connector: TlsConnector::from(Arc::new(config)), ca: ca.map(Path::to_owned) })
     }
 
     /// Performs the TLS handshake, and verifies that the server's certificate is valid for `name`.
     pub(crate) async fn secure(&self, conn: Conn, name: ServerName<'static>) -> io::Result<Conn> {
         let Conn { reader, writer, local, peer } = conn;
-        let stream = self.0.connect(name, tokio::io::join(reader, writer)).await?;
+        // The authority may have been renewed. If its file has gone, the first content stays in use.
+        let renewed = self.ca.as_deref().and_then(|ca| Tls::new(Some(ca)).ok());
+        let stream =
+            renewed.as_ref().unwrap_or(self).connector.connect(name, tokio::io::join(reader, writer)).await?;
         let (reader, writer) = tokio::io::split(stream);
         Ok(Conn { reader: Box::new(reader), writer: Box::new(writer), local, peer })
     }

@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
 use windlass_tests::certs::{Authority, Signed, Site};
+use windlass_worker::{Client, Job};
 
 /// The timeout for a renewal. The server checks the files every two seconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -70,5 +71,19 @@ fn renewed_certificate_is_presented_on_every_port() -> Result<()> {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_reads_its_authorities_again_when_it_reconnects() -> Result<()> {
+    let (mut site, next) = (Site::open(&Signed::default()), Authority::new());
+    let client = Client::builder(site.address()).tls_ca(site.authority.ca()).connect().await?;
+    next.sign(&Signed::default());
+    site.server.stop()?;
+    for file in [Authority::ca, Authority::cert, Authority::key] {
+        std::fs::copy(file(&next), file(&site.authority))?;
+    }
+    site.server.restart()?;
+    client.enqueue(Job::new("k", &1)?).await?;
     Ok(())
 }

@@ -132,6 +132,19 @@ def test_tls_needs_the_authority_of_the_server(tmp_path, monkeypatch, request):
         assert job_type.enqueue("secret").result(DEADLINE) == "secret"
 
 
+def test_renewed_authority_is_trusted_without_a_restart(tmp_path, request):
+    authority, pair, file = trustme.CA(), tmp_path / "pair.pem", tmp_path / "ca.pem"
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pair)
+    trustme.CA().cert_pem.write_to_path(file)
+    server = ServerProcess("--tls-cert", pair, "--tls-key", pair)
+    request.addfinalizer(server.kill)
+    job_type = Windlass(f"https://{server.address}", tls_ca=file, timeout=DEADLINE).job(echo)
+    with pytest.raises(WindlassError, match="is not trusted"):
+        job_type.enqueue("x")
+    authority.cert_pem.write_to_path(file)
+    assert job_type.enqueue("x").status().state == "ready"
+
+
 def test_node_with_an_expired_certificate_is_skipped(tmp_path, request):
     authority, urls = trustme.CA(), []
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

@@ -230,8 +230,8 @@ impl JobCtx {
 
     /// Returns whether a job with a compensation is known to be cancelled, or `None` if it no longer runs.
     async fn is_cancel_requested(&self) -> Option<bool> {
-        let handle = self.own_client().job(self.id()).in_queue(self.queue().as_str());
-        let Ok(view) = handle.status().await else { return Some(false) };
+        let status = self.own_client().job(self.id()).in_queue(self.queue().as_str()).status().await;
+        let Ok(view) = status else { return Some(false) };
         let view = view.filter(|view| view.state == JobState::Running)?;
         Some(OnCancel::of(&view.headers) == Some(OnCancel::Requested))
     }

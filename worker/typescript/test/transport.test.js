@@ -192,4 +192,20 @@ it("the client and the worker trust the certificates of the main thread, and no 
     ...(!tls.setDefaultCACertificates && { NODE_EXTRA_CA_CERTS: "cert.pem" }),
   });
   assert.equal(await site.client().define("main").byId(id).result(WAIT), 7);
+
+  // The file of authorities changes after the start of the process.
+  const renewal = project(t, {
+    "ca.pem": tls.rootCertificates[0],
+    "app.js": `import fs from "node:fs"; import { Windlass } from "windlass-queue"; import { work } from "windlass-queue/worker";
+      fs.writeFileSync("ca.pem", process.env.RENEWED);
+      const jobs = new Windlass({ giveUpAfter: "1m" });
+      console.log((await jobs.define("main").enqueue()).id);
+      await work(jobs, [jobs.define("main").handle(() => 8)], { untilEmpty: true });`,
+  });
+  const [next] = await node(t, renewal, ["app.js"], {
+    WINDLASS_URL: url,
+    NODE_EXTRA_CA_CERTS: "ca.pem",
+    RENEWED: String(cert),
+  });
+  assert.equal(await site.client().define("main").byId(next).result(WAIT), 8);
 });

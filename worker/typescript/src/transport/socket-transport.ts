@@ -1,6 +1,7 @@
 // Sends requests on plain sockets, which needs a third of the processor time of `node:http`.
 
 import type { Socket } from "node:net";
+import type { SecureContext } from "node:tls";
 import { builtin, canShareRequests, IS_BUN } from "../common.js";
 import { fetchTransport } from "./fetch-transport.js";
 import type { Transport } from "./request.js";
@@ -78,6 +79,27 @@ const sendOnSocket: Transport = ({ method, path, body = "" }, flight) =>
     };
   });
 
+let renewed: { at: number; context: SecureContext } | undefined;
+
+/** Node reads `NODE_EXTRA_CA_CERTS` only at its start, but an authority may be renewed while a worker runs. */
+function renewedAuthorities(): SecureContext | undefined {
+  const [path, fs, tls] = [
+    process.env.NODE_EXTRA_CA_CERTS,
+    process.getBuiltinModule("node:fs"),
+    process.getBuiltinModule("node:tls"),
+  ];
+  try {
+    const at = path ? fs.statSync(path).mtimeMs : 0;
+    if (path && at > Date.now() - process.uptime() * 1_000 && at !== renewed?.at) {
+      const trusted: string[] = Object(tls).getCACertificates?.() ?? tls.rootCertificates;
+      renewed = { at, context: tls.createSecureContext({ ca: [...trusted, fs.readFileSync(path, "utf8")] }) };
+    }
+  } catch {
+    // While the file is unusable, the last content stays in use.
+  }
+  return renewed?.context;
+}
+
 function connect({ protocol, hostname, port }: URL, onConnect: () => void): Link {
   const net = process.getBuiltinModule("node:net");
   const host = hostname.replace(/^\[|\]$/g, "");
@@ -93,7 +115,15 @@ function connect({ protocol, hostname, port }: URL, onConnect: () => void): Link
     protocol === "https:"
       ? process
           .getBuiltinModule("node:tls")
-          .connect({ host, port: Number(port || 443), servername: net.isIP(host) ? undefined : host }, onConnect)
+          .connect(
+            {
+              host,
+              port: Number(port || 443),
+              servername: net.isIP(host) ? undefined : host,
+              secureContext: renewedAuthorities(),
+            },
+            onConnect,
+          )
       : net.connect({ host, port: Number(port || 80), ...(!IS_BUN && { onread }) }, onConnect);
   const link: Link = { socket: socket.setNoDelay(), idleSince: 0 };
   for (const name of ["data", "end", "error"]) socket.on(name, receive);

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import os
 import re
 import select
 import socket
@@ -46,6 +47,7 @@ class Node:
     def __init__(self, url: str, tls_ca: str | None) -> None:
         self.url = url
         parts = urllib.parse.urlsplit(url)
+        self._tls_ca, self._ca_version = tls_ca, _version_of(tls_ca)
         self._tls = _tls_context(tls_ca) if parts.scheme == "https" else None
         self._address = urllib.parse.unquote(parts.hostname or ""), parts.port or (443 if self._tls else 80)
         self._prefix = f"{parts.path}/api/v1"
@@ -95,6 +97,10 @@ class Node:
         return connection
 
     def _connect(self, timeout: float) -> socket.socket:
+        # The authority may have been renewed. While its file is unusable, the last content stays in use.
+        if self._tls is not None and (version := _version_of(self._tls_ca)) != self._ca_version:
+            with contextlib.suppress(ValueError):
+                self._tls, self._ca_version = _tls_context(self._tls_ca), version
         try:
             connection = socket.create_connection(self._address, timeout)
             try:
@@ -205,6 +211,13 @@ def _close_all(idle: collections.deque[tuple[socket.socket, float]]) -> None:
     with contextlib.suppress(IndexError):
         while True:
             idle.pop()[0].close()
+
+
+def _version_of(path: str | None) -> tuple[int, int] | None:
+    try:
+        return None if path is None else ((status := os.stat(path)).st_ino, status.st_mtime_ns)
+    except OSError:
+        return None
 
 
 def _tls_context(tls_ca: str | None) -> ssl.SSLContext:
