@@ -7,8 +7,8 @@
 //! - A *generation* is a stretch of the log without a gap for one store. Each needs a base of its own.
 //!
 //! `objects` has the names and formats, `claim` decides who may continue a target, and `uploader` writes
-//! it. `runs` and `contents` read it, and `restorable` finds its holes. All I/O goes through the traits below,
-//! whose methods may block.
+//! it. `runs` and `contents` read it, and `restorable` finds its holes. All I/O goes through the traits
+//! below, whose methods may block.
 
 mod claim;
 mod contents;

@@ -364,6 +364,7 @@ fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()>
 #[ignore = "long"]
 fn backup_without_its_runs_is_restored_and_refused_by_an_empty_server() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
+    site.server.stop()?;
     for _ in 0..2 {
         site.server.restart()?;
         enqueue(&site.api, 1);

@@ -8,7 +8,7 @@ use crate::backup::{BASES, Gap, LOG, StoreId, TargetError};
 
 /// The approximate size of a cut's description, in bytes.
 const CUT_BYTES: usize = 100;
-/// Smaller changes count as this many bytes towards the next base, because a restore needs a request for them.
+/// Smaller changes count as this many bytes towards the next base, because each costs a restore a request.
 const REQUEST_BYTES: u64 = 32 << 10;
 /// A cut whose records may be older than this says so, in milliseconds. Notes are made once a second.
 const TIMED_MS_MAX: u64 = 2_000;

@@ -21,7 +21,7 @@ use crate::sled::{Tail, files};
 use crate::support::mutex::lock;
 use crate::{OpenError, SledStore, StoreConfig, is_in, namespaces};
 
-const LOG_TARGET: &str = "windlass_scheduler::store::backup";
+pub(super) const LOG_TARGET: &str = "windlass_scheduler::store::backup";
 
 /// The file in the data directory that has its [`Claim`].
 const CLAIM_FILE: &str = "BACKUP";
