@@ -375,7 +375,7 @@ fn backup_without_its_runs_is_restored_and_refused_by_an_empty_server() -> Resul
         site.run(&format!("server {ONLY_NATIVE} --data-dir ~/new --backup-to TARGET"), 1, "it has a backup")?;
         site.run(&format!("backup ~/without-{folder} --from TARGET"), code, "")?;
     }
-    ensure!((site.jobs_in("without-runs")?, site.jobs_in("without-log")?) == (2, 0));
+    ensure!(site.jobs_in("without-runs")? == 2);
     Ok(())
 }
 

@@ -289,6 +289,7 @@ impl Simulation {
         self.world().commit(directory, 0);
         self.on_thread(process, 0, |uploader| {
             uploader.note();
+            let _ = uploader.is_asked();
             let drain = || (0..200).any(|_| uploader.send_log() == Ok(false));
             let is_sent = drain() && uploader.send_bases().is_ok() && drain() && uploader.prune().is_ok();
             self.wait(1);
