@@ -118,6 +118,12 @@ impl Gateway {
         data.insert(proxy::IdleConnections::default());
     }
 
+    /// Marks a connection that another node passes on. Call it from the same hook.
+    #[doc(hidden)]
+    pub fn on_relayed_connect(data: &mut Extensions) {
+        data.insert(routing::Relayed);
+    }
+
     /// Ends all live streams, including forwarded ones, so that a graceful stop of the HTTP server does not
     /// wait for them. May be called twice.
     pub fn stop(&self) {

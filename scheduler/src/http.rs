@@ -29,7 +29,7 @@ use windlass_core::limits;
 use windlass_dashboard::{Gateway, Hangup};
 
 use self::watched::Watched;
-use crate::listener::{LogLimiter, ProxyHeaders, Stream, Tls, close_with, is_gone, opening};
+use crate::listener::{LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin};
 use crate::task;
 
 /// Number of threads that serve HTTP.
@@ -121,6 +121,9 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .on_connect_ext(|stream: &Watched, data| {
                     data.insert(stream.hangup.clone());
                     Gateway::on_connect(data);
+                    if stream.is_relayed {
+                        Gateway::on_relayed_connect(data);
+                    }
                 })
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
@@ -172,9 +175,10 @@ impl HttpOpening {
         let begun = timeout_at(deadline, beginning).await;
         let error =
             match begun.unwrap_or_else(|_| Err(std::io::Error::other("the TLS handshake took too long"))) {
-                Ok((stream, peer)) => {
-                    let stream = Watched { stream, hangup: Hangup::default(), _open: open };
-                    return Ok((stream, Protocol::Http1, Some(peer)));
+                Ok((stream, origin)) => {
+                    let is_relayed = origin.is_forwarded();
+                    let stream = Watched { stream, hangup: Hangup::default(), is_relayed, _open: open };
+                    return Ok((stream, Protocol::Http1, Some(origin.peer())));
                 }
                 Err(error) => error,
             };
@@ -192,15 +196,16 @@ impl HttpOpening {
         &self,
         mut stream: TcpStream,
         from: SocketAddr,
-    ) -> std::io::Result<(Stream, SocketAddr)> {
-        let Some(proxy_headers) = &self.proxy_headers else { return Ok((Stream::Plain(stream), from)) };
-        let peer = tokio::select! {
+    ) -> std::io::Result<(Stream, PeerOrigin)> {
+        let direct = PeerOrigin::direct(from);
+        let Some(proxy_headers) = &self.proxy_headers else { return Ok((Stream::Plain(stream), direct)) };
+        let origin = tokio::select! {
             biased;
-            taken = proxy_headers.take(&mut stream, from) => taken?.unwrap_or(from),
+            taken = proxy_headers.take_origin(&mut stream, from) => taken?.unwrap_or(direct),
             // Browsers open spare connections, which must not delay a shutdown.
-            () = self.stopping.notified() => from,
+            () = self.stopping.notified() => direct,
         };
-        Ok((Stream::Plain(stream), peer))
+        Ok((Stream::Plain(stream), origin))
     }
 
     async fn handshake(
@@ -208,12 +213,12 @@ impl HttpOpening {
         tls: &Tls,
         mut stream: TcpStream,
         from: SocketAddr,
-    ) -> std::io::Result<(Stream, SocketAddr)> {
+    ) -> std::io::Result<(Stream, PeerOrigin)> {
         // `acquire` cannot fail, because the semaphore is never closed.
         let _turn = self.handshakes.acquire().await.ok();
-        let (peer, speaks_tls) = opening(&mut stream, from, self.proxy_headers.as_ref()).await?;
+        let (origin, speaks_tls) = read_origin(&mut stream, from, self.proxy_headers.as_ref()).await?;
         if speaks_tls {
-            return Ok((Stream::Tls(Box::new(tls.accept(stream).await?)), peer));
+            return Ok((Stream::Tls(Box::new(tls.accept(stream).await?)), origin));
         }
         let (reader, writer) = stream.into_split();
         close_with(reader, writer, Bytes::from_static(TLS_REQUIRED.as_bytes())).await;

@@ -59,7 +59,7 @@ pub(crate) use hand_over::{Inbox, RoutedConnection};
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use port::set_socket_options;
 pub(crate) use reserve::Reserve;
-pub(crate) use tls::{is_gone, opening};
+pub(crate) use tls::{is_gone, read_origin};
 
 use windlass_core::limits;
 

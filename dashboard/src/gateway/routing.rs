@@ -123,6 +123,9 @@ fn namespace_of(req: &HttpRequest) -> Result<NamespaceName, Problem> {
     }
 }
 
+/// Marks the data of a connection that another node passes on.
+pub(super) struct Relayed;
+
 const MOVING: &str = "the namespace is moving to another node; try again";
 
 /// Decides about the requests that every node answers itself, whichever namespaces it owns.
@@ -138,9 +141,10 @@ fn for_node(gateway: &Gateway, req: &HttpRequest) -> Option<Decision> {
         "/healthz" | "/readyz" | "/metrics/node" => Decision::Serve(gateway.for_node()),
         path if path.starts_with("/assets/") => Decision::Serve(gateway.for_node()),
         // Any namespace can authenticate a cluster token. Without a namespace there is nothing to protect.
+        // A relayed request was addressed to a standby, which owns nothing but cannot read it under TLS.
         "/metrics/owned" => match gateway.local(&NamespaceName::default()).or(gateway.all_local().pop()) {
-            Some(dashboard) => Decision::Serve(dashboard),
-            None => Decision::Respond(HttpResponse::Ok().content_type(METRICS_TYPE).finish()),
+            Some(dashboard) if req.conn_data::<Relayed>().is_none() => Decision::Serve(dashboard),
+            _ => Decision::Respond(HttpResponse::Ok().content_type(METRICS_TYPE).finish()),
         },
         remote_sessions::PATH => Decision::Respond(remote_sessions::answer(gateway, req)?),
         _ => return None,

@@ -13,6 +13,8 @@ use crate::listener::Stream;
 pub(super) struct Watched {
     pub(super) stream: Stream,
     pub(super) hangup: Hangup,
+    /// Whether the client has connected to another node, which passes the connection on.
+    pub(super) is_relayed: bool,
     /// Counts the connection as open.
     pub(super) _open: TaskTrackerToken,
 }

@@ -235,20 +235,11 @@ impl ProxyHeaders {
     }
 
     /// Consumes all PROXY headers at the start of `stream`, leaves the remaining data unread, and returns the
-    /// client's address. Returns `None` if the client sends nothing for [`FIRST_BYTE_TIMEOUT`].
+    /// client's origin. Returns `None` if the client sends nothing for [`FIRST_BYTE_TIMEOUT`].
     ///
     /// # Errors
     /// Fails if the connection is closed or a header is rejected.
-    pub(crate) async fn take(
-        &self,
-        stream: &mut TcpStream,
-        from: SocketAddr,
-    ) -> io::Result<Option<SocketAddr>> {
-        Ok(self.take_origin(stream, from).await?.map(|origin| origin.peer))
-    }
-
-    /// Like [`take`](ProxyHeaders::take), but also finds out whether the connection is routed.
-    pub(super) async fn take_origin(
+    pub(crate) async fn take_origin(
         &self,
         stream: &mut TcpStream,
         from: SocketAddr,

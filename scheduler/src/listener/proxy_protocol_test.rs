@@ -132,7 +132,7 @@ async fn reading_the_proxy_header_leaves_client_data_in_the_stream() {
         let mut client = TcpStream::connect(at).await.expect("connected");
         client.write_all(&received).await.expect("said");
         let (mut stream, from) = listener.accept().await.expect("taken");
-        let taken = owner(&[KEY]).take(&mut stream, from).await;
+        let taken = owner(&[KEY]).take_origin(&mut stream, from).await.map(|it| it.map(|it| it.peer()));
         client.shutdown().await.expect("closed");
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).await.expect("the rest");

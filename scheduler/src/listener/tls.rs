@@ -69,22 +69,12 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
     matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
-/// Reads any PROXY headers. Returns the client's address and whether the client uses TLS. The client's own
+/// Reads any PROXY headers. Returns the client's origin and whether the client uses TLS. The client's own
 /// data stays unread.
 ///
 /// # Errors
 /// Fails if the connection is closed or a header is rejected.
-pub(crate) async fn opening(
-    stream: &mut TcpStream,
-    from: SocketAddr,
-    proxy_headers: Option<&ProxyHeaders>,
-) -> io::Result<(SocketAddr, bool)> {
-    let (origin, speaks_tls) = read_origin(stream, from, proxy_headers).await?;
-    Ok((origin.peer(), speaks_tls))
-}
-
-/// Like [`opening`], but returns everything that the PROXY headers say.
-pub(super) async fn read_origin(
+pub(crate) async fn read_origin(
     stream: &mut TcpStream,
     from: SocketAddr,
     proxy_headers: Option<&ProxyHeaders>,

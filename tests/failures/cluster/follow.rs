@@ -245,6 +245,14 @@ async fn tls_verifies_discovered_nodes_against_the_configured_host_name() -> Res
     let at = |name: &str| fleet.nodes[name].native;
     let by_address = Client::builder(format!("tls://{}", at(&owner))).tls_ca(authority.ca()).connect().await;
     ensure!(by_address.is_err(), "the certificate must not be valid for an IP address");
+    let has_metrics = |name: &str| -> Result<bool> {
+        let url = format!("https://localhost:{}/metrics/owned", fleet.nodes[name].http.port());
+        let mut curl = std::process::Command::new("curl");
+        let output = curl.args(["-fsS", "--noproxy", "*", &url, "--cacert"]).arg(authority.ca()).output()?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(!output.stdout.is_empty())
+    };
+    ensure!(has_metrics(&owner)? && !has_metrics(&standby)?, "only the owner must have owned metrics");
     let given = format!("tls://localhost:{}", at(&standby).port());
     let client = Client::builder(given).tls_ca(authority.ca()).connect().await?;
     let stop = Arc::new(AtomicBool::new(false));
