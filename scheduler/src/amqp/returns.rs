@@ -1,15 +1,15 @@
 //! Returns dead letters to the queue in the newest entry of their header `x-death`.
 //!
 //! A dead letter is deleted once its copy is durable. The copy has a fixed id, so repeating the request after
-//! a crash adds no duplicate.
+//! a crash adds no duplicate. If that copy has been deleted meanwhile, the letter gets a new id.
 
 use windlass_core::access::Grant;
 use windlass_core::filter::Filter;
-use windlass_core::id::QueueName;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::amqp::values_of;
 use windlass_core::job::{Job, JobOptions, JobState, dead_letter};
 use windlass_core::limits::PAGE_MAX;
-use windlass_core::queue::{Length, Origin};
+use windlass_core::queue::{Length, Origin, read};
 use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::requests::{ApiError, JobQuery, JobView, ROUTING_KEY_BYTES_MAX};
 use windlass_core::time::Timestamp;
@@ -17,7 +17,7 @@ use windlass_core::time::Timestamp;
 use super::dead_letter::DEATHS;
 use super::field_table::FieldValue;
 use super::message::{Message, MessageJob, Properties};
-use crate::queue::{Act, Permit, QueueHandle, stopping, store_full};
+use crate::queue::{Act, Permit, QueueHandle, stopping, store_full, unreadable};
 use crate::routing::{Outgoing, QueueSettings, Recipient, Router, with_permits};
 
 /// Returns the dead letters in `from`. It ends early if `is_stopping` returns `true`.
@@ -42,10 +42,8 @@ pub(crate) async fn return_dead_letters(
     while !is_stopping() {
         let page = router.registry().list_jobs(&filter, cursor.as_deref(), Some(PAGE_MAX), began).await?;
         for letter in page.jobs {
-            if run.result.count < limit
-                && let Err(reason) = run.add(letter)
-            {
-                *run.result.skipped.entry(reason).or_default() += 1;
+            if run.result.count < limit {
+                run.take(letter).await?;
             }
             if run.batch.copies.is_full() {
                 run.commit().await?;
@@ -77,11 +75,30 @@ struct Batch {
 }
 
 impl Return<'_> {
-    /// Adds a dead letter to the batch, or returns why it stays.
-    fn add(&mut self, letter: JobView) -> Result<(), String> {
+    /// Adds a dead letter to the batch, or counts it as skipped.
+    async fn take(&mut self, letter: JobView) -> Result<(), ApiError> {
         let now = self.router.clock().now().wall;
-        let (name, message) =
-            original(&letter, now).ok_or("the job is not a dead letter of another queue")?;
+        let mut original = original(&letter, now);
+        if let Some((name, message)) = original.as_mut().filter(|_| !self.dry_run)
+            && let Some((queue, id)) = self.router.registry().find(name).zip(message.job.id)
+            && has_deleted(self.router, &queue, id).await?
+        {
+            message.job.id = Some(JobId::v7(now, u128::from_be_bytes(id.0)));
+        }
+        if let Err(reason) = self.add(letter, original, now) {
+            *self.result.skipped.entry(reason).or_default() += 1;
+        }
+        Ok(())
+    }
+
+    /// Adds a dead letter to the batch, or returns why it stays.
+    fn add(
+        &mut self,
+        letter: JobView,
+        original: Option<(QueueName, MessageJob)>,
+        now: Timestamp,
+    ) -> Result<(), String> {
+        let (name, message) = original.ok_or("the job is not a dead letter of another queue")?;
         // Any publisher can write `x-death`, so the caller needs the right for that queue too.
         let found =
             self.router.targets_named(vec![name.clone()]).queues.pop().filter(|_| self.grant.covers(&name));
@@ -118,6 +135,19 @@ impl Return<'_> {
     }
 }
 
+/// Returns whether a queue remembers the id of a deleted job. It would drop a new job with that id.
+async fn has_deleted(router: &Router, queue: &QueueHandle, id: JobId) -> Result<bool, ApiError> {
+    let (mut is_known, lookup) = queue
+        .read(move |queue, _| (queue.holds(&id), queue.may_store(&id).then(|| queue.lookup(id))))
+        .await?;
+    if let Some(lookup) = lookup {
+        let no = queue.keys_no();
+        let reading = router.registry().writer().read(move |store| read::known(store, no, &[lookup]));
+        is_known = !reading.await.map_err(unreadable)?.is_empty();
+    }
+    Ok(is_known && queue.job(id).await?.is_none())
+}
+
 /// Returns the queue that a dead letter came from, and the message with its former exchange and routing key.
 fn original(letter: &JobView, now: Timestamp) -> Option<(QueueName, MessageJob)> {
     let JobView { id, queue: from, kind, payload, priority, enqueued_at, run_at, tags, headers, .. } =
@@ -138,4 +168,30 @@ fn original(letter: &JobView, now: Timestamp) -> Option<(QueueName, MessageJob)>
     dead_letter::inherit(&mut message.job, job.options.as_deref(), &from, true);
     message.job.id = Some(dead_letter::copy_id(&job, &from, &to));
     Some((to, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use windlass_core::job::{JobSpec, Payload};
+    use windlass_core::transfer::JobCopy;
+
+    use super::*;
+
+    #[test]
+    fn copy_counts_as_deleted_only_after_its_deletion() {
+        actix_rt::System::new().block_on(async {
+            let (router, id) = (Router::in_memory().await, JobId([7; 16]));
+            let queue =
+                router.declare_queue(&QueueName::default(), QueueSettings::default(), 1).await.unwrap();
+            assert!(!has_deleted(&router, &queue, id).await.unwrap());
+            let job = JobSpec { id: Some(id), ..JobSpec::new("a", Payload::json("1")) };
+            let (copy, mut messages) =
+                (Recipient::of(queue.clone(), JobCopy::new(&job, |_| {})), Outgoing::default());
+            messages.add(job, [copy]);
+            router.publish_and_wait(Origin::Message, messages, Vec::new()).await.unwrap();
+            assert!(!has_deleted(&router, &queue, id).await.unwrap());
+            queue.act_on(Act::Delete, &[*queue.job(id).await.unwrap().unwrap()], &mut 0).await.unwrap();
+            assert!(has_deleted(&router, &queue, id).await.unwrap());
+        });
+    }
 }

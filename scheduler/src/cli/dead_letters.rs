@@ -44,7 +44,14 @@ pub(super) async fn run(server: &Server, args: ReturnArgs, out: Output) -> Resul
         return out.json_value(&result);
     }
     out.line(format!("{} {}", if args.dry_run { "would return" } else { "returned" }, describe(&result)))?;
-    result.skipped.iter().try_for_each(|(why, count)| out.line(format!("skipped {}: {why}", jobs(*count))))
+    result
+        .skipped
+        .iter()
+        .try_for_each(|(why, count)| out.line(format!("skipped {}: {why}", jobs(*count))))?;
+    if result.count == 0 && !result.skipped.is_empty() && !args.dry_run {
+        return Err(CliError::failure("no matching dead letter could be returned"));
+    }
+    Ok(())
 }
 
 fn describe(result: &ReturnedLetters) -> String {

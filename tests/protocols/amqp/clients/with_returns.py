@@ -62,6 +62,8 @@ assert take_all("mail") == originals("mail", range(1_100))
 assert take_all("short") == originals("short", range(2))
 assert take_all("audit") == []
 until_ready("failed", 5)
+skipped = subprocess.run([os.environ["WINDLASS"], "bulk", "return", "failed", "--yes", "kind:gone"], capture_output=True, check=False)
+assert (skipped.returncode, b"skipped 1 job" in skipped.stdout) == (1, True), skipped
 
 admin = windlass("token", "create", "root", "--role", "admin")["secret"]
 limited = windlass("token", "create", "one", "--role", "operator", "--queue", "failed", token=admin)["secret"]
