@@ -1,14 +1,28 @@
 //! Defines alerts with stable keys, the operator's rules for them, and when somebody is told of them.
+//!
+//! The server gathers facts, `conditions` turns them into alerts, `notifier` decides when a message is due,
+//! and `message` writes it.
 
+mod conditions;
+#[cfg(test)]
+mod conditions_test;
+mod deaths;
+#[doc(hidden)]
+pub mod facts;
 mod message;
 mod notifier;
 #[cfg(test)]
 mod notifier_test;
+mod outcome;
 
 use std::collections::BTreeMap;
 
 #[doc(hidden)]
-pub use notifier::{Notice, Notifier};
+pub use deaths::Deaths;
+#[doc(hidden)]
+pub use message::{Message, Service};
+#[doc(hidden)]
+pub use notifier::{CauseAlert, Notice, Notifier};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, QueueName};

@@ -2,9 +2,12 @@
 //! [`Cause`] groups errors that differ only in their variable parts.
 
 mod cause;
+mod command;
 mod pattern;
 
 pub use cause::{Cause, FailureId};
+#[doc(hidden)]
+pub use command::telling_line;
 
 use crate::attempt_log;
 
@@ -25,7 +28,7 @@ const PANIC: &str = "panicked at ";
 pub fn headline(error: &str) -> &str {
     let error = attempt_log::without_log(error);
     let first = error.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    // If the first line is an exit status, the shell worker has already appended the last line of the
+    // If the first line is an exit status, the shell worker has already appended the telling line of the
     // command's output to it.
     if first.starts_with("exit status ") || first.starts_with("ended by signal ") {
         return first;

@@ -32,6 +32,30 @@ pub fn shown(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
+/// Removes the escape sequences with which programs colour their output, move the cursor or mark links.
+///
+/// ```
+/// use windlass_core::shown::without_colours;
+/// assert_eq!(without_colours("\x1b[37;41mno disk\x1b(B\x1b[m"), "no disk");
+/// assert_eq!(without_colours("\x1b]8;;file:///a\x1b\\a.rb\x1b]8;;\x07 é\x1b"), "a.rb é");
+/// ```
+#[must_use]
+pub fn without_colours(text: &str) -> Cow<'_, str> {
+    let Some((start, rest)) = text.split_once('\x1b') else { return Cow::Borrowed(text) };
+    let after_sequences = rest.split('\x1b').map(|part| {
+        // ECMA-48 gives each kind of sequence a range of inner bytes, and then one final byte.
+        let rest = match part.split_at_checked(1) {
+            Some(("]", rest)) => {
+                return rest.find(['\x07', '\n']).map_or("", |at| rest[at..].trim_start_matches('\x07'));
+            }
+            Some(("[", rest)) => rest.trim_start_matches(|c| matches!(c, ' '..='?')),
+            _ => part.trim_start_matches(|c| matches!(c, ' '..='/')),
+        };
+        rest.strip_prefix(|c| matches!(c, '0'..='~')).unwrap_or(rest)
+    });
+    Cow::Owned([start].into_iter().chain(after_sequences).collect())
+}
+
 /// Writes text as one word of a POSIX shell command, in quotes if it needs them.
 ///
 /// ```

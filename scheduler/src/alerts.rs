@@ -1,5 +1,5 @@
-//! Holds the URLs and the stored rules for the alerts of a namespace. `dispatch::alerts` finds and sends the
-//! alerts, and [`windlass_core::alert`] decides when.
+//! Holds the URLs and the stored rules for the alerts of a namespace. `dispatch::alerts` gathers facts and
+//! sends messages, and [`windlass_core::alert`] decides what is sent.
 
 mod webhook;
 
@@ -8,14 +8,12 @@ use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::alert::AlertRules;
-use windlass_core::failure::Cause;
+use windlass_core::alert::{AlertRules, Deaths};
 use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
 use windlass_core::requests::calls::Accepted;
 use windlass_core::store::keys::meta_key;
 use windlass_core::store::{ReadError, Write};
-use windlass_core::time::Timestamp;
 
 pub(crate) use self::webhook::{Refusal, Webhook};
 
@@ -32,15 +30,6 @@ pub(crate) struct AlertSettings {
     pub(crate) ping: Option<Webhook>,
     /// It has no slash at its end.
     pub(crate) dashboard: Option<String>,
-}
-
-/// The recent failures of one queue.
-#[derive(Clone, Default)]
-pub(crate) struct Deaths {
-    /// The number of dead jobs and the position of the last one, when they were read.
-    pub(crate) figures: (u64, u64),
-    /// The last death of each kind.
-    pub(crate) causes: BTreeMap<String, (Timestamp, Cause)>,
 }
 
 /// The alert settings, rules and cached state of a namespace.

@@ -21,4 +21,4 @@ class Receiver(HTTPServer):
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def keys(self, state: str) -> list[str]:
-        return sorted(it["key"] for message in self.messages for it in message["alerts"] if it["state"] == state)
+        return sorted({it["key"] for message in self.messages for it in message["alerts"] if it["state"] == state})

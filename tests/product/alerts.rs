@@ -64,12 +64,16 @@ pub(crate) fn keys(site: &Site) -> Value {
 }
 
 fn kill_jobs(site: &Site, count: usize, kind: &str) {
+    kill_jobs_with(site, count, kind, "broken");
+}
+
+fn kill_jobs_with(site: &Site, count: usize, kind: &str, error: &str) {
     site.ok("POST /jobs/batch", &json!({"jobs": vec![json!({"kind": kind, "max_attempts": 1}); count]}));
     let mut left = count;
     while left > 0 {
         let jobs = site.fetch(json!({"count": 100}));
         let reports =
-            jobs.iter().map(|it| it.with_lease(json!({"id": it.job["id"], "fail": {"error": "broken"}})));
+            jobs.iter().map(|it| it.with_lease(json!({"id": it.job["id"], "fail": {"error": error}})));
         site.ok("POST /reports", &json!({"reports": Value::from_iter(reports)}));
         left -= jobs.len();
     }
@@ -90,6 +94,47 @@ fn dead_jobs_give_one_message_and_one_end_across_a_refusal() {
     site.until("/alerts", |alerts| alerts[0]["code"] == "failure");
     site.post("/queues/default/dead/delete");
     assert_eq!(next(&site, &requests).respond(200), ["ended failure"]);
+}
+
+/// Accepts messages until one has these words. Each must be about the same key.
+fn until_text(site: &Site, requests: &mpsc::Receiver<Posted>, words: &str) {
+    let found = (0..3).any(|_| {
+        let posted = next(site, requests);
+        assert_eq!(posted.body["alerts"][0]["key"], "failure:default:send");
+        let is_found = text(&posted.body["text"]).contains(words);
+        posted.respond(200);
+        is_found
+    });
+    assert!(found, "no message has {words:?}");
+}
+
+#[test]
+fn new_cause_is_sent_and_the_end_says_that_the_jobs_are_still_dead() {
+    let (site, requests) = with_receiver("--alert-url");
+    kill_jobs_with(&site, 1, "send", "address rejected");
+    until_text(&site, &requests, "address rejected; its dead jobs: 1");
+    kill_jobs_with(&site, 200, "send", "authentication failed");
+    until_text(&site, &requests, "authentication failed; its dead jobs: 201");
+    site.advance(26 * HOUR_MS);
+    until_text(
+        &site,
+        &requests,
+        "without a repair: `jobs of send have stopped dying in queue default; still dead: 201",
+    );
+}
+
+#[test]
+fn rejected_message_is_replaced_and_does_not_block_the_next() {
+    let (site, requests) = with_receiver("--alert-url");
+    kill_jobs(&site, 1, "k");
+    for _ in 0..2 {
+        assert_eq!(next(&site, &requests).respond(400), ["began failure"]);
+    }
+    let short = requests.recv_timeout(TIMEOUT).unwrap();
+    assert!(text(&short.body["text"]).contains("1 began and 0 ended"), "{}", short.body);
+    short.respond(200);
+    site.ok("POST /jobs", &json!({"kind": "k", "queue": "unserved"}));
+    assert_eq!(next(&site, &requests).respond(200), ["began no_worker"]);
 }
 
 #[test]
@@ -114,7 +159,7 @@ fn server_pings_and_reports_the_result_of_a_test() {
     assert!(site.refused("POST /alerts/test", &json!({}), "conflict").contains("--alert-url"));
     let (site, requests) = with_receiver("--alert-url");
     std::thread::spawn(move || [404, 200].map(|status| requests.recv().unwrap().respond(status)));
-    assert!(site.refused("POST /alerts/test", &json!({}), "conflict").contains("404"));
+    assert!(site.refused("POST /alerts/test", &json!({}), "conflict").contains("404 Not Found: ok"));
     site.post("/alerts/test");
 }
 
@@ -125,6 +170,7 @@ fn flood_of_dead_jobs_hides_no_earlier_failure() {
     assert_eq!(keys(&site).as_array().unwrap().len(), 1);
     kill_jobs(&site, 300, "second");
     assert_eq!(keys(&site), json!(["failure:default:first", "failure:default:second"]));
+    site.until("/alerts", |alerts| text(&alerts[0]["text"]).ends_with("its dead jobs: 1"));
     site.advance(26 * HOUR_MS);
     assert_eq!(keys(&site), json!([]));
 }

@@ -29,6 +29,7 @@ const QUOTE: &str = "'…'";
 /// place of quoted text. The error's type, status codes, the ports of services, quoted identifiers and a
 /// quoted message are kept.
 pub(super) fn pattern(error: &str) -> String {
+    let error = &*crate::shown::without_colours(error);
     let line = headline(error);
     let (above, below) = crate::attempt_log::without_log(error).rsplit_once(line).unwrap_or_default();
     let pattern = match (invalid_field(line, below), message_below(error, line)) {

@@ -8,6 +8,7 @@ use crate::id::{JobId, QueueName};
 use crate::job::{AttemptOutcome, JobState, clip};
 use crate::names::named_enum;
 use crate::requests::{JobView, WorkflowState, WorkflowSummary};
+use crate::shown::without_colours;
 use crate::time::Timestamp;
 
 /// The number of runs that a schedule keeps.
@@ -138,8 +139,8 @@ impl ScheduleRun {
     }
 
     fn set_error(&mut self, error: Option<&str>) {
-        let line =
-            error.map(|it| clip(crate::failure::headline(without_log(it)).to_owned(), ERROR_BYTES_MAX));
+        let error = error.map(|it| without_colours(without_log(it)));
+        let line = error.map(|it| clip(crate::failure::headline(&it).to_owned(), ERROR_BYTES_MAX));
         self.error = line.or(self.error.take()).filter(|_| self.state != RunState::Succeeded);
     }
 

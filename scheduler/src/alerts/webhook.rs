@@ -2,19 +2,31 @@
 
 use std::error::Error;
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::body::Body;
 use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use hyper::http::response::Parts;
-use hyper::{Request, Uri};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use windlass_core::alert::{Message, Service};
+use windlass_core::shown::steers;
 use windlass_store::support::trust;
 
 const TIMEOUT: Duration = Duration::from_secs(8);
+/// The body of a refusal is read until it has this size, or has paused for [`BODY_TIMEOUT`].
+const BODY_BYTES_MAX: usize = 4_096;
+const BODY_TIMEOUT: Duration = Duration::from_secs(1);
+const REASON_CHARS_MAX: usize = 200;
+/// Shorter parts of a URL are too common in other texts to be hidden.
+const SECRET_BYTES_MIN: usize = 4;
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -31,6 +43,8 @@ pub(crate) struct Refusal {
     pub(crate) text: String,
     /// 0 unless the receiver has asked for a pause.
     pub(crate) retry_after_ms: u64,
+    /// Whether the status blames the request, so that repeating it will probably fail too.
+    pub(crate) is_rejection: bool,
 }
 
 impl fmt::Debug for Webhook {
@@ -58,21 +72,47 @@ impl Webhook {
         Ok(Webhook { url, authority, tls })
     }
 
-    /// Posts JSON, or sends `GET` without any. A redirect counts as a failure.
-    pub(crate) async fn send(&self, json: Option<String>) -> Result<(), Refusal> {
-        let (why, seconds) = match tokio::time::timeout(TIMEOUT, self.request(json)).await {
-            Ok(Ok(response)) if response.status.is_success() => return Ok(()),
-            Ok(Ok(Parts { status, headers, .. })) => {
-                let seconds = headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse().ok());
-                (format!("has responded with {status}"), seconds.unwrap_or(0_u32))
-            }
-            Ok(Err(error)) => (format!("cannot be reached: {error}"), 0),
-            Err(_) => (format!("has not responded within {} s", TIMEOUT.as_secs()), 0),
-        };
-        Err(Refusal { text: format!("{} {why}", self.authority), retry_after_ms: u64::from(seconds) * 1_000 })
+    /// Posts a message in the form that the URL's service expects.
+    pub(crate) async fn post(&self, message: &Message) -> Result<(), Refusal> {
+        let service = Service::of(self.url.host().unwrap_or_default(), self.url.path());
+        self.send(Some(message.to_json(service).to_string())).await
     }
 
-    async fn request(&self, json: Option<String>) -> Result<Parts, AnyError> {
+    /// Posts JSON, or sends `GET` without any. A redirect counts as a failure.
+    pub(crate) async fn send(&self, json: Option<String>) -> Result<(), Refusal> {
+        let refusal = |why| Refusal {
+            text: format!("{} {why}", self.authority),
+            retry_after_ms: 0,
+            is_rejection: false,
+        };
+        let (Parts { status, headers, .. }, body) = match timeout(TIMEOUT, self.request(json)).await {
+            Ok(Ok((head, _))) if head.status.is_success() => return Ok(()),
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return Err(refusal(format!("cannot be reached: {error}"))),
+            Err(_) => return Err(refusal(format!("has not responded within {} s", TIMEOUT.as_secs()))),
+        };
+        let seconds = headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse::<u32>().ok());
+        let is_temporary = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
+        Err(Refusal {
+            retry_after_ms: u64::from(seconds.unwrap_or(0)) * 1_000,
+            is_rejection: status.is_client_error() && !is_temporary,
+            ..refusal(format!("has responded with {status}{}", self.reason_in(&body)))
+        })
+    }
+
+    /// Returns the start of a refusal's body. Error pages often repeat the URL, so its parts are removed.
+    fn reason_in(&self, body: &[u8]) -> String {
+        let is_separator = |c: char| !c.is_ascii_alphanumeric();
+        let path = self.url.path_and_query().map_or("", |it| it.as_str());
+        let mut secrets = Vec::from_iter(path.split(is_separator).filter(|it| it.len() >= SECRET_BYTES_MIN));
+        secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+        let text = String::from_utf8_lossy(body).replace(steers, " ");
+        let text = secrets.into_iter().fold(text, |text, secret| text.replace(secret, "…"));
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        if text.is_empty() { text } else { format!(": {text:.REASON_CHARS_MAX$}") }
+    }
+
+    async fn request(&self, json: Option<String>) -> Result<(Parts, Vec<u8>), AnyError> {
         let path = self.url.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
         let request = match json {
             Some(_) => Request::post(path).header(CONTENT_TYPE, "application/json"),
@@ -92,13 +132,26 @@ impl Webhook {
     }
 }
 
+/// Returns the head of the response, and the start of its body unless it has succeeded.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     request: Request<String>,
-) -> Result<Parts, AnyError> {
+) -> Result<(Parts, Vec<u8>), AnyError> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     // The connection ends when the sender and the body are dropped. Its errors also fail the request.
-    let response = async move { sender.send_request(request).await.map(|response| response.into_parts().0) };
+    let response = async move {
+        let (head, mut body) = sender.send_request(request).await?.into_parts();
+        let mut start = Vec::new();
+        // The status decides, so a body that is slow or broken is no error.
+        while !head.status.is_success()
+            && start.len() < BODY_BYTES_MAX
+            && let Ok(Some(Ok(frame))) =
+                timeout(BODY_TIMEOUT, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await
+        {
+            start.extend(frame.into_data().unwrap_or_default());
+        }
+        Ok::<_, hyper::Error>((head, start))
+    };
     Ok(tokio::join!(response, connection).0?)
 }
 
@@ -111,6 +164,11 @@ mod tests {
         assert_eq!(
             format!("{:?}", Webhook::parse("http://[::1]:81/secret?secret\r\n").unwrap()),
             "http://[::1]:81/…"
+        );
+        let webhook = Webhook::parse("http://a/hooks/T01-secret?token=another").unwrap();
+        assert_eq!(
+            webhook.reason_in(b"Cannot POST\n%2Fhooks%2FT01-secret another"),
+            ": Cannot POST %2F…%2FT01-… …"
         );
         for wrong in
             ["secret", "ftp://a/secret", "http://u:secret@a/", "http://a:99999/secret", "http://a/secret\nb"]

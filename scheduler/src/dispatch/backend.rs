@@ -122,7 +122,7 @@ impl Backend for Dispatcher {
     }
 
     fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
-        self.parts.upgrade().map(|parts| parts.acceptable_delays(queues)).unwrap_or_default()
+        self.parts.upgrade().map(|parts| super::alerts::acceptable_delays(&parts, queues)).unwrap_or_default()
     }
 
     fn temporary_queues(&self) -> Vec<QueueName> {

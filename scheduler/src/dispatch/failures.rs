@@ -11,7 +11,7 @@ use windlass_core::requests::{
     ApiError, ErrorCode, FailureId, FailureList, FailureQuery, FailureSeries, FailureView, JobSummary,
     SeriesQuery, SummaryQuery,
 };
-use windlass_core::series::{DAY_MS, HOUR_MS};
+use windlass_core::series::{DAY_MS, HOUR_MS, Tier};
 
 use super::DispatcherParts;
 use crate::queue::{FailedJobs, JobRef, ScanContext, ScanRequest, Tally};
@@ -53,9 +53,11 @@ impl DispatcherParts {
         let of_range =
             SeriesQuery { queue: query.queue.clone(), range_ms: query.range_ms, ..SeriesQuery::default() };
         let of_day = SeriesQuery { range_ms: Some(DAY_MS + HOUR_MS), ..of_range.clone() };
-        let (range, day, tally) = tokio::try_join!(
+        let of_hours = SeriesQuery { range_ms: Some(Tier::STORED[0].range_ms_max), ..of_range.clone() };
+        let (range, day, hours, tally) = tokio::try_join!(
             self.series(grant, SeriesQuery { compare: true, ..of_range }),
             self.series(grant, of_day),
+            self.series(grant, of_hours),
             self.failed_jobs(grant, &query),
         )?;
         let mut failures: BTreeMap<FailureId, FailureView> = BTreeMap::new();
@@ -68,6 +70,10 @@ impl DispatcherParts {
             failures.insert(id, view_of(cause.clone(), jobs));
         }
         range.failures.into_iter().for_each(|seen| add_attempts(&mut failures, seen));
+        // After a restart only the stored rows know the time, and those of the last hours cover a minute each.
+        for seen in hours.failures {
+            failures.entry(seen.id).and_modify(|failure| failure.last_at = failure.last_at.max(seen.last_at));
+        }
         for (id, failure) in &mut failures {
             failure.last_at =
                 failure.last_at.max(self.history.series.failed_at(*id, &failure.queues).unwrap_or_default());

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 use windlass_core::access::Grant;
-use windlass_core::alert::KeyedAlert;
 use windlass_core::job::OUTPUT;
 use windlass_core::requests::calls::{FollowedJob, LastRuns, RunList};
-use windlass_core::requests::{AlertCode, ApiError, ErrorCode, JobView, Request};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, Request};
 use windlass_core::schedule::{RunState, ScheduleRun};
 
 use super::DispatcherParts;
@@ -26,7 +25,7 @@ const BATCH_RUNS_MAX: usize = 100;
 /// The numbers of last events to read, until they fit into one page.
 const OUTPUT_EVENTS: [u64; 3] = [100, 10, 1];
 
-fn may_see(grant: &Grant, run: &ScheduleRun) -> bool {
+pub(super) fn may_see(grant: &Grant, run: &ScheduleRun) -> bool {
     run.queues.iter().all(|queue| grant.covers(queue))
 }
 
@@ -138,19 +137,8 @@ impl DispatcherParts {
 
     pub(super) fn last_runs(&self, grant: &Grant) -> LastRuns {
         let mut last = LastRuns::default();
-        last.runs = self.schedules.runs.last(|run, _| may_see(grant, run));
+        last.runs = self.schedules.runs.last(|run| may_see(grant, run));
+        last.open = self.schedules.runs.open(|run| may_see(grant, run));
         last
-    }
-
-    pub(super) fn failed_runs(&self, grant: &Grant) -> impl Iterator<Item = KeyedAlert> {
-        let failed = self
-            .schedules
-            .runs
-            .last(|run, is_paused| run.error.is_some() && !is_paused && may_see(grant, run));
-        failed.into_iter().map(|(name, run)| {
-            let text =
-                format!("the last run of schedule {name} has failed: {}", run.error.unwrap_or_default());
-            KeyedAlert::new(AlertCode::Schedule, name, text)
-        })
     }
 }

@@ -1,16 +1,14 @@
-//! Handles the requests about streams, and finds their alerts.
+//! Handles the requests about streams.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::access::{Caller, Grant, Operation};
-use windlass_core::alert::KeyedAlert;
 use windlass_core::id::QueueName;
 use windlass_core::limits;
-use windlass_core::quantity::{grouped, size_text};
 use windlass_core::requests::{
-    AlertCode, ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamConsumer, StreamMessage,
-    StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
+    ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamMessage, StreamPage, StreamRead,
+    StreamStart, StreamSubscription, StreamView,
 };
 use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
@@ -24,8 +22,6 @@ type Reply = Result<Response, ApiError>;
 const PAGE_MESSAGES_DEFAULT: u32 = 100;
 /// The number of readers that a list of streams has for each.
 const LISTED_CONSUMERS_MAX: usize = 20;
-/// There is an alert for this long after a reader has missed messages.
-const MISSED_ALERT_MS: u64 = 60 * 60 * 1000;
 
 impl DispatcherParts {
     pub(super) async fn put_stream(&self, caller: &Caller, stream: QueueName, change: StreamChange) -> Reply {
@@ -152,65 +148,5 @@ impl DispatcherParts {
         let stream = self.router.stream_no(&wanted.stream)?;
         let start = self.router.stream_offset(stream, wanted.from).await?;
         self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
-    }
-
-    /// Returns an alert for each of the first `named_max` readers that need an operator, and one if the
-    /// streams are too large.
-    pub(super) fn stream_problems(&self, grant: &Grant) -> Vec<KeyedAlert> {
-        let (now, mut bytes, mut texts) = (self.clock.now().wall, 0, Vec::new());
-        for stream in self.router.describe_streams(grant) {
-            bytes += stream.bytes;
-            let stream_end = stream.end;
-            let is_recent = |at| now.since_ms(at) < MISSED_ALERT_MS;
-            let describe = |reader: &StreamConsumer| {
-                let (stream, name, missed) = (&stream.name, &reader.name, grouped(reader.missed));
-                let text = match reader.problem() {
-                    // The deleted messages cannot show whether the queue wanted them or already had them.
-                    _ if reader.is_queue && reader.missed_at.is_some_and(is_recent) => format!(
-                        "stream {stream} deleted messages before '{name}' had read them; missed at most: {missed}"
-                    ),
-                    _ if reader.missed_at.is_some_and(is_recent) => {
-                        format!(
-                            "stream {stream} deleted messages before '{name}' had read them; missed: {missed}"
-                        )
-                    }
-                    "" if reader.offset > stream_end => format!(
-                        "the reader '{name}' of stream {stream} waits for offset {}, but the stream ends at \
-                         {stream_end}; it skips the messages in between unless it starts at a lower offset",
-                        reader.offset
-                    ),
-                    "" => return None,
-                    problem => format!("the reader '{name}' of stream {stream} {problem}"),
-                };
-                Some(if reader.waits_because().is_empty() {
-                    text
-                } else {
-                    format!("{text}; {}", reader.waits_because())
-                })
-            };
-            texts.extend(
-                stream.consumers.iter().filter_map(describe).map(|text| (stream.name.to_string(), text)),
-            );
-        }
-        if let Some(no) = self.router.starved_stream() {
-            // The caller may lack the right to see that stream.
-            let stream = self.router.with_table(|table| {
-                let found = table.streams().find(|(name, record)| record.no == no && grant.covers(name));
-                found.map_or_else(|| "streams".to_owned(), |(name, _)| format!("stream {name}"))
-            });
-            let advice = "close the consumers that have stopped reading, or raise --memory";
-            texts.push((
-                "(memory)".to_owned(),
-                format!("readers of {stream} wait for the memory for large messages; {advice}"),
-            ));
-        }
-        if bytes > limits::STREAMS_BYTES_ADVISED {
-            let advised = size_text(limits::STREAMS_BYTES_ADVISED);
-            texts.push((
-                "(size)".to_owned(),
-                format!("the streams hold more than {advised} together; lower their limits"),
-            ));
-        }
-        texts.into_iter().map(|(subject, text)| KeyedAlert::new(AlertCode::Stream, subject, text)).collect()
     }
 }

@@ -1,11 +1,9 @@
-//! Reports what a namespace stores, and warns before and when it runs out of room.
+//! Reports what a namespace stores, and says what to do when it runs out of room.
 
 use windlass_core::access::Grant;
-use windlass_core::alert::KeyedAlert;
 use windlass_core::id::QueueName;
-use windlass_core::quantity::size_text;
 use windlass_core::queue::Shortage;
-use windlass_core::requests::{AlertCode, Usage};
+use windlass_core::requests::Usage;
 use windlass_core::store::Room;
 
 use super::DispatcherParts;
@@ -16,7 +14,7 @@ impl DispatcherParts {
         self.writer.quota().set_streams(self.stream_bytes());
     }
 
-    fn stream_bytes(&self) -> u64 {
+    pub(super) fn stream_bytes(&self) -> u64 {
         self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum()
     }
 
@@ -42,33 +40,6 @@ impl DispatcherParts {
             (usage.workflow_bytes, usage.max_bytes, usage.disk) = (0, None, None);
         }
         usage
-    }
-
-    /// Returns warnings while there is still room for new jobs, but not much.
-    pub(super) fn space_warnings(&self) -> Vec<KeyedAlert> {
-        if self.writer.room() != Room::Ample {
-            return Vec::new();
-        }
-        let usage = self.total_usage();
-        let quota = usage.max_bytes.filter(|_| usage.is_near_quota()).map(|max| {
-            let (name, percent) =
-                (self.access.scope().name(), u128::from(usage.bytes) * 100 / u128::from(max.max(1)));
-            format!("namespace {name} uses {percent} % of its size limit of {}", size_text(max))
-        });
-        let disk = usage.disk.filter(|disk| disk.is_running_out()).map(|disk| {
-            let [free, reserved] =
-                [disk.free_bytes, disk.reserved_bytes].map(|bytes| size_text(bytes >> 20 << 20));
-            format!("the disk has only {free} of free space, and new jobs are refused below {reserved}")
-        });
-        let list = match usage.workflow_bytes.max(self.stream_bytes()) {
-            largest if largest <= usage.bytes / 2 => {
-                "`windlass queue list --sort size` shows the largest queues"
-            }
-            largest if largest == usage.workflow_bytes => "`windlass workflow delete --finished` frees space",
-            _ => "`windlass stream list` shows the sizes of the streams",
-        };
-        let alert = |text| KeyedAlert::new(AlertCode::Full, "(space)", format!("{text}; {list}"));
-        quota.into_iter().chain(disk).map(alert).collect()
     }
 
     /// Explains why the jobs of a queue wait, if the cause is a lack of space.

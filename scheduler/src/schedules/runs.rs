@@ -5,6 +5,7 @@ use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
+use windlass_core::alert::facts::ScheduleFacts;
 use windlass_core::schedule::{RUNS_MAX, RunState, ScheduleRun, ScheduleState};
 use windlass_core::store::{ReadError, Store, Write, keys};
 use windlass_core::time::Timestamp;
@@ -128,14 +129,36 @@ impl Runs {
         Some(lock(&self.schedules).get(name)?.runs.last()?.run.state)
     }
 
-    /// Returns each schedule's last outcome, or else its newest run, if `wanted` accepts it. The second
-    /// argument of `wanted` says whether the schedule is paused.
-    pub(crate) fn last(&self, wanted: impl Fn(&ScheduleRun, bool) -> bool) -> BTreeMap<String, ScheduleRun> {
-        let last = |(name, schedule): (&String, &Schedule)| {
-            let run = &schedule.last_outcome().map_or(schedule.runs.last(), |at| schedule.runs.get(at))?.run;
-            wanted(run, schedule.is_paused?).then(|| (name.clone(), run.clone()))
-        };
-        lock(&self.schedules).iter().filter_map(last).collect()
+    /// Returns each schedule's last outcome, or else its newest run, if `wanted` accepts it.
+    pub(crate) fn last(&self, wanted: impl Fn(&ScheduleRun) -> bool) -> BTreeMap<String, ScheduleRun> {
+        self.select(|schedule| {
+            let stored = schedule.last_outcome().map_or(schedule.runs.last(), |at| schedule.runs.get(at))?;
+            wanted(&stored.run).then(|| stored.run.clone())
+        })
+    }
+
+    /// Returns each schedule's oldest waiting run, or else its oldest open one, if `wanted` accepts it.
+    pub(crate) fn open(&self, wanted: impl Fn(&ScheduleRun) -> bool) -> BTreeMap<String, ScheduleRun> {
+        self.select(|schedule| {
+            let open =
+                schedule.runs.iter().map(|it| &it.run).filter(|run| run.state.is_open() && wanted(run));
+            open.min_by_key(|run| run.state != RunState::Waiting).cloned()
+        })
+    }
+
+    /// Returns the facts for the alerts. An outcome is left out unless `wanted` accepts its run.
+    pub(crate) fn facts(&self, wanted: impl Fn(&ScheduleRun) -> bool) -> BTreeMap<String, ScheduleFacts> {
+        self.select(|schedule| {
+            let run = schedule.last_outcome().map(|at| &schedule.runs[at].run).filter(|run| wanted(run));
+            let outcome = run.map(|run| run.error.clone().map_or(Ok(()), Err));
+            Some(ScheduleFacts { is_paused: schedule.is_paused?, outcome })
+        })
+    }
+
+    fn select<T>(&self, describe: impl Fn(&Schedule) -> Option<T>) -> BTreeMap<String, T> {
+        let schedules = lock(&self.schedules);
+        let loaded = schedules.iter().filter(|(_, schedule)| schedule.is_paused.is_some());
+        loaded.filter_map(|(name, schedule)| describe(schedule).map(|it| (name.clone(), it))).collect()
     }
 
     /// Returns the runs that can still change. An operator may retry the last one that has failed.

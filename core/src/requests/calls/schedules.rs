@@ -61,4 +61,17 @@ impl Arguments for ListLastRuns {
 pub struct LastRuns {
     /// For each schedule with runs, the newest that has succeeded or failed, or else the newest.
     pub runs: BTreeMap<String, ScheduleRun>,
+    /// For each schedule with runs that have not ended, the oldest that waits, or else the oldest.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub open: BTreeMap<String, ScheduleRun>,
+}
+
+impl LastRuns {
+    /// Returns the run that a list shows for a schedule: its last outcome if that is a failure, and otherwise
+    /// a run that has not ended, because an earlier success would hide that the schedule is stuck.
+    #[must_use]
+    pub fn most_telling(&self, schedule: &str) -> Option<&ScheduleRun> {
+        let last = self.runs.get(schedule);
+        last.filter(|run| run.error.is_some()).or(self.open.get(schedule)).or(last)
+    }
 }

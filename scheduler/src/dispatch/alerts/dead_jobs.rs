@@ -1,96 +1,92 @@
-//! Raises an alert for each kind whose jobs have died recently. It reads only the newest dead jobs of a
-//! queue, and only after their number has changed.
+//! Gathers the facts about dead jobs. It reads those of a queue only after their number has changed.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use windlass_core::access::Grant;
-use windlass_core::alert::KeyedAlert;
+use windlass_core::alert::Deaths;
 use windlass_core::failure::Cause;
+use windlass_core::filter::quote;
+use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::queue::{Queue, read};
-use windlass_core::requests::{Alert, AlertCode, ApiError, JobView};
+use windlass_core::requests::{ApiError, JobView};
 use windlass_core::schedule::HEADER_SCHEDULE;
-use windlass_core::series::HOUR_MS;
-use windlass_core::time::Timestamp;
 
-use crate::alerts::Deaths;
-use crate::dispatch::DispatcherParts;
+use super::Gathering;
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle, unreadable};
+use crate::queue::{Op, QueueHandle, ScanContext, ScanRequest, unreadable};
 
-/// How long an alert lasts after the last death. A job that dies every night keeps it.
-const RECENT_MS: u64 = 25 * HOUR_MS;
+/// The causes are taken from this many of the newest dead jobs.
 const READ_JOBS_MAX: usize = 128;
-/// The maximum number of kinds of one queue that have an alert.
-const KINDS_MAX: usize = 10;
+/// The kinds of a queue with more dead jobs are not counted, because that reads all of them.
+const COUNTED_JOBS_MAX: u64 = 100_000;
+/// The maximum number of queues whose kinds are counted at once, and the time to wait for each.
+const COUNTED_QUEUES_MAX: usize = 4;
+const COUNT_MS_MAX: u64 = 250;
 
-impl DispatcherParts {
-    pub(super) async fn find_dead_jobs(
-        &self,
-        grant: &Grant,
-        alerts: &mut Vec<KeyedAlert>,
-    ) -> Result<(), ApiError> {
-        let (known, now) = (&self.history.alerts.deaths, self.clock.now().wall);
+impl Gathering<'_> {
+    pub(super) async fn add_deaths(&mut self) -> Result<(), ApiError> {
+        let (parts, mut counted) = (self.parts, 0);
+        let known = &parts.history.alerts.deaths;
         let count_of = |queue: &QueueHandle| queue.figures().dead_now.load(Ordering::Relaxed);
-        lock(known).retain(|name, _| self.registry.find(name).is_some_and(|it| count_of(&it) > 0));
-        for queue in self.visible_queues(grant).into_iter().filter(|it| count_of(it) > 0) {
-            let (name, count) = (queue.name(), count_of(&queue));
+        lock(known).retain(|name, _| parts.registry.find(name).is_some_and(|it| count_of(&it) > 0));
+        for queue in parts.visible_queues(self.grant).into_iter().filter(|it| count_of(it) > 0) {
+            let name = queue.name();
             // Such a queue forwards its dead jobs.
-            if self.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {
+            if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {
                 continue;
             }
-            let figures = (count, queue.figures().last_dead.load(Ordering::Relaxed));
+            let figures = (count_of(&queue), queue.figures().last_dead.load(Ordering::Relaxed));
             let mut deaths = lock(known).get(name).cloned().unwrap_or_default();
-            // A flood of one kind must not end the alerts of the others, but a repair may.
-            deaths.causes.retain(|_, (at, _)| now.since_ms(*at) < RECENT_MS && count >= deaths.figures.0);
-            if std::mem::replace(&mut deaths.figures, figures) != figures {
-                let jobs = self.newest_dead(&queue).await?;
-                deaths.causes.retain(|_, _| (jobs.len() as u64) < count);
-                self.add_causes(&mut deaths, &jobs, now);
-                lock(known).insert(name.clone(), deaths.clone());
+            if (deaths.count, deaths.last) != figures {
+                self.update(&mut deaths, figures, &self.newest_dead(&queue).await?);
             }
-            alerts.extend(deaths.causes.into_values().map(|(_, cause)| {
-                let (id, Cause { kind, error }) = (cause.id(), cause);
-                let text =
-                    format!("jobs of {kind} are dying in queue {name}: {error}; its dead jobs: {count}");
-                let alert = Alert {
-                    failure: Some(id),
-                    queue: Some(name.clone()),
-                    ..Alert::new(AlertCode::Failure, text)
-                };
-                alert.keyed(format!("{}:{kind}", name.as_str()))
-            }));
+            if deaths.kinds.is_none() && deaths.count <= COUNTED_JOBS_MAX && counted < COUNTED_QUEUES_MAX {
+                counted += 1;
+                deaths.kinds = self.count_kinds(name, deaths.count).await;
+            }
+            lock(known).insert(name.clone(), deaths.clone());
+            self.facts.deaths.insert(name.clone(), deaths);
         }
         Ok(())
     }
 
-    fn add_causes(&self, deaths: &mut Deaths, jobs: &[JobView], now: Timestamp) {
+    fn update(&self, deaths: &mut Deaths, figures: (u64, u64), jobs: &[JobView]) {
         // A schedule has its own alert, which its next success ends.
         let is_run = |job: &JobView| {
-            job.header(HEADER_SCHEDULE).and_then(|it| self.schedules.runs.newest_state(it)).is_some()
+            job.header(HEADER_SCHEDULE).and_then(|it| self.parts.schedules.runs.newest_state(it)).is_some()
         };
-        for (cause, at) in
-            jobs.iter().filter(|job| !is_run(job)).filter_map(|job| Cause::of(job).zip(job.ended_at))
-        {
-            if now.since_ms(at) < RECENT_MS
-                && (deaths.causes.len() < KINDS_MAX || deaths.causes.contains_key(&cause.kind))
-            {
-                let last = deaths.causes.entry(cause.kind.clone()).or_insert((at, cause.clone()));
-                if at > last.0 {
-                    *last = (at, cause);
-                }
-            }
-        }
+        let causes =
+            jobs.iter().filter(|job| !is_run(job)).filter_map(|job| Cause::of(job).zip(job.ended_at));
+        let is_all = jobs.len() as u64 >= figures.0;
+        deaths.update(figures, causes, is_all, self.facts.now);
+        deaths.kinds = is_all.then(|| by_kind(jobs.iter().map(|job| (&job.kind, 1))));
     }
 
     async fn newest_dead(&self, queue: &QueueHandle) -> Result<Vec<JobView>, ApiError> {
         queue.ask::<u64>(Op::Flush).await?;
         let end = queue.read(|queue, _| queue.history_end(JobState::Dead)).await?.unwrap_or(0);
-        let no = queue.keys_no();
-        let reading = self
-            .writer
-            .read(move |store| read::newest_in_history(store, no, JobState::Dead, end, READ_JOBS_MAX));
+        let (no, writer) = (queue.keys_no(), &self.parts.writer);
+        let reading =
+            writer.read(move |store| read::newest_in_history(store, no, JobState::Dead, end, READ_JOBS_MAX));
         let stored = reading.await.map_err(unreadable)?.stored;
         queue.read(move |queue: &Queue, _| stored.iter().filter_map(|it| queue.view_of(it)).collect()).await
     }
+
+    /// Counts the dead jobs of each kind. Returns `None` unless the scan has found all `count` jobs in time.
+    async fn count_kinds(&self, queue: &QueueName, count: u64) -> Option<BTreeMap<String, u64>> {
+        let filter = format!("state:dead queue:{}", quote(queue.as_str()));
+        let request = ScanRequest { filter, counts_failures: true, ..ScanRequest::default() };
+        let (now, actions) = (self.parts.clock.now(), self.parts.audit.entries());
+        let context = ScanContext { now, within_ms: Some(COUNT_MS_MAX), actions, is_temporary: &|_| false };
+        let tally = self.parts.registry.tally(request, context).await.ok()?;
+        let kinds = by_kind(tally.failures.iter().map(|(cause, jobs)| (&cause.kind, jobs.dead)));
+        (kinds.values().sum::<u64>() == count).then_some(kinds)
+    }
+}
+
+fn by_kind<'a>(counts: impl Iterator<Item = (&'a String, u64)>) -> BTreeMap<String, u64> {
+    let mut kinds = BTreeMap::new();
+    counts.for_each(|(kind, count)| *kinds.entry(kind.clone()).or_default() += count);
+    kinds
 }

@@ -2,20 +2,21 @@
 //!
 //! The owner of each namespace sends its alerts, and that of `default` sends the pings. A request without a
 //! 2xx status within 8 s is retried after 10 s to five minutes, or as `Retry-After` says. A silence does not
-//! suppress the end of an alert that was already sent.
+//! suppress the end of an alert that was already sent. A message that the receiver rejects twice is replaced
+//! with one that only counts its alerts, so that it cannot block later ones.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use windlass_core::access::Grant;
-use windlass_core::alert::Notifier;
+use windlass_core::alert::{Message, Notifier};
 use windlass_core::requests::calls::Accepted;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::store::ReadError;
 
+use super::{gather, listed};
 use crate::alerts::{Alerts, Refusal, Webhook, read, writes};
 use crate::dispatch::DispatcherParts;
 use crate::mutex::lock;
@@ -54,28 +55,35 @@ pub(crate) fn start(parts: &Arc<DispatcherParts>) -> Result<(), ReadError> {
 }
 
 async fn send_alerts(parts: Weak<DispatcherParts>, url: Webhook, sent: watch::Sender<Notifier>) {
-    let (mut notifier, mut pause_ms) = (sent.borrow().clone(), CHECK_MS);
+    let (mut notifier, mut pause_ms, mut was_rejected) = (sent.borrow().clone(), CHECK_MS, false);
     while let Some(parts) = parts.upgrade() {
-        let (now, clock, alerts) =
-            (parts.clock.now().wall, parts.clock.clone(), Arc::clone(&parts.history.alerts));
-        let (mut status, namespace) =
-            (parts.alert_status(&Grant::ALL).await, parts.access.scope().name().clone());
-        let dashboard = dashboard_of(&parts);
+        let (clock, alerts) = (parts.clock.clone(), Arc::clone(&parts.history.alerts));
+        let (facts, dashboard) = (gather(&parts, &Grant::ALL).await, dashboard_of(&parts));
         // A receiver that hangs must not keep the namespace alive.
         drop(parts);
-        status.alerts.retain(|alert| alert.key != "server:alert_url");
-        notifier.observe(status.alerts, status.complete, now);
+        let (rules, now) = (alerts.rules(), facts.now);
+        let mut current = listed(&facts, &rules);
+        current.retain(|alert| alert.key != "server:alert_url");
+        notifier.observe(current, !facts.is_incomplete, now);
+        if !facts.is_incomplete {
+            notifier.observe_causes(facts.causes(), now);
+        }
         let mut refusal = None;
         if let Some(notice) = notifier.due(now) {
-            let body = notice
-                .to_json(&namespace, |alert| dashboard.clone() + &windlass_dashboard::alert_address(alert));
-            refusal = url.send(Some(body.to_string())).await.err();
+            let url_of = |alert: &_| dashboard.clone() + &windlass_dashboard::alert_address(alert);
+            let message = Message::new(&notice, &facts, &rules, url_of);
+            refusal = url.post(&message).await.err();
+            if was_rejected && let Some(Refusal { text, is_rejection: true, .. }) = &refusal {
+                tracing::warn!(error = text, "alert_url refuses a message, so a short one is tried instead");
+                refusal = url.post(&message.substitute(format!("{dashboard}/"))).await.err();
+            }
             alerts.record("alert_url", refusal.as_ref());
             if refusal.is_none() {
                 notifier.sent(now);
                 sent.send_replace(notifier.clone());
             }
         }
+        was_rejected = refusal.as_ref().is_some_and(|it| it.is_rejection);
         pause_ms =
             refusal.as_ref().map_or(CHECK_MS, |it| it.retry_after_ms.max(2 * pause_ms).min(RETRY_MS_MAX));
         let from = if refusal.is_some() { clock.now().wall } else { now };
@@ -109,9 +117,7 @@ pub(crate) async fn send_test(parts: &DispatcherParts) -> Result<Accepted, ApiEr
     let Some(url) = &alerts.settings.url else {
         return refused("the server has no URL for alerts; start it with --alert-url or --alert-url-file");
     };
-    let text = format!("This is a test. Windlass will post its alerts here. <{}/|Open>", dashboard_of(parts));
-    let refusal =
-        url.send(Some(json!({"text": text, "namespace": namespace, "alerts": []}).to_string())).await.err();
+    let refusal = url.post(&Message::test(format!("{}/", dashboard_of(parts)))).await.err();
     alerts.record("alert_url", refusal.as_ref());
     refusal.map_or(Ok(Accepted::default()), |it| refused(&format!("the test has failed: {}", it.text)))
 }

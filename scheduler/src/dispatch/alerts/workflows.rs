@@ -4,16 +4,14 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use windlass_core::access::Grant;
-use windlass_core::alert::KeyedAlert;
+use windlass_core::alert::facts::{BlockedWorkflow, StalledWorkflow};
 use windlass_core::id::JobId;
 use windlass_core::job::{JobState, Membership};
 use windlass_core::queue::Queue;
-use windlass_core::requests::{Alert, AlertCode, GroupView, QueueView, WorkflowNode, WorkflowNodeState};
-use windlass_core::workflow::{Stall, Workflow, read};
+use windlass_core::requests::{GroupView, QueueView, WorkflowNodeState};
+use windlass_core::workflow::{Workflow, read};
 
-use super::READ_TIMEOUT;
-use crate::dispatch::DispatcherParts;
+use super::{Gathering, READ_TIMEOUT};
 use crate::queue::QueueHandle;
 
 /// The maximum number of other groups through which a blockage is followed.
@@ -21,67 +19,32 @@ const GROUPS_MAX: usize = 5;
 /// The maximum number of workflows, groups or jobs that are read in one search.
 const READ_MAX: usize = 20;
 
-fn alert(text: String) -> Alert {
-    Alert::new(AlertCode::Workflow, text)
-}
-
-fn describe(workflow: &Workflow, stall: Stall) -> String {
-    let (name, nodes) = (workflow.name(), workflow.view().nodes);
-    let open = nodes.iter().find(|node| node.batch.is_some_and(|counts| counts.open));
-    let held = nodes.iter().find(|node| node.state == WorkflowNodeState::Held);
-    let is_dead =
-        |node: &&WorkflowNode| node.batch.map_or(node.state == WorkflowNodeState::Dead, |it| it.dead > 0);
-    if let (Stall::Cancellation, Some(node)) = (stall, nodes.iter().find(is_dead)) {
-        let job = node.job.map_or_else(|| "a job".to_owned(), |id| format!("job {id}"));
-        return format!(
-            "workflow {name} is being cancelled, but the compensation of {job} in {} is dead; retry or terminate it",
-            node.name
-        );
-    }
-    match (stall, open, held) {
-        (Stall::OpenBatch, Some(node), _) => format!(
-            "batch {} of workflow {name} is open, but has got no job for an hour; close it or cancel the workflow",
-            node.name
-        ),
-        (Stall::Cancellation, _, Some(node)) => {
-            format!(
-                "workflow {name} has failed, but {} {}; repair or terminate those jobs",
-                node.name, node.reason
-            )
-        }
-        (Stall::Cancellation, ..) => {
-            format!("workflow {name} is being cancelled, but its jobs do not end; repair or terminate them")
-        }
-        _ => format!("workflow {name} is dead; retry or cancel it. {}", workflow.summary().reason),
-    }
-}
-
-impl DispatcherParts {
-    pub(super) async fn find_stalled(&self, grant: &Grant, alerts: &mut Vec<KeyedAlert>) {
-        let (workflows, others) = (self.workflows(), alerts.len());
+impl Gathering<'_> {
+    pub(super) async fn add_stalled(&mut self) {
+        let workflows = self.parts.workflows();
         let (stalled, count) = workflows.census(|census, now| {
             (census.stalled(now).take(READ_MAX).collect::<Vec<_>>(), census.counts(now).stalled)
         });
         for (id, stall) in stalled {
             if let Ok(Some(workflow)) = workflows.get(id).await
-                && workflow.is_visible_to(grant)
+                && workflow.is_visible_to(self.grant)
             {
-                alerts.push(alert(describe(&workflow, stall)).keyed(workflow.name()));
+                let (name, nodes) = (workflow.name().to_owned(), workflow.view().nodes);
+                self.facts.stalled.push(StalledWorkflow {
+                    name,
+                    stall,
+                    nodes,
+                    reason: workflow.summary().reason,
+                });
             }
         }
-        let more = count.saturating_sub((alerts.len() - others) as u64);
-        if more > 0 && !grant.is_limited() {
-            alerts.push(alert(format!("other workflows that need an operator: {more}")).keyed(""));
+        if !self.grant.is_limited() {
+            self.facts.other_stalled = count.saturating_sub(self.facts.stalled.len() as u64);
         }
     }
 
     /// Finds ordered groups in which a job of a workflow waits behind a job that waits for that workflow.
-    pub(super) async fn find_blocked(
-        &self,
-        grant: &Grant,
-        queues: &[QueueView],
-        alerts: &mut Vec<KeyedAlert>,
-    ) {
+    pub(super) async fn add_blocked(&mut self, queues: &[QueueView]) {
         let blockers = |queue: &Queue, _| {
             let groups =
                 queue.groups().groups.into_iter().filter(|group| group.limits.in_order && group.running == 0);
@@ -93,8 +56,9 @@ impl DispatcherParts {
                 .take(READ_MAX)
                 .collect::<Vec<_>>()
         };
-        let now = self.clock.now();
-        let mut queues: Vec<_> = queues.iter().filter_map(|view| self.registry.find(&view.name)).collect();
+        let now = self.parts.clock.now();
+        let mut queues: Vec<_> =
+            queues.iter().filter_map(|view| self.parts.registry.find(&view.name)).collect();
         queues.retain(|queue| queue.may_have_ordered_groups(now));
         let answers = join_all(queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(blockers)))).await;
         let mut found = Vec::new();
@@ -104,35 +68,32 @@ impl DispatcherParts {
             }
         }
         for (queue, id) in found.into_iter().take(READ_MAX) {
-            if let Some(text) = self.why_blocked(grant, queue, id).await {
-                alerts.push(
-                    Alert { queue: Some(queue.name().clone()), job: Some(id), ..alert(text) }.keyed(id),
-                );
-            }
+            let blocked = self.blocked_by(queue, id).await;
+            self.facts.blocked.extend(blocked);
         }
     }
 
-    async fn why_blocked(&self, grant: &Grant, queue: &QueueHandle, id: JobId) -> Option<String> {
+    async fn blocked_by(&self, queue: &QueueHandle, id: JobId) -> Option<BlockedWorkflow> {
         let blocker = queue.job(id).await.ok()??;
-        let (workflow, advice) = match blocker.awaited(self.clock.now().wall) {
-            Some(step) => (self.children_of(&blocker, step).await?, "waits for it; cancel that job"),
+        let (workflow, is_blocker_dead) = match blocker.awaited(self.parts.clock.now().wall) {
+            Some(step) => (self.parts.children_of(&blocker, step).await?, false),
             None => {
                 let workflow =
-                    self.workflows().get(Membership::of(&blocker.headers)?.workflow).await.ok()??;
-                (workflow, "is dead; retry or delete that job")
+                    self.parts.workflows().get(Membership::of(&blocker.headers)?.workflow).await.ok()??;
+                (workflow, true)
             }
         };
         let (name, group) = (workflow.name().to_owned(), blocker.group()?);
-        let mut awaited = Vec::from_iter(Some(workflow).filter(|workflow| workflow.is_visible_to(grant)));
+        let mut awaited =
+            Vec::from_iter(Some(workflow).filter(|workflow| workflow.is_visible_to(self.grant)));
         let mut other_groups = BTreeSet::new();
         while let Some(workflow) = awaited.pop() {
             for member in self.sample_jobs(&workflow).await.into_iter().filter(|member| *member != id) {
                 let job = queue.job(member).await.ok()?.filter(|job| job.state == JobState::Ready);
                 let Some(behind) = job.as_ref().and_then(|job| job.group()) else { continue };
                 if behind == group {
-                    return Some(format!(
-                        "workflow {name} is blocked in group {group} by job {id}, which {advice}"
-                    ));
+                    let (queue, group) = (queue.name().clone(), group.to_owned());
+                    return Some(BlockedWorkflow { name, queue, group, blocker: id, is_blocker_dead });
                 }
                 // The first job of that group may in turn wait for a child in this one.
                 if other_groups.len() < GROUPS_MAX && other_groups.insert(behind.to_owned()) {
@@ -149,7 +110,7 @@ impl DispatcherParts {
             queue.group(&name).filter(|group| group.limits.in_order).and(queue.first_of_group(&name))
         };
         let first = queue.job(queue.read(first).await.ok()??).await.ok()??;
-        self.children_of(&first, first.awaited(self.clock.now().wall)?).await
+        self.parts.children_of(&first, first.awaited(self.parts.clock.now().wall)?).await
     }
 
     /// Returns some of the jobs of a workflow's running nodes.
@@ -159,7 +120,8 @@ impl DispatcherParts {
         let mut jobs: Vec<_> = running.filter_map(|node| node.job).collect();
         if let Some((node, _)) = workflow.batches().find(|(_, counts)| counts.pending() > 0) {
             let workflow = workflow.clone();
-            let page = self.workflows().read(move |store| read::members(store, (&workflow, node), 0)).await;
+            let page =
+                self.parts.workflows().read(move |store| read::members(store, (&workflow, node), 0)).await;
             jobs.extend(page.unwrap_or_default().jobs.into_iter().map(|(_, id)| id));
         }
         jobs.truncate(READ_MAX);
