@@ -238,7 +238,7 @@ def archive(context: Context) -> None:
         write(folder / "completions" / shell / Path(path).name, server.output("completions", shell))
     if server.platform.os == "linux":
         write(folder / "systemd/windlass-backup", DEPLOY / "windlass-backup", 0o755)
-        for unit in (DEPLOY / "systemd").glob("windlass*"):
+        for unit in (DEPLOY / "systemd").iterdir():
             write(folder / "systemd" / unit.name, unit)
 
     def owned_by_root(member: tarfile.TarInfo) -> tarfile.TarInfo:

@@ -52,6 +52,14 @@ class Systemd(EmptyProject):
         self.assertIn(f"\nEnvironment=WINDLASS_ACCESS_TOKEN_FILE=/run/credentials/%n/{name}\n", text)
         self.assertNotIn("RestartPreventExitStatus", text)
 
+    def test_drop_in_for_cron_lifts_every_restriction_of_the_worker_unit(self) -> None:
+        texts = [(DEPLOY / "systemd" / name).read_text() for name in ("windlass-worker.service", "cron.conf")]
+        settings = dict(re.findall(r"(?m)^(\w+)=(.*)", "".join(texts)))
+        restrictions = {name: value for name, value in settings.items() if re.match("Protect|Private|Restrict|NoNew|Dynamic", name)}
+        self.assertEqual(set(restrictions.values()), {"no"}, restrictions)
+        self.assertLessEqual(set(settings), {"User", *SETTINGS_OF_247.split()})
+        self.assertEqual([settings["KillMode"], settings["EnvironmentFile"]], ["process", "-/etc/environment"])
+
     def test_units_allow_unix_sockets(self) -> None:
         for unit in UNITS:
             for families in re.findall(r"(?m)^RestrictAddressFamilies=(.*)", unit.read_text()):

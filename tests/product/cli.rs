@@ -4,6 +4,7 @@
 mod bench;
 mod cluster;
 mod config;
+mod crontab;
 mod dev;
 mod docs;
 mod doctor;

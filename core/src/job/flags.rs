@@ -9,6 +9,8 @@ pub const REDELIVER: &str = "windlass-redeliver";
 pub const KEEP_EXPIRY: &str = "windlass-keep-expiry";
 /// The header of a job whose worker adds the log lines of the handler to its output.
 pub const LIVE_LOG: &str = "windlass-live-log";
+/// The header of a schedule's job for which a time that is less than a minute late also fires after a restart.
+const FIRE_LATE: &str = "windlass-fire-late";
 
 fn is_on(headers: &[(String, String)], flag: &str) -> bool {
     headers.iter().any(|(name, value)| name == flag && value == "1")
@@ -34,6 +36,16 @@ impl JobSpec {
     /// Sets whether the log lines of the handler are added to the job's output.
     pub fn set_live_log(&mut self, is_on: bool) {
         self.set_flag(LIVE_LOG, is_on);
+    }
+
+    /// Sets whether a schedule with this job fires a time that is less than a minute late even if the server
+    /// was not running then. Otherwise that time counts as missed.
+    pub fn set_fire_late(&mut self, is_on: bool) {
+        self.set_flag(FIRE_LATE, is_on);
+    }
+
+    pub(crate) fn fires_late(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| is_on(&options.headers, FIRE_LATE))
     }
 
     fn set_flag(&mut self, flag: &str, is_on: bool) {

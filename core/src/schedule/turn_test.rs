@@ -171,6 +171,18 @@ fn catch_up_all_fires_for_the_latest_missed_times_oldest_first() {
 }
 
 #[test]
+fn time_during_a_restart_fires_only_with_the_flag_and_within_a_minute() {
+    for (fires_late, late_ms, is_fired) in
+        [(true, 59_000, true), (true, 61_000, false), (false, 1_000, false)]
+    {
+        let mut bench = Bench::new(r#""catch_up":"skip""#);
+        bench.state.record.spec.job.set_fire_late(fires_late);
+        let start = hour(1).plus_ms(late_ms);
+        assert_eq!(bench.state.record.due(&bench.plan, start, start).fire, is_fired.then(|| hour(1)));
+    }
+}
+
+#[test]
 fn catch_up_all_with_overlap_queue_runs_the_times_one_after_the_other() {
     let mut bench = Bench::new(r#""catch_up":"all","overlap":"queue""#);
     bench.restart_after(3);

@@ -5,6 +5,7 @@
 
 mod crontab;
 mod crontab_file;
+mod crontab_names;
 mod definitions;
 mod objects;
 mod session;

@@ -25,9 +25,11 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use windlass_core::failure::telling_line;
 use windlass_core::job::Payload;
 use windlass_core::requests::body;
 use windlass_core::schedule::HEADER_NOMINAL;
+use windlass_core::shown::without_colours;
 use windlass_core::{limits, text};
 use windlass_worker::{JobCtx, Verdict};
 
@@ -45,6 +47,8 @@ const STDOUT_BYTES_MAX: usize = limits::RESULT_BYTES_MAX - 1024;
 /// An error includes this many bytes from the end of stderr, and as many from the end of stdout, because
 /// tools write their errors to either stream.
 const END_BYTES_MAX: usize = 4 * 1024;
+/// The summary line is looked for in this many bytes, because a long stack trace follows its message.
+const TAIL_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of an error's summary line, in characters.
 const HEADLINE_CHARS_MAX: usize = 300;
 /// Time between SIGTERM and SIGKILL.
@@ -170,6 +174,8 @@ fn spawn(line: ShellPayload, context: &ShellContext) -> std::io::Result<(Child, 
         .env_remove("WINDLASS_ALERT_URL")
         .env_remove("WINDLASS_PING_URL")
         .env_remove(FAKTORY_PASSWORD_ENV);
+    // systemd sets no HOME for root or a dynamic user, unlike cron and a login.
+    command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command.arg("-c").arg(text).envs(env);
     command.env("WINDLASS_JOB_ID", &context.id).env("WINDLASS_QUEUE", &context.queue);
     command.env("WINDLASS_ATTEMPT", context.attempt.to_string()).env("WINDLASS_TOKEN", &context.token);
@@ -289,8 +295,8 @@ async fn watch(
             stop_reading.cancel();
             // The worker replaces the error after a timeout, but keeps the log of the attempt.
             let (stdout, stderr) = output.await;
-            for end in [stdout.end, stderr.end].into_iter().filter(|_| live.is_none()) {
-                String::from_utf8_lossy(&end).lines().for_each(&log);
+            for end in [stdout.end(), stderr.end()].into_iter().filter(|_| live.is_none()) {
+                String::from_utf8_lossy(end).lines().for_each(&log);
             }
             return Verdict::retry("the command was stopped");
         }
@@ -309,11 +315,11 @@ async fn watch(
     match status {
         Ok(status) if status.success() => {
             if let Some(job) = context.job.as_ref().filter(|job| !job.has_live_log()) {
-                Lines::new(|line| job.emit_log(line)).push(&stderr.end);
+                Lines::new(|line| job.emit_log(line)).push(stderr.end());
             }
             Verdict::Done(Some(result(stdout)))
         }
-        Ok(status) => Verdict::retry(failure(status, &stderr.end, &stdout.end)),
+        Ok(status) => Verdict::retry(failure(status, &stderr, &stdout)),
         Err(why) => Verdict::retry(format!("could not get the command's exit status: {why}")),
     }
 }
@@ -326,7 +332,13 @@ struct Captured {
     /// Number of bytes that did not fit into `head`.
     left_out: u64,
     /// The end of the output, which may overlap with `head`.
-    end: Vec<u8>,
+    tail: Vec<u8>,
+}
+
+impl Captured {
+    fn end(&self) -> &[u8] {
+        &self.tail[self.tail.len().saturating_sub(END_BYTES_MAX)..]
+    }
 }
 
 type Reading = tokio::task::JoinHandle<Captured>;
@@ -352,7 +364,7 @@ async fn more(
 }
 
 /// Reads a pipe to its end, so that the command never blocks on it. Keeps the first `head_max` bytes and the
-/// last `END_BYTES_MAX` bytes.
+/// last `TAIL_BYTES_MAX` bytes.
 async fn read(
     mut pipe: impl AsyncRead + Unpin,
     head_max: usize,
@@ -367,9 +379,9 @@ async fn read(
         let take = count.min(head_max - captured.head.len());
         captured.head.extend_from_slice(&buffer[..take]);
         captured.left_out += (count - take) as u64;
-        captured.end.extend_from_slice(&buffer[..count]);
-        let surplus = captured.end.len().saturating_sub(END_BYTES_MAX);
-        captured.end.drain(..surplus);
+        captured.tail.extend_from_slice(&buffer[..count]);
+        let surplus = captured.tail.len().saturating_sub(TAIL_BYTES_MAX);
+        captured.tail.drain(..surplus);
     }
     captured
 }
@@ -421,18 +433,18 @@ fn result(stdout: Captured) -> Payload {
     }
 }
 
-/// Builds the error of a failed command. The first line has the exit status and the last line of output,
+/// Builds the error of a failed command. The first line has the exit status and the line that names the cause,
 /// because job lists show only that line. The captured stderr and stdout follow.
-fn failure(status: ExitStatus, stderr: &[u8], stdout: &[u8]) -> String {
+fn failure(status: ExitStatus, stderr: &Captured, stdout: &Captured) -> String {
     let how = match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),
         (None, Some(signal)) => format!("ended by signal {signal}"),
         (None, None) => "ended without an exit status".to_owned(),
     };
-    let [stderr, stdout] = [stderr, stdout].map(String::from_utf8_lossy);
-    let [stderr, stdout] = [stderr.trim(), stdout.trim()];
-    let last = if stderr.is_empty() { stdout } else { stderr }.lines().next_back().unwrap_or_default();
-    let short: String = last.trim().chars().take(HEADLINE_CHARS_MAX).collect();
+    let plain = |bytes: &[u8]| without_colours(&String::from_utf8_lossy(bytes)).into_owned();
+    let tail = if stderr.tail.trim_ascii().is_empty() { &stdout.tail } else { &stderr.tail };
+    let short: String = telling_line(&plain(tail)).chars().take(HEADLINE_CHARS_MAX).collect();
+    let [stderr, stdout] = [stderr, stdout].map(|captured| plain(captured.end()).trim().to_owned());
     let mut text = if short.is_empty() { how } else { format!("{how}: {short}") };
     for (name, output) in [("stderr", stderr), ("stdout", stdout)] {
         if !output.is_empty() && output != short {
@@ -487,11 +499,15 @@ mod tests {
 
     /// The last line of a traceback states the reason, and many tools write their errors to stdout.
     #[tokio::test]
-    async fn shell_job_error_begins_with_the_last_output_line_and_includes_stdout_and_stderr() {
+    async fn shell_job_error_begins_with_the_cause_and_includes_stdout_and_stderr() {
         assert_eq!(sh("\"echo the reason; exit 1\"").await, Verdict::retry("exit status 1: the reason"));
         let traceback = "\"echo at a >&2; echo ValueError >&2; echo 3 of 4; exit 1\"";
         let output = "exit status 1: ValueError\n\nstderr:\nat a\nValueError\n\nstdout:\n3 of 4";
         assert_eq!(sh(traceback).await, Verdict::retry(output));
+        let deep = r#""printf '\\033[31mTypeError: x\\033[m\\n'; yes '  at f' | head -n 999; exit 1""#;
+        assert!(
+            matches!(sh(deep).await, Verdict::Retry { error, .. } if error.starts_with("exit status 1: TypeError: x\n"))
+        );
         let Verdict::Retry { error: long, .. } = sh("\"seq 100000; exit 1\"").await else {
             panic!("the command should have failed")
         };
@@ -534,7 +550,7 @@ mod tests {
 
     #[test]
     fn binary_output_that_does_not_fit_is_replaced_with_a_note() {
-        let cut = result(Captured { head: vec![0xff; 9], left_out: 1, end: Vec::new() });
+        let cut = result(Captured { head: vec![0xff; 9], left_out: 1, tail: Vec::new() });
         assert!(cut.as_note().unwrap().contains("wrote 10 bytes"));
     }
 

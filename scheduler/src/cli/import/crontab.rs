@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{Request, ScheduleView};
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView};
+use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When};
 use windlass_core::shown::{shell_word, shown};
 
 use super::crontab_file::{Entry, REBOOT, parse, word};
+use super::crontab_names;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, cell};
@@ -22,9 +22,13 @@ use crate::schedules::Zones;
 /// The header with the name of the import that has created a schedule.
 const SOURCE: &str = "crontab";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
-const NAME_PART_CHARS_MAX: usize = 32;
-/// Programs that only start another.
-const WRAPPERS: [&str; 8] = ["bash", "chronic", "env", "flock", "ionice", "nice", "sh", "timeout"];
+/// The group of each new line is this and the name of its schedule.
+const GROUP_PREFIX: &str = "cron/";
+/// The number of runs of one line that may run at once, unless the operator has set another. A line that hangs
+/// then leaves slots for the others, even with a worker's default of four.
+const RUNS_AT_ONCE: u32 = 2;
+/// The options with which a worker runs commands as cron does.
+const WORKER_OPTIONS: &str = "--shell --concurrency 64 --stop-timeout never";
 /// The words of the shell with which a command can begin.
 const BUILT_IN: [&str; 12] =
     ["cd", "command", "eval", "exec", "export", "for", "if", "set", "source", "time", "ulimit", "umask"];
@@ -60,6 +64,12 @@ pub(crate) struct CrontabArgs {
     dry_run: bool,
 }
 
+struct Line {
+    number: usize,
+    command: String,
+    spec: ScheduleSpec,
+}
+
 #[derive(Serialize)]
 struct Row {
     line: Option<usize>,
@@ -85,13 +95,19 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     let server = Server::connect(client).await?;
     let stored: Vec<ScheduleView> = server.get(Request::ListSchedules).await?;
     let mut stored = BTreeMap::from_iter(stored.into_iter().map(|it| (it.spec.name.clone(), it.spec)));
-    let zones = Zones::of_system().database;
-    for (line, mut spec) in specs {
+    let (zones, mut has_limit) = (Zones::of_system().database, args.dry_run);
+    for Line { number: line, mut spec, .. } in args.named(specs, &stored) {
+        if matches!(spec.validate_in(value::now(), &zones), Err(BadSchedule::Never)) {
+            report.notes.insert(format!("line {line} is left out, because no day matches its times"));
+            continue;
+        }
         let old = stored.remove(&spec.name);
         if let Some(old) = &old {
             // Options that an operator has set since the first import stay.
             (spec.catch_up, spec.job) =
                 (old.catch_up, JobSpec { payload: spec.job.payload, ..old.job.clone() });
+        } else {
+            spec.job.options_mut().set_group(Some(format!("{GROUP_PREFIX}{}", spec.name)));
         }
         if let Some(twin) = stored
             .values()
@@ -105,6 +121,9 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
         if let Err(error) = spec.validate_in(value::now(), &zones) {
             report.refused.push(format!("line {line}: {error}"));
             continue;
+        }
+        if old.is_none() && !std::mem::replace(&mut has_limit, true) {
+            limit_groups(&server, &args.queue).await?;
         }
         report.add(
             Some(line),
@@ -136,14 +155,39 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     report.print(&args.queue, out)
 }
 
+/// Limits the runs of each line, unless the queue has a setting for these groups.
+async fn limit_groups(server: &Server, queue: &QueueName) -> Result<(), CliError> {
+    let groups = format!("{GROUP_PREFIX}*");
+    // This fails if the queue does not exist yet. Any other error also fails the next request.
+    let known: GroupsView =
+        server.get(Request::ListGroups { queue: queue.clone() }).await.unwrap_or_default();
+    if known.limits.iter().all(|it| it.groups != groups) {
+        let limits = GroupLimits { at_once: Some(RUNS_AT_ONCE), ..GroupLimits::default() };
+        server.call(Request::SetGroupLimits { queue: queue.clone(), groups, limits }).await?;
+    }
+    Ok(())
+}
+
 impl CrontabArgs {
+    /// Gives the schedule of each line its name.
+    fn named(&self, mut lines: Vec<Line>, stored: &BTreeMap<String, ScheduleSpec>) -> Vec<Line> {
+        let mut by_command = BTreeMap::<_, Vec<_>>::new();
+        for Line { command, spec, .. } in &mut lines {
+            by_command.entry(&*command).or_default().push(spec);
+        }
+        for (command, specs) in by_command {
+            crontab_names::assign(command, self.user.as_deref(), specs, stored);
+        }
+        lines
+    }
+
     fn source(&self) -> (String, String) {
         let file = self.file.file_name().unwrap_or_default().to_string_lossy();
         let user = self.user.as_ref().map(|user| format!(" {user}")).unwrap_or_default();
         (SOURCE.to_owned(), format!("{}{user}", self.source.as_deref().unwrap_or(&file)))
     }
 
-    fn schedules(&self, text: &str, report: &mut Report) -> Result<Vec<(usize, ScheduleSpec)>, String> {
+    fn schedules(&self, text: &str, report: &mut Report) -> Result<Vec<Line>, String> {
         let mut entries = Vec::new();
         for (line, entry) in parse(text) {
             entries.extend(
@@ -174,13 +218,12 @@ impl CrontabArgs {
                 if self.user.is_some() { " of this user in a user column" } else { "" }
             ));
         }
-        let mut repetitions = BTreeMap::new();
-        let specs = entries.into_iter().map(|(line, entry)| {
-            report.note_differences(line, &entry);
-            let repetition = repetitions.entry(entry.command.clone()).and_modify(|it| *it += 1).or_insert(0);
-            Ok((line, self.spec(&entry, *repetition)?))
+        let zone = self.zone.clone().or_else(system_zone);
+        let lines = entries.into_iter().map(|(number, entry)| {
+            report.note_differences(number, &entry, zone.as_ref());
+            Ok(Line { number, spec: self.spec(&entry, zone.as_ref())?, command: entry.command })
         });
-        specs.collect()
+        lines.collect()
     }
 
     fn may_have_users(&self, entries: &[(usize, Entry)]) -> bool {
@@ -196,21 +239,18 @@ impl CrontabArgs {
                 && words().any(|(first, _)| !is_command(first))
     }
 
-    fn spec(&self, entry: &Entry, repetition: u32) -> Result<ScheduleSpec, String> {
-        let zone = entry.env.get("CRON_TZ").filter(|it| !it.is_empty()).or(self.zone.as_ref()).cloned();
+    /// Returns the schedule of a line, still without a name. `zone` applies unless the line has its own.
+    fn spec(&self, entry: &Entry, zone: Option<&String>) -> Result<ScheduleSpec, String> {
         let zone =
-            zone.or_else(system_zone).ok_or("the time zone of this machine is unknown; pass --zone")?;
+            entry.zone().or(zone).cloned().ok_or("the time zone of this machine is unknown; pass --zone")?;
         let payload = json!({"command": entry.script(), "env": *entry.env, "wait_for_background": true});
         let mut job = JobSpec::new(shell::KIND, Payload::json(payload.to_string()));
         job.options_mut().max_attempts = Some(1);
         job.options_mut().headers.push(self.source());
-        // The name does not depend on the times or the line number, so that an edit replaces the schedule.
-        let hash = Sha256::digest(json!([self.queue, self.user, entry.command, repetition]).to_string());
-        let name = hash[..4]
-            .iter()
-            .fold(format!("{}-", program(&entry.command)), |name, byte| format!("{name}{byte:02x}"));
+        job.set_live_log(true);
+        job.set_fire_late(true);
         Ok(ScheduleSpec {
-            name,
+            name: String::new(),
             when: When::Cron(entry.times.clone()),
             zone,
             catch_up: CatchUp::Skip,
@@ -218,30 +258,6 @@ impl CrontabArgs {
             job,
         })
     }
-}
-
-/// Returns the first words of a command without their directories, for the name of its schedule.
-fn program(command: &str) -> String {
-    let mut parts =
-        command.split(['>', '%', '#']).next().unwrap_or_default().split([';', '&', '|']).map(str::trim);
-    let main = parts.find(|it| !["", "cd", "test", "[", ".", "source", "sleep"].contains(&word(it).0));
-    let is_wrapper = |word: &&str| {
-        WRAPPERS.contains(&word.rsplit('/').next().unwrap_or_default())
-            || Path::new(word).extension().is_some_and(|it| it == "lock")
-            || word.starts_with(|it: char| it == '-' || it.is_ascii_digit())
-    };
-    // Options and URLs may have secrets.
-    let words = main
-        .unwrap_or_default()
-        .split_whitespace()
-        .filter(|it| !it.contains(['=', ':']))
-        .skip_while(is_wrapper)
-        .take_while(|it| !it.starts_with('-'));
-    let stems = words.filter_map(|it| Path::new(it).file_stem()?.to_str()).take(3);
-    let plain =
-        stems.flat_map(|it| it.split(|it: char| !it.is_ascii_alphanumeric())).filter(|it| !it.is_empty());
-    let name = Vec::from_iter(plain).join("-");
-    if name.is_empty() { "cron".to_owned() } else { format!("{name:.NAME_PART_CHARS_MAX$}") }
 }
 
 fn system_zone() -> Option<String> {
@@ -261,7 +277,13 @@ impl Report {
         });
     }
 
-    fn note_differences(&mut self, line: usize, entry: &Entry) {
+    fn note_differences(&mut self, line: usize, entry: &Entry, zone: Option<&String>) {
+        if let Some((own, zone)) = entry.zone().zip(zone).filter(|(own, zone)| own != zone) {
+            self.notes.insert(format!(
+                "CRON_TZ={own} applies, but the cron of Debian and Ubuntu ignores it and uses {zone}; remove it \
+                 to keep those times"
+            ));
+        }
         for (name, text) in [
             ("MAILTO", "sends no mail; start the server with --alert-url to hear of failures"),
             ("RANDOM_DELAY", "delays nothing; a schedule has the option --spread for that"),
@@ -288,27 +310,20 @@ impl Report {
         } else {
             let row = |it: &Row| {
                 let line = it.line.map_or_else(|| "-".to_owned(), |line| line.to_string());
-                vec![line.into(), (&it.schedule).into(), cell(&it.when).into(), it.outcome.into()]
+                let is_pending = self.dry_run && !["unchanged", "stale"].contains(&it.outcome);
+                let outcome = format!("{}{}", if is_pending { "would be " } else { "" }, it.outcome);
+                vec![line.into(), (&it.schedule).into(), cell(&it.when).into(), outcome.into()]
             };
             out.table(&["LINE", "SCHEDULE", "WHEN", "OUTCOME"], self.schedules.iter().map(row).collect())?;
             self.notes.iter().try_for_each(|text| out.line(format!("note: {}", shown(text))))?;
             self.refused.iter().try_for_each(|text| out.line(format!("not imported: {}", shown(text))))?;
             out.line(match self.dry_run {
                 true => "\nThis was a dry run, so nothing has changed.".to_owned(),
-                false => format!("\nRun `windlass worker run --shell --queues {}`, and remove the imported lines from cron.", shell_word(queue.as_str())),
+                false => format!("\nRun `windlass worker run {WORKER_OPTIONS} --queues {}`, and remove the imported lines from cron.", shell_word(queue.as_str())),
             })?;
         }
         self.refused.first().map_or(Ok(()), |first| {
             Err(CliError::failure(format!("lines that were not imported: {}; {first}", self.refused.len())))
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn name_has_the_program_without_wrappers_and_options() {
-        let commands = ["cd /srv && nice -n 10 flock -n /run/a.lock ./report.sh daily -p secret >log", "字"];
-        assert_eq!(commands.map(super::program), ["report-daily", "cron"]);
     }
 }

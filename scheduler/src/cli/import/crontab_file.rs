@@ -86,9 +86,15 @@ fn split(line: &str) -> Result<(String, String), String> {
 }
 
 impl Entry {
+    pub(super) fn zone(&self) -> Option<&String> {
+        self.env.get("CRON_TZ").filter(|it| !it.is_empty())
+    }
+
     /// Returns the command and its input. An unescaped `%` ends the command, and then each line of the input.
     pub(super) fn command_and_input(&self) -> (String, Option<String>) {
-        let (mut command, mut input, mut chars) = (String::new(), None::<String>, self.command.chars());
+        // In cronie, the flag -n limits mail to failures.
+        let line = if let ("-n", rest) = word(&self.command) { rest } else { &self.command };
+        let (mut command, mut input, mut chars) = (String::new(), None::<String>, line.chars());
         while let Some(next) = chars.next() {
             let is_command = input.is_none();
             let text = input.as_mut().unwrap_or(&mut command);
@@ -135,6 +141,7 @@ mod tests {
             ("A=$B # c\n@daily echo \"$A\"\nA=later", "$B # c\n"),
             (r"0 1 * * * printf '\%s\n' a=b", "a=b\n"),
             (r"0 1 * * * true; cat%it's%5\% \n", "it's\n5% \\n\n"),
+            ("0 1 * * * -n echo -n a", "a"),
             ("SHELL=/bin/echo\n0 1 * * * it's", "-c it's\n"),
         ] {
             let entry = parse(file).remove(0).1.unwrap();
