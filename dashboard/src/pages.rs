@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod bulk;
 pub(crate) mod bulks;
 pub(crate) mod cluster;
+mod command;
 pub(crate) mod docs;
 pub(crate) mod exchanges;
 pub(crate) mod failure;

@@ -245,8 +245,17 @@ pub(crate) fn name(name: &str) -> Html {
     if count <= NAME_CHARS_MAX {
         return Html(format!("<bdi>{}</bdi>", esc(name)));
     }
+    // The end of a name usually tells it from others, but a reader cannot use the hash of an imported schedule.
+    if name.rsplit_once('-').is_some_and(|(_, end)| end.len() == 8 && is_hash(end)) {
+        return Html(format!("<bdi class=\"name\" title=\"{0}\"><span>{0}</span></bdi>", esc(name)));
+    }
     let (whole, head, tail) = (esc(name), esc(&name[..end]), esc(&name[end..]));
     Html(format!("<bdi class=\"name\" title=\"{whole}\"><span>{head}</span><span>{tail}</span></bdi>"))
+}
+
+/// Whether a word is hexadecimal. A date such as `20260105` is not, although a hash may have only digits too.
+fn is_hash(word: &str) -> bool {
+    word.bytes().all(|it| it.is_ascii_hexdigit()) && !(word.starts_with("20") && word.parse::<u32>().is_ok())
 }
 
 /// Renders a message from the server. It is translated if possible, and otherwise marked as English.

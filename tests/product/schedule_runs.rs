@@ -85,3 +85,22 @@ fn due_time_starts_the_waiting_retry_only_with_the_overlap_retry() {
         assert_eq!(site.get("/schedules/s")["fired_total"], 1);
     }
 }
+
+#[test]
+fn pages_of_a_schedule_and_its_run_have_the_controls_and_plain_output() {
+    let site = Site::new();
+    let command = "cd || exit; '/bin/bash' -c 'pg_dump shop'";
+    site.ok("PUT /schedules/s", &json!({"cron": "0 3 * * *", "kind": "shell", "payload": command}));
+    site.post("/schedules/s/trigger");
+    site.take("shell").ack(json!("\u{1b}[32mone\u{1b}[0m\ntwo\n"));
+    let job = format!("/jobs/{}", until_newest(&site, "succeeded")[0]["job"].as_str().unwrap());
+    for (path, parts) in [
+        ("/schedules/s/firings", ["0 3 * * *", "schedule:trigger", "/schedules/new?from=s"]),
+        (&job, ["<h1><bdi>s</bdi>", "href=\"/schedules/s/firings\"", "text/plain"]),
+    ] {
+        let (_, page) = windlass_tests::http::get(site.server.http, path).unwrap();
+        for part in parts.into_iter().chain([">pg_dump shop<", ">one\ntwo"]) {
+            assert!(page.contains(part), "{path} lacks {part}");
+        }
+    }
+}

@@ -171,6 +171,9 @@ fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Res
         Some(view) => JobSpec { kind, payload, ..view.spec.job.clone() },
         None => JobSpec::new(kind, payload),
     };
+    if before.is_none() && job.kind == "shell" {
+        job.set_live_log(true);
+    }
     let max_attempts = number(fields, "max_attempts", "the number of attempts")?;
     if max_attempts.is_some() || job.options.is_some() {
         job.options_mut().max_attempts = max_attempts;

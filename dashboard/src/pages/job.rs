@@ -9,12 +9,15 @@ use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY, amqp, waits_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobState, LIVE_LOG, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY, amqp,
+    waits_in,
 };
 use windlass_core::requests::{
     AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
 };
 use windlass_core::retry::Backoff;
+use windlass_core::schedule::HEADER_SCHEDULE;
+use windlass_core::shown::without_colours;
 use windlass_core::unique::UniqueOption;
 
 use super::job_life::{self, Phase};
@@ -73,8 +76,23 @@ impl Page {
     }
 
     fn title(&self) -> String {
-        let kind = if self.view.has_details() { self.view.kind.as_str() } else { self.view.queue.as_str() };
-        format!("{kind} · {}", self.shell.lang.t("job.title"))
+        let name = if self.view.has_details() { self.heading() } else { self.view.queue.as_str() };
+        format!("{name} · {}", self.shell.lang.t("job.title"))
+    }
+
+    /// Returns the kind. All commands have the same one, so that of a schedule gets the schedule's name.
+    fn heading(&self) -> &str {
+        self.view.header(HEADER_SCHEDULE).filter(|_| self.view.kind == "shell").unwrap_or(&self.view.kind)
+    }
+
+    /// Returns the name and the URL of the schedule that has created the job.
+    fn schedule(&self) -> Option<(&str, String)> {
+        let name = self.view.header(HEADER_SCHEDULE)?;
+        Some((name, format!("/schedules/{}/firings", format::name_in_path(name))))
+    }
+
+    fn progress_data(&self) -> Option<String> {
+        Some(self.view.last_progress()?.data?.as_str().to_owned())
     }
 
     /// Returns the URL for live updates. It includes the queue, so that the page keeps showing this job even
@@ -188,8 +206,9 @@ impl Page {
         facts.into_iter().filter_map(|(key, value)| Some((lang.t(key), value?))).collect()
     }
 
-    fn celery_call(&self) -> Option<String> {
-        celery_call(&self.view)
+    /// Returns the call of a Celery task, or the command of a shell job.
+    fn call(&self) -> Option<String> {
+        celery_call(&self.view).or_else(|| super::command::of(&self.view.kind, &self.view.payload))
     }
 
     /// Returns the last error, and the URL of its failure. The errors of a job that has succeeded since are
@@ -197,7 +216,7 @@ impl Page {
     fn last_error(&self) -> Option<(Html, String)> {
         let error = self.view.last_error().filter(|_| self.view.state != JobState::Succeeded)?;
         let failure = format!("/failures/{}", Cause::of(&self.view)?.id());
-        Some((super::job_error::render(self.shell.lang, error), failure))
+        Some((super::job_error::render(self.shell.lang, &without_colours(error)), failure))
     }
 
     /// The URL of the same data in the JSON API.
@@ -360,7 +379,7 @@ pub(crate) async fn load(
     let mut copies =
         if view.header(EXCHANGE).is_some() { copies_of(dashboard, id).await } else { Vec::new() };
     copies.retain(|copy| copy.view.queue != view.queue);
-    let (payload, result) = (
+    let (payload, mut result) = (
         format_payload(&view.payload),
         view.result.as_ref().filter(|result| result.as_note().is_none()).map(format_payload),
     );
@@ -368,7 +387,19 @@ pub(crate) async fn load(
     let (life, workflow) = (job_life::phases(&shell, &view), job_steps::place(dashboard, &view).await);
     let children = job_steps::children(dashboard, &view).await;
     let output = output::load(dashboard, &view).await?;
+    if let Some(stdout) = stdout_of(&view) {
+        // A live log already has all that the command has printed.
+        let is_repeated = output.as_ref().is_some_and(|it| !it.is_cut) && view.header(LIVE_LOG).is_some();
+        let text = Payload { content_type: "text/plain".to_owned(), data: stdout.into() };
+        result = (!is_repeated && !text.data.is_empty()).then(|| format_payload(&text));
+    }
     Ok(Page { life, steps, output, workflow, children, shell, payload, result, copies, trace, cli, view })
+}
+
+/// Returns the result of a shell job as plain text.
+fn stdout_of(job: &JobView) -> Option<String> {
+    let result = job.result.as_ref().filter(|result| job.kind == "shell" && result.as_note().is_none())?;
+    Some(without_colours(&serde_json::from_slice::<String>(&result.data).ok()?).into_owned())
 }
 
 /// Returns the jobs with this id in all queues, or none if the user may not list jobs.

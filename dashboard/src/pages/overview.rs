@@ -20,8 +20,8 @@ use crate::{Dashboard, format, ui};
 const QUEUES_SHOWN: usize = 6;
 /// The number of failures on the overview.
 const FAILURES_SHOWN: usize = 4;
-/// The number of alerts that are shown without a click.
-const ALERTS_SHOWN: usize = 2;
+/// The number of alerts that are shown without a click, unless more codes have an alert.
+const ALERTS_SHOWN: usize = 4;
 
 /// An alert with the way to resolve it.
 struct AlertRow {
@@ -104,7 +104,7 @@ impl AlertRow {
 }
 
 #[derive(Template)]
-#[template(path = "overview.html", blocks = ["range", "problems", "history", "queues", "failures", "outboxes"])]
+#[template(path = "overview.html", blocks = ["backup", "range", "problems", "history", "queues", "failures", "outboxes"])]
 pub(crate) struct Page {
     shell: PageLayout,
     ranges: Html,
@@ -118,11 +118,30 @@ pub(crate) struct Page {
     table: FailureTable,
     outboxes: Vec<OutboxView>,
     usage: Usage,
+    backup: Option<windlass_core::backup::BackupStatus>,
+    last_backup_at: Option<windlass_core::time::Timestamp>,
 }
 
 super::fragments!(Page:
-    "range" as_range, "problems" as_problems, "history" as_history, "queues" as_queues, "failures" as_failures,
+    "backup" as_backup, "range" as_range, "problems" as_problems, "history" as_history, "queues" as_queues, "failures" as_failures,
     "outboxes" as_outboxes);
+
+/// Divides the alerts, which are sorted by urgency, into the shown and the folded ones. The first of each code
+/// is shown, so that many alerts of one code do not hide another kind of problem.
+fn fold(alerts: Vec<KeyedAlert>) -> [Vec<KeyedAlert>; 2] {
+    let mut room = ALERTS_SHOWN.saturating_sub(alerts.chunk_by(|one, next| one.code == next.code).count());
+    let [mut shown, mut folded] = [const { Vec::<KeyedAlert>::new() }; 2];
+    for alert in alerts {
+        let is_first = shown.last().is_none_or(|last| last.code != alert.code);
+        if is_first || room > 0 {
+            room -= usize::from(!is_first);
+            shown.push(alert);
+        } else {
+            folded.push(alert);
+        }
+    }
+    [shown, folded]
+}
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
     let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
@@ -142,13 +161,13 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     all.truncate(QUEUES_SHOWN);
     status.alerts.retain(|alert| alert.silenced_until.is_none());
     let may_silence = !dashboard.known()?.grant.is_limited();
-    let mut alerts =
-        Vec::from_iter(status.alerts.into_iter().map(|alert| AlertRow::new(&shell, alert, may_silence)));
+    let rows = |alerts: Vec<_>| alerts.into_iter().map(|it| AlertRow::new(&shell, it, may_silence)).collect();
+    let [alerts, more_alerts] = fold(status.alerts).map(rows);
     let panels = &[(Panel::Throughput, 132), (Panel::Backlog, 58)];
     Ok(Page {
         ranges: range::picker(&shell, series.range_ms),
         silences: status.rules.silences,
-        more_alerts: alerts.split_off(alerts.len().min(ALERTS_SHOWN)),
+        more_alerts,
         alerts,
         figures,
         chart: Chart { lang: shell.lang, series: &series, panels, filter: "" }.draw(),
@@ -156,6 +175,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         queue_count,
         table,
         outboxes,
+        backup: dashboard.inner.backend.continuous_backup(),
+        last_backup_at: dashboard.inner.backend.last_backup_at(),
         usage: dashboard.inner.backend.usage(&dashboard.known()?.grant),
         shell,
     })

@@ -18,24 +18,24 @@ use crate::{Dashboard, format, ui};
 const NEXT_SHOWN: usize = 5;
 
 /// A row for one schedule.
-struct ScheduleRow {
-    view: ScheduleView,
-    last_run: Option<ScheduleRun>,
+pub(super) struct ScheduleRow {
+    pub(super) view: ScheduleView,
+    pub(super) last_run: Option<ScheduleRun>,
 }
 
 impl ScheduleRow {
-    fn name(&self) -> &str {
+    pub(super) fn name(&self) -> &str {
         &self.view.spec.name
     }
 
-    fn cron(&self) -> Option<&str> {
+    pub(super) fn cron(&self) -> Option<&str> {
         match &self.view.spec.when {
             When::Cron(cron) => Some(cron),
             When::EveryMs(_) => None,
         }
     }
 
-    fn every(&self, shell: &PageLayout) -> String {
+    pub(super) fn every(&self, shell: &PageLayout) -> String {
         match self.view.spec.when {
             When::EveryMs(ms) => {
                 shell.lang.fill("schedules.every", &[("wait", &format::duration(shell.lang, ms))])
@@ -48,18 +48,18 @@ impl ScheduleRow {
         format!("/schedules/new?from={}", encode(self.name()))
     }
 
-    fn firings_link(&self) -> String {
+    pub(super) fn firings_link(&self) -> String {
         format!("/schedules/{}/firings", name_in_path(self.name()))
     }
 
     /// Returns the error that prevents the schedule from firing.
-    fn error(&self) -> Option<&str> {
+    pub(super) fn error(&self) -> Option<&str> {
         let headers = &self.view.spec.job.options.as_ref()?.headers;
         headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
     }
 
     /// Returns the names and values of the options that differ from their defaults.
-    fn options(&self, shell: &PageLayout) -> Vec<(&'static str, Html)> {
+    pub(super) fn options(&self, shell: &PageLayout) -> Vec<(&'static str, Html)> {
         let (lang, spec) = (shell.lang, &self.view.spec);
         let (options, text) = (spec.options(), |text: &str| Html(ui::esc(text)));
         let catch_up = match options.catch_up_max {
@@ -79,21 +79,30 @@ impl ScheduleRow {
         all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
-    fn queue_link(&self) -> String {
+    pub(super) fn queue_link(&self) -> String {
         format!("/jobs?queue={}", encode(self.view.spec.queue.as_str()))
     }
 
-    fn next(&self) -> impl Iterator<Item = &Timestamp> {
+    pub(super) fn next(&self) -> impl Iterator<Item = &Timestamp> {
         self.view.next.iter().take(NEXT_SHOWN)
     }
 
     /// Returns the time zone of the upcoming firings, or an empty string for an interval schedule.
-    fn zone(&self) -> &str {
+    pub(super) fn zone(&self) -> &str {
         if self.cron().is_some() { &self.view.spec.zone } else { "" }
     }
 
-    /// Renders the menu with the actions on the schedule.
+    /// Returns the command of a shell schedule.
+    pub(super) fn command(&self) -> Option<String> {
+        super::command::of(&self.view.spec.job.kind, &self.view.spec.job.payload)
+    }
+
     fn menu(&self, shell: &PageLayout) -> Html {
+        ui::menu(shell, &encode(self.name()), &self.actions(shell, "small"))
+    }
+
+    /// Returns the buttons for the actions on the schedule, with this class.
+    pub(super) fn actions(&self, shell: &PageLayout, class: &str) -> [Html; 4] {
         let lang = shell.lang;
         let (switch, word, icon) = if self.view.paused {
             ("schedule:resume", lang.t("action.resume"), "resume")
@@ -102,27 +111,25 @@ impl ScheduleRow {
         };
         let fields = [("name", self.name())];
         let button = |action, text, icon| {
-            Button { action, fields: &fields, text, icon, class: "small", ..Button::default() }.html(shell)
+            Button { action, fields: &fields, text, icon, class, ..Button::default() }.html(shell)
         };
         let trigger = button("schedule:trigger", lang.t("action.trigger"), "trigger");
         let edit = Html(format!(
-            "<a class=\"button small\" href=\"{}\">{}<span>{}</span></a>",
+            "<a class=\"button {class}\" href=\"{}\">{}<span>{}</span></a>",
             self.edit_link(),
             ui::icon("edit"),
             lang.t("action.edit")
         ));
-        ui::menu(
-            shell,
-            &encode(self.name()),
-            &[trigger, button(switch, word, icon), edit, self.delete(shell)],
-        )
+        [trigger, button(switch, word, icon), edit, self.delete(shell, class)]
     }
 
-    fn delete(&self, shell: &PageLayout) -> Html {
+    fn delete(&self, shell: &PageLayout, class: &str) -> Html {
         let fields = [("name", self.name())];
         let (action, text, icon) = ("schedule:delete", shell.lang.t("action.delete"), "delete");
         let confirm = Some(Ask::new(shell.lang, "schedule_delete", &fields));
-        let (slim, class, back) = (false, "small danger", "");
+        // The page of a deleted schedule no longer exists.
+        let back = if shell.here.starts_with("/schedules/") { "/schedules" } else { "" };
+        let (slim, class) = (false, &*format!("{class} danger"));
         Button { action, fields: &fields, text, icon, slim, class, confirm, back }.html(shell)
     }
 }
@@ -142,7 +149,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
     views.retain(|view| {
         listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str()])
-            || listing.matches(super::firings::command(view).as_deref())
+            || listing.matches(super::command::of(&view.spec.job.kind, &view.spec.job.payload).as_deref())
     });
     match listing.sort {
         "next" => views
@@ -150,11 +157,11 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         "last" => views.sort_by_key(|view| std::cmp::Reverse(view.last_fired)),
         _ => {}
     }
-    let mut runs = dashboard.invoke(ListLastRuns::default()).await?.runs;
+    let runs = dashboard.invoke(ListLastRuns::default()).await?;
     let schedules = listing
         .page_of(views)
         .into_iter()
-        .map(|view| ScheduleRow { last_run: runs.remove(&view.spec.name), view })
+        .map(|view| ScheduleRow { last_run: runs.most_telling(&view.spec.name).cloned(), view })
         .collect();
     Ok(Page { shell, schedules, listing })
 }

@@ -14,6 +14,8 @@ use crate::ui::{self, Html};
 const SPARK_VALUES_MAX: usize = 30;
 /// Smaller changes against the period before are not shown, in percent.
 const CHANGE_PERCENT_MIN: f64 = 5.0;
+/// Below this many jobs per second, their number says more than their rate.
+const RATE_SHOWN_MIN: f64 = 1.0;
 
 /// A number with its label and its trend.
 pub(crate) struct Figure {
@@ -117,8 +119,12 @@ pub(super) fn figures(
     };
     let oldest_wait = format::duration(lang, oldest.map_or(0, |queue| queue.oldest_wait_ms));
     let total = &series.total;
-    let done = format!("{} {}", format::rate(total.rate(total.succeeded)), lang.t("unit.per_s"));
-    let arriving = text("tile.arriving", &[("n", &format::rate(total.rate(total.enqueued)))]);
+    let (done, arriving) = if total.rate(total.succeeded.max(total.enqueued)) < RATE_SHOWN_MIN {
+        (format::number(total.succeeded), text("tile.arrived", &[("n", &format::number(total.enqueued))]))
+    } else {
+        let done = format!("{} {}", format::rate(total.rate(total.succeeded)), lang.t("unit.per_s"));
+        (done, text("tile.arriving", &[("n", &format::rate(total.rate(total.enqueued)))]))
+    };
     let dead = match count(JobState::Dead) {
         0 => text("tile.dead", &[("n", "0")]),
         dead => Html(format!("<b class=\"dead\">{}</b>", text("tile.dead", &[("n", &format::number(dead))]))),

@@ -2,12 +2,16 @@
 
 use clap::{Subcommand, ValueEnum};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, Binding, ErrorCode, ExchangeKind, ExchangeView, Request, Response};
+use windlass_core::job::JobState;
+use windlass_core::requests::{
+    ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, QueueView, Request, Response,
+};
+use windlass_core::routing::TopicSet;
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::CliError;
 use super::message;
-use super::output::{Output, cell};
+use super::output::{Output, cell, note};
 
 /// Arguments of `windlass exchange`.
 pub(crate) type ExchangeArgs = ClientCommand<Verb>;
@@ -108,6 +112,9 @@ pub(crate) fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
             _ => String::new(),
         };
         let server = Server::connect(&args.client).await?;
+        if let Request::BindQueue(binding) = &request {
+            note_unmatched_events(&server, binding).await;
+        }
         match server.call(request).await? {
             Response::Done { count: 0 } if !not_bound.is_empty() => {
                 Err(CliError::api(&ApiError::new(ErrorCode::NotFound, not_bound)))
@@ -118,6 +125,26 @@ pub(crate) fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
             other => Err(unexpected(&other)),
         }
     })
+}
+
+/// Prints a note if a binding for job events matches no event of an existing queue, as after a typing error.
+async fn note_unmatched_events(server: &Server, binding: &Binding) {
+    if binding.exchange != EVENTS_EXCHANGE {
+        return;
+    }
+    // The token may lack the right to list queues, and the binding is valid in any case.
+    let Ok(queues) = server.get::<Vec<QueueView>>(Request::ListQueues).await else { return };
+    let pattern = TopicSet::new(std::slice::from_ref(&binding.routing_key));
+    let names = queues.iter().map(|queue| &queue.name).chain([&binding.queue]);
+    let states = JobState::ALL.into_iter().filter(|state| state.is_final());
+    let mut keys =
+        names.flat_map(|name| states.clone().map(move |state| format!("job.{state}.{}", name.as_str())));
+    if !keys.any(|key| pattern.matches(&key)) {
+        note(format!(
+            "note: '{}' matches no event of an existing queue; their routing keys look like job.dead.QUEUE",
+            cell(&binding.routing_key)
+        ));
+    }
 }
 
 fn list(exchanges: &[ExchangeView], out: Output) -> Result<(), CliError> {

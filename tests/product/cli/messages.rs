@@ -70,7 +70,10 @@ fn queue_publishes_events_for_finished_jobs() {
     let output = server.run(&["queue", "events", "mail", "cancelled", "dead"]).ok();
     assert_eq!(output.out, "queue mail publishes events for these job states: dead, cancelled\n");
     assert_eq!(server.run(&["queue", "events", "mail"]).ok().out, output.out);
-    server.run(&["exchange", "bind", "windlass.events", "alerts", "job.*.mail"]).ok();
+    for (pattern, is_mistyped) in [("job.*.mail", false), ("job.dead.mails", true)] {
+        let output = server.run(&["exchange", "bind", "windlass.events", "alerts", pattern]).ok();
+        assert_eq!(output.err.contains("matches no event"), is_mistyped, "{}", output.err);
+    }
     server.run(&["message", "publish", "job.dead.mail", "--exchange", "windlass.events"]).fails(2);
     let id = server.run(&["job", "enqueue", "send", "--queue", "mail"]).ok().out;
     server.run(&["job", "cancel", id.trim()]).ok();

@@ -3,6 +3,7 @@
 use windlass_core::job::OUTPUT;
 use windlass_core::requests::JobView;
 use windlass_core::requests::calls::FollowedJob;
+use windlass_core::shown::without_colours;
 
 use crate::Dashboard;
 use crate::api::jobs::output::next_page;
@@ -23,7 +24,8 @@ pub(super) async fn load(dashboard: &Dashboard, job: &JobView) -> Result<Option<
         position.last = Some(count);
         let page = next_page(dashboard, &mut position).await?;
         if !page.more {
-            return Ok(Some(ShownOutput { is_cut: page.offset > count, text: page.into_text() }));
+            let is_cut = page.offset > count;
+            return Ok(Some(ShownOutput { is_cut, text: without_colours(&page.into_text()).into_owned() }));
         }
     }
     Ok(None)

@@ -87,6 +87,9 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
             .or(job.progress.clone())
             .map(|(percent, text)| ("progress", format!("{percent} % {}", cell(&text)))),
     );
+    lines.extend(
+        job.last_progress().and_then(|it| it.data).map(|data| ("progress data", cell(data.as_str()))),
+    );
     lines.extend(job.header(OUTPUT).map(|_| ("output", format!("run `windlass job follow {}`", job.id))));
     if job.crashes > 0 {
         lines.push(("crashes", format!("the worker running this job was lost {} times", job.crashes)));
