@@ -245,7 +245,7 @@ pub(crate) fn name(name: &str) -> Html {
     if count <= NAME_CHARS_MAX {
         return Html(format!("<bdi>{}</bdi>", esc(name)));
     }
-    // The end of a name usually tells it from others, but a reader cannot use the hash of an imported schedule.
+    // The end of a name usually tells it from others, but not if it is the hash of an imported schedule.
     if name.rsplit_once('-').is_some_and(|(_, end)| end.len() == 8 && is_hash(end)) {
         return Html(format!("<bdi class=\"name\" title=\"{0}\"><span>{0}</span></bdi>", esc(name)));
     }

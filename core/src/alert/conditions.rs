@@ -70,7 +70,8 @@ impl Facts {
     }
 
     /// Returns the alerts that [`Overview::problems`](crate::requests::Overview::problems) and the metric
-    /// `windlass_problems` include. The others can be part of normal operation, so they must not page anybody.
+    /// `windlass_problems` include. The others can be part of normal operation, so they must not page
+    /// anybody.
     #[must_use]
     pub fn problems(&self, rules: &AlertRules) -> Vec<KeyedAlert> {
         let mut alerts = [self.server_problems.clone(), self.waiting_work(rules)].concat();

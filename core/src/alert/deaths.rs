@@ -79,15 +79,19 @@ impl Deaths {
     pub(super) fn alerts(&self, queue: &QueueName, now: Timestamp) -> Vec<CauseAlert> {
         let mut alerts = Vec::new();
         for (kind, errors) in &self.recent {
-            let count = match self.count_of(kind) {
-                Some(count) => format!("its dead jobs: {count}"),
-                None => format!("dead jobs of all kinds in this queue: {}", self.count),
-            };
             let mut errors = Vec::from_iter(errors.iter().filter(|(_, seen)| is_recent(seen.last_at, now)));
             errors.sort_by_key(|(_, seen)| std::cmp::Reverse(seen.weight(now)));
             alerts.extend(errors.into_iter().map(|(error, seen)| {
                 let cause = Cause { kind: kind.clone(), error: error.clone() }.id();
-                let text = format!("jobs of {kind} are dying in queue {queue}: {error}; {count}");
+                let text = match (self.count_of(kind), self.count) {
+                    (Some(count), _) => {
+                        format!("jobs of {kind} are dying in queue {queue}: {error}; its dead jobs: {count}")
+                    }
+                    (None, count) => format!(
+                        "jobs of {kind} are dying in queue {queue}: {error}; dead jobs of all kinds in this \
+                         queue: {count}"
+                    ),
+                };
                 let (queue_name, failure) = (Some(queue.clone()), Some(cause));
                 let alert = Alert { queue: queue_name, failure, ..Alert::new(AlertCode::Failure, text) };
                 CauseAlert {

@@ -9,7 +9,7 @@ pub const REDELIVER: &str = "windlass-redeliver";
 pub const KEEP_EXPIRY: &str = "windlass-keep-expiry";
 /// The header of a job whose worker adds the log lines of the handler to its output.
 pub const LIVE_LOG: &str = "windlass-live-log";
-/// The header of a schedule's job for which a time that is less than a minute late also fires after a restart.
+/// The header of a schedule's job. A time that is less than a minute late then fires after a restart too.
 const FIRE_LATE: &str = "windlass-fire-late";
 
 fn is_on(headers: &[(String, String)], flag: &str) -> bool {

@@ -21,7 +21,7 @@ const QUEUES_SHOWN: usize = 6;
 /// The number of failures on the overview.
 const FAILURES_SHOWN: usize = 4;
 /// The number of alerts that are shown without a click, unless more codes have an alert.
-const ALERTS_SHOWN: usize = 4;
+const ALERTS_SHOWN: usize = 2;
 
 /// An alert with the way to resolve it.
 struct AlertRow {
@@ -126,8 +126,8 @@ super::fragments!(Page:
     "backup" as_backup, "range" as_range, "problems" as_problems, "history" as_history, "queues" as_queues, "failures" as_failures,
     "outboxes" as_outboxes);
 
-/// Divides the alerts, which are sorted by urgency, into the shown and the folded ones. The first of each code
-/// is shown, so that many alerts of one code do not hide another kind of problem.
+/// Divides the alerts, which are sorted by urgency, into the shown and the folded ones. The first of each
+/// code is shown, so that many alerts of one code do not hide another kind of problem.
 fn fold(alerts: Vec<KeyedAlert>) -> [Vec<KeyedAlert>; 2] {
     let mut room = ALERTS_SHOWN.saturating_sub(alerts.chunk_by(|one, next| one.code == next.code).count());
     let [mut shown, mut folded] = [const { Vec::<KeyedAlert>::new() }; 2];

@@ -62,7 +62,7 @@ pub struct LastRuns {
     /// For each schedule with runs, the newest that has succeeded or failed, or else the newest.
     pub runs: BTreeMap<String, ScheduleRun>,
     /// For each schedule with runs that have not ended, the oldest that waits, or else the oldest.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default)]
     pub open: BTreeMap<String, ScheduleRun>,
 }
 
