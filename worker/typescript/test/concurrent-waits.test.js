@@ -87,6 +87,58 @@ for (const unwind of [false, true]) {
     assert.deepEqual(await play(t, run, signal("a"), send(1), signal("b")), ["a", "b", 1]);
   });
 
+  describe(`at the handler's return (unwind: ${unwind})`, () => {
+    const remind = (job) => async (count) => (await job.sleep("pause", "1d"), count + 1);
+    const retry = (job) => job.tryStep("a", assert.fail, { attempts: 9, backoff: "1h" });
+    const LEFT = {
+      "a loop that has lost a race": (job) => Promise.race([job.waitFor("paid"), job.loop("l", remind(job), 0)]),
+      "a tryStep that has lost a race": (job) => Promise.race([job.waitFor("paid"), retry(job)]),
+      "a wait that has only listeners": (job) => (job.waitFor("stop").then(String).then(Number), job.waitFor("paid")),
+    };
+    for (const [name, first] of Object.entries(LEFT)) {
+      it(`${name} is abandoned`, async (t) => {
+        const run = async (job) => [await first(job), await job.step("ship", () => "shipped")];
+        assert.deepEqual(await play(t, run, signal("paid")), ["paid", "shipped"]);
+      });
+    }
+    it("a listener is abandoned while the handler has only steps", async (t) => {
+      const run = (job) => (job.waitFor("stop").then(String), job.step("ship", () => "shipped"));
+      assert.equal(await play(t, run), "shipped");
+    });
+
+    const FORGOTTEN = {
+      step: (job) => job.step("a", () => sleep(10)),
+      loop: (job) => job.loop("a", remind(job), 0),
+      tryStep: retry,
+      waitFor: (job) => job.waitFor("a"),
+    };
+    for (const [method, call] of Object.entries(FORGOTTEN)) {
+      it(`a ${method} in forEach makes the job dead`, async (t) => {
+        const run = async (job) => [job].forEach(async () => await call(job).catch(() => {}));
+        await assert.rejects(play(t, run), new RegExp(`without waiting for ${method}\\("a"\\)`));
+      });
+    }
+  });
+
+  describe(`slow work outside of steps after a race (unwind: ${unwind})`, () => {
+    const SLOW_MS = 300;
+    const race = (job, loser) => Promise.race([job.waitFor("a"), loser].map(FORMS.wrapped));
+
+    it("does not let the losing receive take a message", async (t) => {
+      const run = async (job) => [await sleep(SLOW_MS, await race(job, job.receive("m"))), await job.receive("m")];
+      assert.deepEqual(await play(t, run, [signal("a"), send(1)]), ["a", 1]);
+    });
+    it("is not aborted by a suspension", async (t) => {
+      const run = async (job) => sleep(SLOW_MS, await race(job, job.waitFor("b")), { signal: job.signal });
+      assert.equal(await play(t, run, signal("a")), "a");
+    });
+    it("runs once", async (t) => {
+      let effects = 0;
+      const run = async (job) => (await race(job, job.waitFor("b")), effects++, sleep(SLOW_MS, effects));
+      assert.equal(await play(t, run, signal("a")), 1);
+    });
+  });
+
   it(`300 waits can be awaited one after the other (unwind: ${unwind})`, async (t) => {
     const names = range(300).map(String);
     const run = async (job, values = []) => {

@@ -7,6 +7,8 @@ import type { StepRun } from "./run.js";
 
 /** These methods do the same inside and outside of a turn. */
 const TURNLESS_METHODS = ["save", "saved", "now", "closeSeries"];
+/** These calls may never end, so a handler can return without them after they have lost a race. */
+const LOSING_METHODS = ["loop", "tryStep"];
 
 export class Calls {
   /** The calls that have not settled, in the order of their start. */
@@ -103,13 +105,23 @@ export class Calls {
     );
   }
 
-  /** Returns the error if a function has returned before one of its calls. The loser of a race does not count. */
+  /** Returns the loops and calls of `tryStep` that have lost a race, and the calls inside them. */
+  lostWork(): Set<Operation> {
+    const lost = [...this.pending].filter(({ method, promise }) => LOSING_METHODS.includes(method) && promise?.hasLost);
+    return new Set([...this.pending].filter((call) => lost.some((outer) => call === outer || isWithin(call, outer))));
+  }
+
+  /**
+   * Returns the error if a function has returned before one of its calls. A wait does not count if it has lost a race
+   * or has only listeners.
+   */
   forgottenBy(subject: string, isOwn: (operation: Operation) => boolean): string | undefined {
-    const unfinished = [...this.pending].filter((call) => !call.hasFailed && !isLoser(call) && call.method !== "saved");
-    const call = [...this.unawaited, ...unfinished].find(isOwn);
+    const isOptional = (call: Operation): boolean =>
+      call.hasFailed || call.method === "saved" || isLoser(call) || !!(call.isWait && call.promise?.hasOnlyListeners);
+    const call = [...this.unawaited, ...[...this.pending].filter((call) => !isOptional(call))].find(isOwn);
     return (
       call &&
-      `${subject} returned without waiting for ${call.label}; await it, and race only waits; to catch the errors of concurrent steps, use Promise.allSettled`
+      `${subject} returned without waiting for ${call.label}; await it, also after a race; to catch the errors of concurrent steps, use Promise.allSettled`
     );
   }
 }

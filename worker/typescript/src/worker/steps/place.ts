@@ -21,7 +21,7 @@ export interface Operation extends Place {
   name: string;
   isWait: boolean;
   /** The promise that the handler has got. */
-  promise?: { hasLost: boolean };
+  promise?: { hasLost: boolean; hasOnlyListeners: boolean };
   /** Describes it in messages, such as `sleep("grace")`. */
   label: string;
   /** Whether a step inside this one has thrown the job's reason to stop. */

@@ -298,7 +298,9 @@ export class StepRun {
     this.#hasHandlerEnded = true;
     this.notify();
     const subject = isCompensation ? "the function of onCancel()" : "the handler";
-    const forgotten = hasReturned && this.calls.forgottenBy(subject, (call) => call.isCompensation || !isCompensation);
+    const lost = this.calls.lostWork();
+    const isOwn = (call: Operation): boolean => !lost.has(call) && (call.isCompensation || !isCompensation);
+    const forgotten = hasReturned && this.calls.forgottenBy(subject, isOwn);
     if (!this.isIdle()) await this.until(this.isIdle);
     if (this.#phase === "cancelled") this.job.release();
     // The server does not interrupt a job with a compensation, but runs that instead of a retry.

@@ -1,5 +1,7 @@
 // A promise that knows whether it is awaited. That reveals a missing `await`, and the loser of a race.
 
+import { RunEnded } from "../../common.js";
+
 /** `Promise.race`, `any` and `all` pass one function to all their promises. These have been called by one of them. */
 const decided = new WeakSet<object>();
 
@@ -12,6 +14,8 @@ export class WatchedPromise<Value> extends Promise<Value> {
   #awaits = 0;
   /** For each call of `then`, whether its outcome can no longer matter. */
   readonly #uses: (() => boolean)[] = [];
+  /** The promises that `then` has returned to callers other than combinators. */
+  readonly #listeners: WatchedPromise<unknown>[] = [];
 
   static {
     // The language specifies that `await`, `then` and the combinators each read this property once.
@@ -25,12 +29,28 @@ export class WatchedPromise<Value> extends Promise<Value> {
   }
 
   static of<Value>(source: Promise<Value>): WatchedPromise<Value> {
-    return new WatchedPromise((resolve, reject) => source.then(resolve, reject));
+    const promise = new WatchedPromise<Value>((resolve, reject) =>
+      source.then(resolve, (error) => {
+        // A listener need not catch the end of the run, which would otherwise fail the application's tests.
+        if (error instanceof RunEnded) promise.ignoreRejection();
+        reject(error);
+      }),
+    );
+    return promise;
   }
 
   /** Whether only combinators that have settled use it. It cannot see through an async function. */
   get hasLost(): boolean {
     return this.#awaits === 0 && this.#uses.length > 0 && this.#uses.every((isOver) => isOver());
+  }
+
+  /** Whether nothing awaits it or combines it, nor any promise that follows from it with `then`. */
+  get hasOnlyListeners(): boolean {
+    return (
+      this.#awaits === 0 &&
+      this.#uses.length === this.#listeners.length &&
+      this.#listeners.every((next) => next.hasOnlyListeners)
+    );
   }
 
   /** Keeps a rejection from ending the process, without counting as a use. */
@@ -56,6 +76,7 @@ export class WatchedPromise<Value> extends Promise<Value> {
       this.#awaits = Math.max(awaits - 1, 0);
     } else {
       this.#uses.push(() => next.hasLost);
+      this.#listeners.push(next);
       this.#awaits = awaits;
     }
     return next;
