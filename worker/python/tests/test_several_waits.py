@@ -3,7 +3,6 @@
 import asyncio
 import collections
 import contextvars
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -13,8 +12,6 @@ from apps import agent
 from support import DEADLINE, until
 
 from windlass_queue import Windlass, current_job
-
-needs_3_12 = pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the context of other tasks")
 
 
 @pytest.fixture
@@ -71,9 +68,10 @@ def approve_in_reverse(runner, app, handle, effects, caplog):
     assert (handle.status().state, effects, caplog.messages) == ("succeeded", ["b", "a"], [])
 
 
-@needs_3_12
 @pytest.mark.parametrize("join", [gathered, waited, grouped, completed, delayed, shielded, in_generator])
 def test_each_task_continues_after_its_own_signal(windlass_fake, app, caplog, join):
+    if join is grouped and not hasattr(asyncio, "TaskGroup"):
+        pytest.skip("needs Python 3.11")
     effects = []
 
     async def branch(name):

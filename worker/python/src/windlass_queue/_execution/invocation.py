@@ -33,7 +33,7 @@ from .._core import (
 )
 from .._errors import Snooze, Suspended
 from .._patches.started_work import track_unsent_jobs
-from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished
+from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished, track_tasks
 from .._values import Arguments
 from . import sentry
 from .application import Application
@@ -222,6 +222,7 @@ class _Call:
     def guard(self) -> Iterator[None]:
         """Sets the current jobs, and turns the result or any exception into their outcomes."""
         running.set(self.jobs)
+        track_tasks()
         visible_jobs.set(([Job(job, self._open_steps) for job in self.jobs], self._handler.many is not None))
         unsent_jobs.set(self.jobs[0].unsent)
         with sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():

@@ -11,23 +11,16 @@ import threading
 from types import FrameType
 from typing import Any, TypeAlias
 
-from .._core import RunningJob, has_event_loop, log, running
+from .._core import has_event_loop, log
 
 Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 
-#: Before Python 3.12, a task is known only once it has called a step or wait.
-CAN_LIST_TASKS = sys.version_info >= (3, 12)
 #: The modules in which one branch waits for another.
 _JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
 
 
 def current_branch() -> Branch:
     return (has_event_loop() and asyncio.current_task()) or threading.current_thread()
-
-
-def tasks_of(job: RunningJob) -> set[Any]:
-    tasks: Any = asyncio.all_tasks() if CAN_LIST_TASKS and has_event_loop() else ()
-    return {task for task in tasks if job in task.get_context().get(running, ())}
 
 
 def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
@@ -43,11 +36,17 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
     if type(future) is not asyncio.Future or not frames or "shield." in repr(future):
         return False
     modules = [it.f_globals.get("__name__", "") for it in frames]
+    if any(_is_exit_of_anyio_group(it) for it in frames):
+        return False
     if not modules[-1].startswith(_JOINS):
         return not has_waiting_thread
     # anyio, on which httpx is built, waits for its sockets with events. Its memory streams connect tasks.
     is_socket = any(it.startswith("anyio.") for it in modules) and "anyio.streams.memory" not in modules
     return is_socket or frames[-1].f_code.co_name == "sleep"
+
+
+def _is_exit_of_anyio_group(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") == "anyio._backends._asyncio" and frame.f_code.co_name == "__aexit__"
 
 
 def _awaited_by(task: asyncio.Task[Any]) -> tuple[list[FrameType], asyncio.Future[Any] | None]:

@@ -24,10 +24,11 @@ from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError,
 from .._transport import persist
 from .._values import Codec, check_name, check_series_name, codec_for, codec_of, decode, encode
 from .._workflows import Addition, ContentKeys, WorkflowHandle
-from .branches import Branch, current_branch, pass_on_suspension, retrieve_suspension, tasks_of
+from .branches import Branch, current_branch, pass_on_suspension, retrieve_suspension
 from .checks import Checks
 from .run import Calls, Run
 from .table import PATCH, Failure, Key, StepTable
+from .tasks import tasks_of
 from .waits import Waits
 
 T = TypeVar("T")

@@ -16,10 +16,11 @@ from typing import Any
 from .._core import has_event_loop, offload, wait_for_future, warn_once
 from .._errors import ignoring
 from .._transport import persist
-from .branches import CAN_LIST_TASKS, Branch, current_branch, is_working, join_of, tasks_of
+from .branches import Branch, current_branch, is_working, join_of
 from .run import Calls, Run
 from .scopes import Scope
 from .table import Key, StepTable
+from .tasks import can_list_tasks, tasks_of
 
 #: The server's limit for the waits of one request.
 _WAITS_MAX = 256
@@ -170,7 +171,7 @@ class Waits:
             it for it in branches - waiting if is_working(it, has_thread and not (has_gone_on and it is owner))
         }:
             return _WORK_TIME_AFTER_RACE if may_have_lost and working - (self._older_tasks - known) else _WORK_TIME
-        return _WORK_TIME if has_gone_on and not CAN_LIST_TASKS else 0
+        return _WORK_TIME if has_gone_on and not can_list_tasks() else 0
 
     def _send(self, waits: list[_Wait]) -> None:
         run, job, table, ended = self._run, self._job, self._table, []
