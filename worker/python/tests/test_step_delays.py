@@ -2,12 +2,15 @@
 
 import asyncio
 import contextlib
+import threading
 
 import anyio
 import pytest
+from support import DEADLINE, until
 
-from windlass_queue import Snooze, Windlass, current_job
+from windlass_queue import Snooze, StepFailed, Windlass, current_job, with_timeout
 from windlass_queue._steps.branches import is_working
+from windlass_queue._steps.tasks import track_tasks
 
 
 @pytest.fixture
@@ -74,3 +77,49 @@ def test_reader_of_an_anyio_memory_stream_does_not_delay_a_wait():
             assert not is_working(reader)
 
     asyncio.run(main())
+
+
+def test_exit_of_an_anyio_task_group_does_not_delay_a_wait(windlass_fake, app, caplog):
+    effects = []
+
+    @app.job(timeout="4s")
+    async def both():
+        async with anyio.create_task_group() as group:
+            group.start_soon(current_job().await_for, "approved")
+            group.start_soon(current_job().astep, "draft", effects.append, "draft")
+
+    handle = both.enqueue()
+    windlass_fake.run_all(app)
+    handle.signal("approved")
+    windlass_fake.run_all(app)
+    # The worker warns when it gives up waiting for other work.
+    assert (handle.status().state, effects, caplog.messages) == ("succeeded", ["draft"], [])
+
+
+def test_task_factory_of_the_application_still_creates_the_tasks():
+    class OwnTask(asyncio.Task):
+        pass
+
+    async def main():
+        asyncio.get_running_loop().set_task_factory(lambda loop, work, **options: OwnTask(work, loop=loop, **options))
+        track_tasks()
+        task = asyncio.create_task(asyncio.sleep(0))
+        await task
+        assert type(task) is OwnTask
+
+    asyncio.run(main())
+
+
+def test_try_that_succeeds_after_its_timeout_is_logged(windlass_fake, app, caplog):
+    refunded = threading.Event()
+
+    @app.job
+    def pay():
+        try:
+            current_job().try_step("charge", with_timeout(lambda: refunded.wait(DEADLINE), 0.01))
+        except StepFailed:
+            current_job().step("refund", refunded.set)
+
+    pay.enqueue()
+    windlass_fake.run_all(app)
+    until(lambda: "the step 'charge' has succeeded after its timeout" in caplog.text)

@@ -113,17 +113,15 @@ function connect({ protocol, hostname, port }: URL, onConnect: () => void): Link
   const onread = { buffer, callback: (bytes: number) => receive(Buffer.from(buffer.subarray(0, bytes))) };
   const socket =
     protocol === "https:"
-      ? process
-          .getBuiltinModule("node:tls")
-          .connect(
-            {
-              host,
-              port: Number(port || 443),
-              servername: net.isIP(host) ? undefined : host,
-              secureContext: renewedAuthorities(),
-            },
-            onConnect,
-          )
+      ? process.getBuiltinModule("node:tls").connect(
+          {
+            host,
+            port: Number(port || 443),
+            servername: net.isIP(host) ? undefined : host,
+            secureContext: renewedAuthorities(),
+          },
+          onConnect,
+        )
       : net.connect({ host, port: Number(port || 80), ...(!IS_BUN && { onread }) }, onConnect);
   const link: Link = { socket: socket.setNoDelay(), idleSince: 0 };
   for (const name of ["data", "end", "error"]) socket.on(name, receive);

@@ -3,18 +3,21 @@
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
 
 from .._core import (
+    RunningJob,
     encode_json,
     ending_forks,
     has_event_loop,
     in_daemon_thread,
+    log,
     offload,
     run_blocking,
+    running,
     safe_text,
     warn_once,
 )
@@ -23,7 +26,7 @@ from .._quantities import Duration, milliseconds
 from .._values import Codec, check_function, encode, is_built_in, refuse_async, result_codec, try_read_iterators, unwrap
 from .branches import current_branch
 from .engine import Steps, TooLarge
-from .scopes import Scope
+from .scopes import Scope, current_step
 from .table import FAILED, Key
 from .unfinished import encode_or_convert, find_unfinished
 
@@ -169,10 +172,16 @@ def with_timeout(function: F, timeout: Duration) -> F:
         if inspect.iscoroutinefunction(unwrap(function)):
             return await_limited(function(*args, **kwargs))
         if not futures.wait([call := in_daemon_thread(partial(function, *args, **kwargs))], seconds).done:
+            call.add_done_callback(partial(_log_late_success, running.get(), current_step()))
             raise TimeoutError(message)
         return await_limited(value) if inspect.isawaitable(value := call.result()) else value
 
     return cast("F", limited)
+
+
+def _log_late_success(jobs: Sequence[RunningJob], step: str | None, call: futures.Future[Any]) -> None:
+    if jobs and not call.cancelled() and call.exception() is None:
+        log.warning("%s: the step %r has succeeded after its timeout, and its value is not saved", jobs[0], step)
 
 
 async def call_in(scope: Scope, async_method: str, function: Callable[..., Any], *args: Any) -> Any:

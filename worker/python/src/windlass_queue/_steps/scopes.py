@@ -19,6 +19,12 @@ TURN_NAMES_MAX = 1_000
 _current: ContextVar[Scope | None] = ContextVar("windlass_scope", default=None)
 
 
+def current_step() -> str | None:
+    """Returns the name of the step whose function the caller is running in."""
+    scope = _current.get()
+    return scope.step if scope else None
+
+
 @dataclasses.dataclass(eq=False)
 class Scope:
     """The handler itself, one call of a step's function, or one turn of a loop."""

@@ -98,6 +98,11 @@ export function claimStep(run: StepRun, operation: Operation, work: Work, option
     const stopListening = onAbort(run.job.signal, () => controller.abort(run.job.signal.reason));
     if (await within(result, timeoutMs).finally(stopListening)) return result;
     controller.abort(new TimeoutError(`${label} has exceeded its timeout of ${timeoutMs} ms`));
+    result.then(
+      () =>
+        run.warn(`${label} has succeeded after its timeout, and its value is not saved; pass its signal to the work`),
+      () => {},
+    );
     throw controller.signal.reason;
   };
 }
