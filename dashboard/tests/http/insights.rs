@@ -62,7 +62,7 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
                 serde_json::json!({"alerts": Vec::from_iter(alerts), "complete": true, "rules": {"silences": {}, "queues": {}}})
             }
             "schedule.runs" => serde_json::json!({"runs": []}),
-            "schedule.runs.last" => serde_json::json!({"runs": {}}),
+            "schedule.runs.last" => serde_json::json!({"runs": {}, "open": {}}),
             "clock.accept" => serde_json::json!(windlass_core::requests::calls::HeldData::default()),
             "time.get" => serde_json::json!({"now_ms": 1}),
             _ => serde_json::json!({}),

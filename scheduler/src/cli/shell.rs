@@ -433,8 +433,8 @@ fn result(stdout: Captured) -> Payload {
     }
 }
 
-/// Builds the error of a failed command. The first line has the exit status and the line that names the cause,
-/// because job lists show only that line. The captured stderr and stdout follow.
+/// Builds the error of a failed command. The first line has the exit status and the line that names the
+/// cause, because job lists show only that line. The captured stderr and stdout follow.
 fn failure(status: ExitStatus, stderr: &Captured, stdout: &Captured) -> String {
     let how = match (status.code(), status.signal()) {
         (Some(code), _) => format!("exit status {code}"),

@@ -70,7 +70,7 @@ impl DispatcherParts {
             failures.insert(id, view_of(cause.clone(), jobs));
         }
         range.failures.into_iter().for_each(|seen| add_attempts(&mut failures, seen));
-        // After a restart only the stored rows know the time, and those of the last hours cover a minute each.
+        // After a restart only the stored rows know the time. Those of the last hours cover a minute each.
         for seen in hours.failures {
             failures.entry(seen.id).and_modify(|failure| failure.last_at = failure.last_at.max(seen.last_at));
         }

@@ -24,8 +24,8 @@ const SOURCE: &str = "crontab";
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// The group of each new line is this and the name of its schedule.
 const GROUP_PREFIX: &str = "cron/";
-/// The number of runs of one line that may run at once, unless the operator has set another. A line that hangs
-/// then leaves slots for the others, even with a worker's default of four.
+/// The number of runs of one line that may run at once, unless the operator has set another. A line that
+/// hangs then leaves slots for the others, even with a worker's default of four.
 const RUNS_AT_ONCE: u32 = 2;
 /// The options with which a worker runs commands as cron does.
 const WORKER_OPTIONS: &str = "--shell --concurrency 64 --stop-timeout never";
