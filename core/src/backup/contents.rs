@@ -256,12 +256,17 @@ impl Contents {
         Ok(())
     }
 
-    /// Checks by their names that no object is missing which a restore may need.
+    /// Checks by their names that no object is missing which a restore may need. It also reads the last log
+    /// object, from which the periods take their ends.
     ///
     /// # Errors
-    /// Returns the first missing object, or the error of the target.
+    /// Returns the first missing or damaged object, or the error of the target.
     pub fn check_names(&self, target: &dyn Target) -> Result<(), TargetError> {
-        self.check_names_of(target, &Vec::from_iter(&self.bases), self.end)
+        self.check_names_of(target, &Vec::from_iter(&self.bases), self.end)?;
+        if self.bases.iter().all(|base| base.from > self.end) {
+            return Ok(());
+        }
+        self.log(target, self.end..=self.end).try_for_each(|(_, object)| object.map(drop))
     }
 
     pub(super) fn check_names_of(

@@ -173,6 +173,17 @@ fn earlier_time_undoes_a_purge_and_the_deletion_of_a_namespace() -> Result<()> {
 }
 
 #[test]
+fn check_without_verify_reports_a_damaged_last_object() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    enqueue(&site.api, 2);
+    site.catch_up();
+    site.server.stop()?;
+    site.run("store check TARGET", 0, "period")?;
+    fs::write(site.objects("log")?.pop().unwrap_or_default(), "damaged")?;
+    site.run("store check TARGET", 6, "is missing or damaged").map(drop)
+}
+
+#[test]
 #[ignore = "long"]
 fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
