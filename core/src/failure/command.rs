@@ -20,11 +20,21 @@ const TRAILERS: [&str; 12] = [
     "tar: Error is not recoverable",
     "rsync error:",
 ];
+/// The words with which tools such as `cp` and `curl` report an error, in lower case.
+const COMPLAINTS: [&str; 8] =
+    ["cannot ", "could not ", "denied", "error", "failed", "no such ", "not found", "refused"];
 
-/// Returns the line that names the cause, or an empty string for an empty output. The output must have no
+/// Returns the line that names the cause, or an empty string if there is no output. The outputs must have no
 /// colour codes.
 #[must_use]
-pub fn telling_line(output: &str) -> &str {
+pub fn telling_line<'a>(stderr: &'a str, stdout: &'a str) -> &'a str {
+    // A script may print its error to stdout, and only a warning to stderr.
+    let outputs = [stderr, stdout];
+    let line = outputs.into_iter().find_map(error_line).or_else(|| outputs.into_iter().find_map(last_line));
+    line.unwrap_or_default().trim()
+}
+
+fn error_line(output: &str) -> Option<&str> {
     let lines = Vec::from_iter(output.lines().filter(|line| !line.trim().is_empty()));
     // With a chain of errors, the last one is the original.
     let named = || {
@@ -33,14 +43,25 @@ pub fn telling_line(output: &str) -> &str {
             (is_announced || names_error(lines[at])).then_some(lines[at])
         })
     };
-    let is_telling = |line: &&str| {
-        !line.starts_with(char::is_whitespace)
-            && line.contains(char::is_alphanumeric)
-            && !TRAILERS.iter().any(|start| line.starts_with(start))
-    };
-    let last = || lines.iter().copied().rfind(is_telling).or(lines.last().copied());
-    let line = python_error(output).or_else(|| panic_message(output)).or_else(named).or_else(last);
-    line.unwrap_or_default().trim()
+    let complaint = || lines.iter().copied().rfind(|line| is_telling(line) && is_complaint(line));
+    python_error(output).or_else(|| panic_message(output)).or_else(named).or_else(complaint)
+}
+
+fn last_line(output: &str) -> Option<&str> {
+    output.lines().rfind(|line| is_telling(line)).or(output.lines().rfind(|line| !line.trim().is_empty()))
+}
+
+fn is_telling(line: &str) -> bool {
+    !line.starts_with(char::is_whitespace)
+        && line.contains(char::is_alphanumeric)
+        && !TRAILERS.iter().any(|start| line.starts_with(start))
+}
+
+/// Whether a tool reports an error in the usual form, as in `cp: cannot stat 'a'`.
+fn is_complaint(line: &str) -> bool {
+    line.to_lowercase().split_once(": ").is_some_and(|(tool, text)| {
+        !tool.contains(' ') && tool != "warning" && COMPLAINTS.iter().any(|word| text.contains(word))
+    })
 }
 
 fn is_error_name(word: &str) -> bool {
@@ -90,9 +111,18 @@ mod tests {
             "»ERROR:  relation \"a\" does not exist\nLINE 1: select * from a\n        ^",
             "»ls: invalid option -- 'y'\nTry 'ls --help' for more information.",
             "»tar: a: Cannot stat: No such file\ntar: Exiting with failure status due to previous errors",
+            "»cp: cannot stat 'a': No such file or directory\nWarning: could not clean up\nDone in 0s",
         ] {
             let expected = output.split_once('»').unwrap().1.lines().next().unwrap_or_default().trim();
-            assert_eq!(telling_line(&output.replace('»', "")), expected);
+            let output = output.replace('»', "");
+            assert_eq!([telling_line(&output, ""), telling_line("", &output)], [expected; 2]);
         }
+    }
+
+    #[test]
+    fn stdout_is_used_only_if_it_names_an_error_and_stderr_does_not() {
+        assert_eq!(telling_line("Warning: -x is deprecated", "ERROR: no bucket\nbye"), "ERROR: no bucket");
+        assert_eq!(telling_line("cp: cannot stat 'a'", "ERROR: no bucket"), "cp: cannot stat 'a'");
+        assert_eq!(telling_line("the disk is full", "copying"), "the disk is full");
     }
 }

@@ -442,8 +442,8 @@ fn failure(status: ExitStatus, stderr: &Captured, stdout: &Captured) -> String {
         (None, None) => "ended without an exit status".to_owned(),
     };
     let plain = |bytes: &[u8]| without_colours(&String::from_utf8_lossy(bytes)).into_owned();
-    let tail = if stderr.tail.trim_ascii().is_empty() { &stdout.tail } else { &stderr.tail };
-    let short: String = telling_line(&plain(tail)).chars().take(HEADLINE_CHARS_MAX).collect();
+    let tails = [plain(&stderr.tail), plain(&stdout.tail)];
+    let short: String = telling_line(&tails[0], &tails[1]).chars().take(HEADLINE_CHARS_MAX).collect();
     let [stderr, stdout] = [stderr, stdout].map(|captured| plain(captured.end()).trim().to_owned());
     let mut text = if short.is_empty() { how } else { format!("{how}: {short}") };
     for (name, output) in [("stderr", stderr), ("stdout", stdout)] {
