@@ -77,6 +77,36 @@ fn line_keeps_its_schedule_when_lines_with_the_same_command_change() {
 }
 
 #[test]
+fn import_notes_that_the_replacement_of_a_paused_line_is_active() {
+    let server = Server::start();
+    let name = &import(&server, "@yearly /bin/report\n")[0][0];
+    server.run(&["schedule", "pause", name]).ok();
+    let file = server.dir.path().join("jobs");
+    std::fs::write(&file, "@yearly /bin/report -v\n").unwrap();
+    let report = server.run(&["import", "crontab", file.to_str().unwrap(), "--zone", "UTC", "-q", "cron"]);
+    assert!(report.ok().out.contains(&format!("the paused schedule {name} matches no line")));
+}
+
+#[test]
+fn dead_jobs_of_a_deleted_schedule_raise_no_alert() {
+    let server = Server::start();
+    let rows = import(&server, "@yearly /bin/false\n@yearly /bin/ls /missing\n");
+    let _worker = server.worker(&["--queues", "cron"]);
+    let fail = |name: &str| {
+        let id = server.run(&["schedule", "trigger", name]).ok().out;
+        assert_ne!(server.run(&["job", "wait", id.trim(), "--timeout", "60s"]).code, 0);
+    };
+    fail(&rows[0][0]);
+    server.run(&["schedule", "delete", &rows[0][0]]).ok();
+    // The dead jobs are read again only after another death.
+    fail(&rows[1][0]);
+    let alerts = until_blocking("the other schedule has an alert", TIMEOUT, || {
+        Some(server.run(&["alert", "list"]).ok().out).filter(|alerts| alerts.contains(&rows[1][0]))
+    });
+    assert!(!alerts.contains(&rows[0][0]), "{alerts}");
+}
+
+#[test]
 fn schedule_of_an_import_by_0_1_3_keeps_its_name_and_its_options() {
     let server = Server::start();
     let hash = Sha256::digest(r#"["cron",null,"php ./console app:report",0]"#);

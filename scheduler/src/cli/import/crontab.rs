@@ -94,6 +94,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     let specs = specs.map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
     let server = Server::connect(client).await?;
     let stored: Vec<ScheduleView> = server.get(Request::ListSchedules).await?;
+    let paused = BTreeSet::from_iter(stored.iter().filter(|it| it.paused).map(|it| it.spec.name.clone()));
     let mut stored = BTreeMap::from_iter(stored.into_iter().map(|it| (it.spec.name.clone(), it.spec)));
     let (zones, mut has_limit) = (Zones::of_system().database, args.dry_run);
     for Line { number: line, mut spec, .. } in args.named(specs, &stored) {
@@ -152,6 +153,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
             server.call(Request::DeleteSchedule { name: spec.name }).await?;
         }
     }
+    report.note_lost_pauses(&paused);
     report.print(&args.queue, out)
 }
 
@@ -302,6 +304,20 @@ impl Report {
                 "line {line}: as in cron, the text after % is the command's input; \\% is a percent sign"
             ));
         }
+    }
+
+    /// A line with a changed command gets a new schedule, which would run what an operator has paused.
+    fn note_lost_pauses(&mut self, paused: &BTreeSet<String>) {
+        if self.schedules.iter().all(|row| row.outcome != "created") {
+            return;
+        }
+        let gone = self.schedules.iter().filter(|row| row.line.is_none() && paused.contains(&row.schedule));
+        self.notes.extend(gone.map(|row| {
+            format!(
+                "the paused schedule {} matches no line; if a new schedule replaces it, pause that one too",
+                row.schedule
+            )
+        }));
     }
 
     fn print(&self, queue: &QueueName, out: Output) -> Result<(), CliError> {

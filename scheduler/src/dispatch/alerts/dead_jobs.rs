@@ -52,12 +52,9 @@ impl Gathering<'_> {
     }
 
     fn update(&self, deaths: &mut Deaths, figures: (u64, u64), jobs: &[JobView]) {
-        // A schedule has its own alert, which its next success ends.
-        let is_run = |job: &JobView| {
-            job.header(HEADER_SCHEDULE).and_then(|it| self.parts.schedules.runs.newest_state(it)).is_some()
-        };
-        let causes =
-            jobs.iter().filter(|job| !is_run(job)).filter_map(|job| Cause::of(job).zip(job.ended_at));
+        // A schedule has its own alert, which its next success or its deletion ends.
+        let others = jobs.iter().filter(|job| job.header(HEADER_SCHEDULE).is_none());
+        let causes = others.filter_map(|job| Cause::of(job).zip(job.ended_at));
         let is_all = jobs.len() as u64 >= figures.0;
         deaths.update(figures, causes, is_all, self.facts.now);
         deaths.kinds = is_all.then(|| by_kind(jobs.iter().map(|job| (&job.kind, 1))));
