@@ -259,6 +259,16 @@ def test_stop_signal_to_every_process_uses_no_attempt(server, start_worker, trac
     assert (worker.wait(), handle.status().state, handle.status().attempt) == (0, "ready", 0)
 
 
+def test_isolated_process_waits_for_a_worker_that_notices_the_stop_signal_late(server, start_worker, trace):
+    worker = start_worker(server, SAMPLE, "--isolate")
+    handle = sample.check_subprocess.enqueue(trace)
+    for pid in started(trace, 2):
+        os.kill(pid, signal.SIGTERM)
+    time.sleep(0.3)
+    worker.process.terminate()
+    assert (worker.wait(), handle.status().state, handle.status().attempt) == (0, "ready", 0)
+
+
 def test_killed_subprocess_fails_the_attempt_during_a_stop(server, start_worker, trace):
     worker, handle = start_worker(server, SAMPLE), sample.check_subprocess.using(backoff="fixed:1h").enqueue(trace)
     subprocess = started(trace, 2)[1]

@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import contextvars
 import copy
+import math
 import multiprocessing
 import os
 import queue
@@ -62,6 +63,8 @@ from .process import Plan, load_application, on_stop_signals, run_loop
 
 #: The interval at which both processes look for changes, in seconds.
 POLL = 0.05
+#: How long the order to stop may take to pass the supervisor and the worker after a stop signal, in seconds.
+_STOP_RELAY_TIME = 2.0
 #: How long a `def` handler may react to `job.stop` before an exception is raised in it, in seconds.
 _RAISE_DELAY = 1.0
 
@@ -145,10 +148,11 @@ class _Process:
         self._started: Future[None] = Future()
         self._finished: Future[None] = Future()
         self._is_ending = False
+        self._signalled_at = -math.inf
 
     def run(self) -> None:
         # A service manager may signal every process of the worker, which then decides when the job stops.
-        on_stop_signals(self._raise_if_due)
+        on_stop_signals(self._on_signal)
         # A new thread lacks the context variables that the application has set at import, such as decimal's rounding.
         context = contextvars.copy_context()
         # It is no daemon, because the threads that coroutines start would inherit that.
@@ -180,6 +184,8 @@ class _Process:
 
     def _finish(self, call: _Call, own: list[Outcome], earlier: set[object]) -> None:
         run_blocking(until_stop_is_noticed(call.jobs, own))
+        if any(outcome.is_from_subprocess for outcome in own):
+            self._wait_for_stop_order(call.jobs[0])
         outcomes = [decide(job, outcome) for job, outcome in zip(call.jobs, own, strict=True)]
         announce(zip(call.jobs, outcomes, strict=True))
         actions, has_defaults = {outcome.action for outcome in own}, self._app_of[call.handler].defaults is not None
@@ -208,6 +214,12 @@ class _Process:
                     call.leftovers.cancel_branches()
                 time.sleep(POLL)
             self._worker.send(True)
+
+    def _wait_for_stop_order(self, job: RunningJob) -> None:
+        """If this process has got a stop signal too, that signal may have ended the subprocess."""
+        deadline = self._signalled_at + _STOP_RELAY_TIME
+        while not (job.is_worker_stopping or job.stop.is_set()) and time.monotonic() < deadline:
+            time.sleep(POLL)
 
     def _activities(self) -> set[object]:
         """Returns the tasks and the threads, except those of this package and those that are idle in a pool."""
@@ -308,7 +320,8 @@ class _Process:
             # The handler may not end in time, for example because it waits for a statement in another thread.
             threading.Timer(max(self._kill_delay - CANCEL_TIME, 0), cancel_statements).start()
 
-    def _raise_if_due(self) -> None:
+    def _on_signal(self) -> None:
+        self._signalled_at = time.monotonic()
         if (call := self._call) is not None and call.should_raise and not call.has_returned:
             call.should_raise = False
             # The handler's clean-up may close a connection, after which its statement cannot be cancelled.
