@@ -58,8 +58,8 @@ pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, RetryAdvice};
 pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use full_view::FullView;
 pub use http_workers::{
-    FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkRequest, WorkResponse, worker_from_text,
-    worker_to_text,
+    FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
+    worker_from_text, worker_to_text,
 };
 pub use job_act::JobAct;
 pub use job_copy::{JobChanges, JobCopyRequest};

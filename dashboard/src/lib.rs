@@ -55,7 +55,8 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
 use windlass_core::namespace::{NamespaceName, no_namespace};
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkRequest, WorkResponse,
+    ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkOptions, WorkRequest,
+    WorkResponse,
 };
 use windlass_core::time::{Timestamp, millis};
 
@@ -116,6 +117,11 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (caller, request);
         let text = "this node does not support HTTP workers";
         Box::pin(async move { Err(ApiError::new(ErrorCode::Unsupported, text)) })
+    }
+
+    /// Like [`work`](Backend::work), with options. By default they are ignored.
+    fn work_with(&self, caller: &Arc<Caller>, request: WorkRequest, _: WorkOptions) -> WorkResponseFuture {
+        self.work(caller, request)
     }
 
     /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the
@@ -355,7 +361,15 @@ impl Dashboard {
     }
 
     pub(crate) async fn work(&self, request: WorkRequest) -> Result<WorkResponse, ApiError> {
-        self.inner.backend.work(self.known()?, request).await
+        self.work_with(request, WorkOptions::default()).await
+    }
+
+    pub(crate) async fn work_with(
+        &self,
+        request: WorkRequest,
+        options: WorkOptions,
+    ) -> Result<WorkResponse, ApiError> {
+        self.inner.backend.work_with(self.known()?, request, options).await
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Response, ApiError> {

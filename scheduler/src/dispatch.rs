@@ -48,7 +48,9 @@ use windlass_core::access::{Caller, Flag, Operation, Principal};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse};
+use windlass_core::requests::{
+    ApiError, ErrorCode, Request, Response, WorkOptions, WorkRequest, WorkResponse,
+};
 use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
 
@@ -166,6 +168,14 @@ impl Dispatcher {
         &self,
         request: WorkRequest,
     ) -> impl Future<Output = Result<WorkResponse, ApiError>> + Send + use<> {
+        self.work_with(request, WorkOptions::default())
+    }
+
+    fn work_with(
+        &self,
+        request: WorkRequest,
+        options: WorkOptions,
+    ) -> impl Future<Output = Result<WorkResponse, ApiError>> + Send + use<> {
         let parts = self.parts.upgrade().filter(|parts| !parts.stopping.load(Ordering::Relaxed));
         let caller = Arc::clone(&self.caller);
         async move {
@@ -184,7 +194,7 @@ impl Dispatcher {
             // alive.
             let polls = parts.polls.clone();
             drop(parts);
-            ownership::confirmed(polls.writer(), polls.call(&caller, request).await).await
+            ownership::confirmed(polls.writer(), polls.call_with(&caller, request, options).await).await
         }
     }
 

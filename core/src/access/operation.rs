@@ -105,13 +105,11 @@ impl Operation {
     #[must_use]
     pub fn of_work(request: &WorkRequest) -> Operation {
         match request {
-            WorkRequest::Fetch(_) | WorkRequest::FetchWithSlots { .. } => Operation::Fetch,
+            WorkRequest::Fetch(_) => Operation::Fetch,
             WorkRequest::Report { .. } | WorkRequest::ReportMany { .. } => Operation::Report,
             WorkRequest::Heartbeat { .. } => Operation::Heartbeat,
             WorkRequest::Progress { .. } => Operation::Progress,
-            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } | WorkRequest::LoseStarted { .. } => {
-                Operation::Leave
-            }
+            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Operation::Leave,
             WorkRequest::SelfTimed(request) => Operation::of_work(request),
         }
     }

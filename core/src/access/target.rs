@@ -120,17 +120,13 @@ impl<'a> Target<'a> {
     #[must_use]
     pub fn of_work(request: &'a WorkRequest) -> Vec<&'a QueueName> {
         match request {
-            WorkRequest::Fetch(fetch) | WorkRequest::FetchWithSlots { fetch, .. } => {
-                fetch.queues.iter().map(|(queue, _)| queue).collect()
-            }
+            WorkRequest::Fetch(fetch) => fetch.queues.iter().map(|(queue, _)| queue).collect(),
             WorkRequest::Report { lease, .. } | WorkRequest::Progress { lease, .. } => {
                 vec![&lease.lease.queue]
             }
             WorkRequest::Heartbeat { leases } => leases.iter().map(|held| &held.lease.queue).collect(),
             WorkRequest::ReportMany { queue, .. } => vec![queue],
-            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } | WorkRequest::LoseStarted { .. } => {
-                Vec::new()
-            }
+            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Vec::new(),
             WorkRequest::SelfTimed(request) => Target::of_work(request),
         }
     }

@@ -196,22 +196,18 @@ pub enum WorkRequest {
     /// A request of a worker that enforces the timeouts of its jobs itself. The server then accepts late
     /// reports, and ends an attempt only [far beyond](crate::limits::TIMEOUT_OVERRUN_MS) its timeout.
     SelfTimed(Box<WorkRequest>),
-    /// Like [`Fetch`](WorkRequest::Fetch), for a worker that asks for fewer jobs than it has room for.
-    FetchWithSlots {
-        /// The fetch.
-        fetch: FetchJobs,
-        /// The number of free slots to show while the fetch waits.
-        free_slots: u32,
-    },
-    /// Like [`Lose`](WorkRequest::Lose), if the supervisor knows which jobs the worker has started.
-    LoseStarted {
-        /// The worker.
-        worker: WorkerId,
-        /// The reason, which is recorded in the history of each started job.
-        reason: String,
-        /// The jobs that count as lost. The worker's other jobs are released.
-        started: Vec<JobId>,
-    },
+}
+
+/// The optional parts of a [`WorkRequest`], whose released variants cannot gain fields.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct WorkOptions {
+    /// The number of free slots to show while a [fetch](WorkRequest::Fetch) waits, if the worker asks for
+    /// fewer jobs than it has room for.
+    pub free_slots: u32,
+    /// The jobs that a [lost](WorkRequest::Lose) worker has started. Its other jobs are released. By default
+    /// all count as lost.
+    pub started: Option<Vec<JobId>>,
 }
 
 /// State of a lease.

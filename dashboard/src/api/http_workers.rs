@@ -13,8 +13,8 @@ use windlass_core::limits;
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::{
-    ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, PayloadJson, WorkRequest,
-    WorkResponse, worker_from_text, worker_to_text,
+    ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, PayloadJson, WorkOptions,
+    WorkRequest, WorkResponse, worker_from_text, worker_to_text,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, ReportResult, Token, Verdict};
@@ -271,11 +271,9 @@ pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::
         wait_ms: wanted.wait_ms.unwrap_or(FETCH_WAIT_MS_DEFAULT),
         lease_ms: wanted.lease_ms,
     };
-    let request = match wanted.free_slots {
-        0 => WorkRequest::Fetch(fetch),
-        free_slots => WorkRequest::FetchWithSlots { fetch, free_slots },
-    };
-    match dashboard.work(timed(&req, request)).await? {
+    let mut options = WorkOptions::default();
+    options.free_slots = wanted.free_slots;
+    match dashboard.work_with(timed(&req, WorkRequest::Fetch(fetch)), options).await? {
         WorkResponse::Fetched(fetched) => Ok(json(StatusCode::OK, &fetched_json(&fetched))),
         other => Err(unexpected(&other).into()),
     }
@@ -435,25 +433,24 @@ pub(crate) async fn heartbeat_all(request: SmallBody<HeartbeatBody>) -> HttpResu
 }
 
 pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    unregister(&dashboard, &req, |worker| WorkRequest::Leave { worker }).await
+    unregister(&dashboard, &req, WorkOptions::default(), |worker| WorkRequest::Leave { worker }).await
 }
 
 pub(crate) async fn lose(request: SmallBody<LostBody>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LostBody { reason, started } } = request;
-    unregister(&dashboard, &req, |worker| match started {
-        Some(started) => WorkRequest::LoseStarted { worker, reason, started },
-        None => WorkRequest::Lose { worker, reason },
-    })
-    .await
+    let mut options = WorkOptions::default();
+    options.started = started;
+    unregister(&dashboard, &req, options, |worker| WorkRequest::Lose { worker, reason }).await
 }
 
 async fn unregister(
     dashboard: &Dashboard,
     req: &HttpRequest,
+    options: WorkOptions,
     request: impl FnOnce(WorkerId) -> WorkRequest,
 ) -> HttpResult {
     let worker = worker_from_text(req.match_info().query("worker")).map_err(|e| Problem::malformed(e.0))?;
-    match dashboard.work(request(worker)).await? {
+    match dashboard.work_with(request(worker), options).await? {
         WorkResponse::Left => Ok(json(StatusCode::OK, &Count { count: 1 })),
         other => Err(unexpected(&other).into()),
     }

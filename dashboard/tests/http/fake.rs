@@ -103,9 +103,7 @@ impl Backend for Fake {
         let broken = self.world.lock().expect("the lock is not poisoned").broken.clone();
         let answer = match (broken, request) {
             (Some(error), _) => Err(error),
-            (None, WorkRequest::Fetch(fetch) | WorkRequest::FetchWithSlots { fetch, .. }) => {
-                Ok(WorkResponse::Fetched(fetched(&fetch)))
-            }
+            (None, WorkRequest::Fetch(fetch)) => Ok(WorkResponse::Fetched(fetched(&fetch))),
             (None, WorkRequest::Report { .. }) => Ok(WorkResponse::Reported(ReportResult::Recorded)),
             (None, WorkRequest::ReportMany { outcomes, .. }) => {
                 Ok(WorkResponse::ReportedMany(vec![ReportResult::Recorded; outcomes.len()]))
@@ -116,10 +114,7 @@ impl Backend for Fake {
             (None, WorkRequest::Progress { .. }) => {
                 Ok(WorkResponse::Standing { leases: vec![LeaseStatus::Cancelled], lease_ms: 8_000 })
             }
-            (
-                None,
-                WorkRequest::Leave { .. } | WorkRequest::Lose { .. } | WorkRequest::LoseStarted { .. },
-            ) => Ok(WorkResponse::Left),
+            (None, WorkRequest::Leave { .. } | WorkRequest::Lose { .. }) => Ok(WorkResponse::Left),
             (None, WorkRequest::SelfTimed(request)) => return self.work(caller, *request),
         };
         Box::pin(async move { answer })

@@ -9,7 +9,7 @@ use std::time::Duration;
 use windlass_core::access::{Attempt, Caller};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{
-    ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkRequest,
+    ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkOptions, WorkRequest,
 };
 use windlass_core::time::Timestamp;
 use windlass_dashboard::{
@@ -31,6 +31,15 @@ impl Backend for Dispatcher {
 
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
         Box::pin(self.on_behalf_of(Arc::clone(caller)).work(request))
+    }
+
+    fn work_with(
+        &self,
+        caller: &Arc<Caller>,
+        request: WorkRequest,
+        options: WorkOptions,
+    ) -> WorkResponseFuture {
+        Box::pin(self.on_behalf_of(Arc::clone(caller)).work_with(request, options))
     }
 
     fn wait_for_jobs(

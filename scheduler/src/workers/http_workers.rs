@@ -37,7 +37,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
-    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, LeaseStatus, WorkRequest, WorkResponse,
+    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
     worker_from_text, worker_to_text,
 };
 use windlass_core::time::Mono;
@@ -169,15 +169,23 @@ impl HttpWorkers {
     /// Returns `Invalid` for a bad request, `Busy`, `Unavailable`, or a queue's error. A stale lease is
     /// reported in the response and is not an error.
     pub async fn call(&self, caller: &Arc<Caller>, request: WorkRequest) -> Result<WorkResponse, ApiError> {
+        self.call_with(caller, request, WorkOptions::default()).await
+    }
+
+    pub(crate) async fn call_with(
+        &self,
+        caller: &Arc<Caller>,
+        request: WorkRequest,
+        options: WorkOptions,
+    ) -> Result<WorkResponse, ApiError> {
         let (request, timeouts) = match request {
             WorkRequest::SelfTimed(request) => (*request, Timeouts::Worker),
             request => (request, Timeouts::Server),
         };
         let sender = Sender { caller, timeouts };
         match request {
-            WorkRequest::Fetch(fetch) => self.parts().access.hold(caller, self.fetch(sender, fetch, 0)).await,
-            WorkRequest::FetchWithSlots { fetch, free_slots } => {
-                self.parts().access.hold(caller, self.fetch(sender, fetch, free_slots)).await
+            WorkRequest::Fetch(fetch) => {
+                self.parts().access.hold(caller, self.fetch(sender, fetch, options.free_slots)).await
             }
             WorkRequest::Report { lease: HeldLease { worker, lease }, verdict } => {
                 let results =
@@ -202,10 +210,7 @@ impl HttpWorkers {
             }
             WorkRequest::Leave { worker } => self.leave(caller, worker, None).await,
             WorkRequest::Lose { worker, reason } => {
-                self.leave(caller, worker, Some(Crash { reason, started: None })).await
-            }
-            WorkRequest::LoseStarted { worker, reason, started } => {
-                self.leave(caller, worker, Some(Crash { reason, started: Some(started) })).await
+                self.leave(caller, worker, Some(Crash { reason, started: options.started })).await
             }
             WorkRequest::SelfTimed(_) => {
                 Err(ApiError::new(ErrorCode::Invalid, "the request is marked twice"))
