@@ -24,7 +24,7 @@ from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError,
 from .._transport import persist
 from .._values import Codec, check_name, check_series_name, codec_for, codec_of, decode, encode
 from .._workflows import Addition, ContentKeys, WorkflowHandle
-from .branches import Branch, current_branch, pass_on_suspension, retrieve_suspension
+from .branches import Branch, current_branch, is_working, pass_on_suspension, retrieve_suspension
 from .checks import Checks
 from .run import Calls, Run
 from .table import PATCH, Failure, Key, StepTable
@@ -84,9 +84,14 @@ class Steps:
                 # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
                 await self.run.until(lambda: not self.run.running or self.run.is_in_step(), _BRANCH_WAIT)
                 if (task := asyncio.current_task()) and task is not (scope := self.scope()).owner:
-                    task.add_done_callback(retrieve_suspension)
-                    for outer in self.run.root, *scope.chain():
-                        pass_on_suspension(outer.owner, {task} if scope.is_unwinding else {task} | tasks_of(self.job))
+                    others = set() if scope.is_unwinding else tasks_of(self.job)
+                    owners = [it.owner for it in (self.run.root, *scope.chain())]
+                    # A task that awaits this one gets the exception too, as that of `wait_for` does before Python 3.12.
+                    for receiver in {task} | {it for it in others if it not in owners and not is_working(it)}:
+                        receiver.remove_done_callback(retrieve_suspension)
+                        receiver.add_done_callback(retrieve_suspension)
+                    for owner in owners:
+                        pass_on_suspension(owner, {task} | others)
                     scope.is_unwinding = True
                 raise
 
