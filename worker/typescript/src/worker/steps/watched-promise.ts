@@ -12,8 +12,8 @@ export class WatchedPromise<Value> extends Promise<Value> {
   onAwait: (() => void) | undefined;
   /** The uses by `await`, which does not call `then`. */
   #awaits = 0;
-  /** For each call of `then`, whether its outcome can no longer matter. */
-  readonly #uses: (() => boolean)[] = [];
+  /** For each combinator that uses it, whether that has settled. */
+  readonly #combinators: (() => boolean)[] = [];
   /** The promises that `then` has returned to callers other than combinators. */
   readonly #listeners: WatchedPromise<unknown>[] = [];
 
@@ -41,14 +41,19 @@ export class WatchedPromise<Value> extends Promise<Value> {
 
   /** Whether only combinators that have settled use it. It cannot see through an async function. */
   get hasLost(): boolean {
-    return this.#awaits === 0 && this.#uses.length > 0 && this.#uses.every((isOver) => isOver());
+    return (
+      this.#awaits === 0 &&
+      this.#combinators.length + this.#listeners.length > 0 &&
+      this.#combinators.every((hasSettled) => hasSettled()) &&
+      this.#listeners.every((next) => next.hasLost)
+    );
   }
 
   /** Whether nothing awaits it or combines it, nor any promise that follows from it with `then`. */
   get hasOnlyListeners(): boolean {
     return (
       this.#awaits === 0 &&
-      this.#uses.length === this.#listeners.length &&
+      this.#combinators.length === 0 &&
       this.#listeners.every((next) => next.hasOnlyListeners)
     );
   }
@@ -71,11 +76,10 @@ export class WatchedPromise<Value> extends Promise<Value> {
         () => decided.add(onFulfilled),
         () => decided.add(onRejected),
       );
-      this.#uses.push(() => decided.has(onFulfilled) || decided.has(onRejected));
+      this.#combinators.push(() => decided.has(onFulfilled) || decided.has(onRejected));
       // The combinator has read `constructor` just before this call.
       this.#awaits = Math.max(awaits - 1, 0);
     } else {
-      this.#uses.push(() => next.hasLost);
       this.#listeners.push(next);
       this.#awaits = awaits;
     }
