@@ -83,21 +83,27 @@ class Steps:
             except Suspended:
                 # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
                 await self.run.until(lambda: not self.run.running or self.run.is_in_step(), _BRANCH_WAIT)
-                if (task := asyncio.current_task()) and task is not (scope := self.scope()).owner:
-                    others = set() if scope.is_unwinding else tasks_of(self.job)
-                    owners = [it.owner for it in (self.run.root, *scope.chain())]
-                    # A task that awaits this one gets the exception too, as that of `wait_for` does before Python 3.12.
-                    for receiver in {task} | {it for it in others if it not in owners and not is_working(it)}:
-                        receiver.remove_done_callback(retrieve_suspension)
-                        receiver.add_done_callback(retrieve_suspension)
-                    for owner in owners:
-                        pass_on_suspension(owner, {task} | others)
-                    scope.is_unwinding = True
+                self._spread_suspension()
                 raise
 
         key, coroutine = object(), run()
         self.unstarted[key] = call, coroutine
         return coroutine
+
+    def _spread_suspension(self) -> None:
+        """Prepares the handler's other tasks for the `Suspended` that the current task is about to raise."""
+        task, scope = asyncio.current_task(), self.scope()
+        if task is None or task is scope.owner:
+            return
+        others = set() if scope.is_unwinding else tasks_of(self.job)
+        owners = [it.owner for it in (self.run.root, *scope.chain())]
+        # A task that awaits this one gets the exception too, as that of `wait_for` does before Python 3.12.
+        for receiver in {task} | {it for it in others if it not in owners and not is_working(it)}:
+            receiver.remove_done_callback(retrieve_suspension)
+            receiver.add_done_callback(retrieve_suspension)
+        for owner in owners:
+            pass_on_suspension(owner, {task} | others)
+        scope.is_unwinding = True
 
     def check_awaited(self) -> None:
         """Called when the handler has returned."""
