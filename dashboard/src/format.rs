@@ -133,6 +133,11 @@ pub(crate) fn queue_address(queue: &QueueName) -> String {
     format!("/queues/{}", name_in_path(queue.as_str()))
 }
 
+/// The URL of a schedule's page.
+pub(crate) fn schedule_address(name: &str) -> String {
+    format!("/schedules/{}/firings", name_in_path(name))
+}
+
 /// The URL of a job's page. It contains the queue, since the copies of a message share an id.
 pub(crate) fn job_address(queue: &QueueName, id: &JobId) -> String {
     format!("/jobs/{id}?queue={}", encode(queue.as_str()))

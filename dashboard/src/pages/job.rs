@@ -88,7 +88,7 @@ impl Page {
     /// Returns the name and the URL of the schedule that has created the job.
     fn schedule(&self) -> Option<(&str, String)> {
         let name = self.view.header(HEADER_SCHEDULE)?;
-        Some((name, format!("/schedules/{}/firings", format::name_in_path(name))))
+        Some((name, format::schedule_address(name)))
     }
 
     fn progress_data(&self) -> Option<String> {

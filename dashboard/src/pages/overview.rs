@@ -40,7 +40,7 @@ fn link_of(alert: &KeyedAlert) -> (String, &'static str) {
         (_, _, Some(id), _) => (format!("/failures/{id}"), "overview.open_failure"),
         (Some(queue), ..) => (format::queue_address(queue), "overview.open_queue"),
         (.., AlertCode::Schedule) if !subject.is_empty() => {
-            (format!("/schedules/{}/firings", format::name_in_path(subject)), "runs.title")
+            (format::schedule_address(subject), "runs.title")
         }
         (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
         (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),

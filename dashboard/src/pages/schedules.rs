@@ -8,7 +8,7 @@ use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
 
 use super::listing::Listing;
-use crate::format::{encode, name_in_path};
+use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
@@ -49,7 +49,7 @@ impl ScheduleRow {
     }
 
     pub(super) fn firings_link(&self) -> String {
-        format!("/schedules/{}/firings", name_in_path(self.name()))
+        format::schedule_address(self.name())
     }
 
     /// Returns the error that prevents the schedule from firing.
