@@ -10,7 +10,6 @@ use super::{AlertRules, CauseAlert, KeyedAlert};
 use crate::failure::Cause;
 use crate::horizon::{HOLD_MS, Hold};
 use crate::id::QueueName;
-use crate::job::JobState;
 use crate::limits::STREAMS_BYTES_ADVISED;
 use crate::quantity::{grouped, size_text};
 use crate::requests::{Alert, AlertCode, StreamConsumer, StreamView, WorkflowNode, WorkflowNodeState};
@@ -208,12 +207,6 @@ impl Facts {
 }
 
 impl WaitingQueue {
-    /// Returns the number of ready jobs.
-    #[must_use]
-    pub fn ready(&self) -> u64 {
-        self.view.counts.get(&JobState::Ready).copied().unwrap_or(0)
-    }
-
     /// Returns whether the oldest job has waited too long although the queue is served.
     #[must_use]
     pub fn is_late(&self, rules: &AlertRules) -> bool {
@@ -223,7 +216,7 @@ impl WaitingQueue {
     }
 
     fn alert(&self, rules: &AlertRules, now: Timestamp) -> Option<KeyedAlert> {
-        let (queue, name, count) = (&self.view, &self.view.name, self.ready());
+        let (queue, name, count) = (&self.view, &self.view.name, self.view.ready());
         let max_wait_ms = rules.of(name).max_wait_ms;
         let alert = if max_wait_ms.is_some_and(|ms| queue.oldest_wait_ms < ms) {
             return None;

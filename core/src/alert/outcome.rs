@@ -62,7 +62,7 @@ impl Facts {
         let Some(queue) = self.waiting.iter().find(|queue| queue.view.name == *name) else {
             return Repaired(format!("no job waits in queue {name} any more"));
         };
-        let count = queue.ready();
+        let count = queue.view.ready();
         if queue.view.paused {
             Unrepaired(format!("queue {name} is paused; waiting jobs: {count}"))
         } else if queue.view.workers == 0 {

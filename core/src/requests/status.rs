@@ -79,13 +79,20 @@ impl QueueStatus {
     /// Estimates how long the queue needs to become empty, in milliseconds. Returns `None` unless it shrinks.
     #[must_use]
     pub fn empty_in_ms(&self) -> Option<u64> {
-        let ready = self.queue.counts.get(&crate::job::JobState::Ready).copied().unwrap_or(0);
+        let ready = self.queue.ready();
         let shrinks = -self.growth_per_minute.filter(|growth| *growth <= -1.0)?;
         Some((ready as f64 / shrinks * 60_000.0) as u64)
     }
 }
 
 impl QueueView {
+    /// Returns the number of ready jobs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn ready(&self) -> u64 {
+        self.counts.get(&crate::job::JobState::Ready).copied().unwrap_or(0)
+    }
+
     /// Returns whether the ready jobs only wait for the end of the queue's
     /// [delay](crate::routing::QueueSettings::delay_ms), and so need no worker.
     #[must_use]

@@ -39,9 +39,7 @@ fn link_of(alert: &KeyedAlert) -> (String, &'static str) {
         (Some(queue), Some(job), ..) => (format::job_address(queue, &job), "overview.open_job"),
         (_, _, Some(id), _) => (format!("/failures/{id}"), "overview.open_failure"),
         (Some(queue), ..) => (format::queue_address(queue), "overview.open_queue"),
-        (.., AlertCode::Schedule) if !subject.is_empty() => {
-            (format::schedule_address(subject), "runs.title")
-        }
+        (.., AlertCode::Schedule) if !subject.is_empty() => (format::schedule_address(subject), "runs.title"),
         (.., AlertCode::Schedule) => ("/schedules".to_owned(), "nav.schedules"),
         (.., AlertCode::Unrouted) => ("/exchanges".to_owned(), "nav.exchanges"),
         (.., AlertCode::Stream) => ("/streams".to_owned(), "nav.streams"),

@@ -2,7 +2,6 @@
 
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
 use windlass_core::requests::{ApiError, BulkAct, QueueStatus, Request, SeriesQuery, SeriesView};
 use windlass_core::series::MINUTE_MS;
 
@@ -34,7 +33,7 @@ impl DispatcherParts {
         let query =
             SeriesQuery { queue: Some(name.clone()), range_ms: Some(MINUTE_MS), ..SeriesQuery::default() };
         let minute = self.series(grant, query).await?;
-        let ready = queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
+        let ready = queue.ready();
         let growth_per_minute = minute.points.first().and_then(|first| {
             // A point has the average of its interval.
             let span_ms = self.clock.now().wall.since_ms(first.at.plus_ms(minute.step_ms / 2));

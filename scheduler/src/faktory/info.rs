@@ -48,7 +48,7 @@ impl FaktoryState {
         let state = self.state();
         let mut queues = Map::new();
         for view in &views {
-            let size = view.counts.get(&JobState::Ready).copied().unwrap_or(0);
+            let size = view.ready();
             if size > 0 || !state.hidden.contains(&view.name) {
                 queues.insert(view.name.to_string(), json!(size));
             }

@@ -90,7 +90,7 @@ impl Sums {
     fn add(&mut self, queue: &QueueView, is_temporary: bool, only_delays: bool) {
         let needs_workers = !queue.paused && !is_temporary && !only_delays;
         if needs_workers && queue.workers == 0 {
-            self.unserved += queue.counts.get(&JobState::Ready).copied().unwrap_or(0);
+            self.unserved += queue.ready();
         }
         for (slot, state) in self.counts.iter_mut().zip(JobState::ALL) {
             *slot += queue.counts.get(&state).copied().unwrap_or(0);

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use windlass_core::alert::facts::{RunningJob, WaitCause, WaitingQueue};
 use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
 use windlass_core::queue::{Length, Queue};
 use windlass_core::requests::{JobView, QueueView};
 use windlass_core::schedule::HEADER_SCHEDULE;
@@ -21,10 +20,6 @@ use crate::queue::consumers::connection_of;
 
 /// The number of running jobs among which a hanging run of a schedule is looked for.
 const RUNNING_JOBS_MAX: usize = 64;
-
-fn has_ready_jobs(queue: &QueueView) -> bool {
-    queue.counts.get(&JobState::Ready).is_some_and(|count| *count > 0)
-}
 
 fn schedule_of(job: &JobView) -> Option<String> {
     job.header(HEADER_SCHEDULE).map(str::to_owned)
@@ -48,14 +43,14 @@ fn longest_running(queue: &Queue, limit: usize) -> Vec<RunningJob> {
 impl Gathering<'_> {
     pub(super) async fn add_waiting(&mut self, queues: &[QueueView]) {
         let (parts, letter_queues) = (self.parts, dead_letter_queues(self.parts));
-        let views = queues.iter().filter(|it| has_ready_jobs(it) && !parts.router.is_temporary(&it.name));
+        let views = queues.iter().filter(|it| it.ready() > 0 && !parts.router.is_temporary(&it.name));
         self.facts.waiting.extend(views.map(|view| WaitingQueue {
             holds_letters: letter_queues.contains(&view.name),
             delay_ms: delay_ms_of(parts, &view.name),
             cause: None,
             view: view.clone(),
         }));
-        self.facts.waiting.sort_by_key(|queue| Reverse(queue.ready()));
+        self.facts.waiting.sort_by_key(|queue| Reverse(queue.view.ready()));
         // Only a few queues are asked why, because many may be late at once.
         let rules = parts.history.alerts.rules();
         for queue in self.facts.waiting.iter_mut().filter(|queue| queue.is_late(&rules)).take(NAMED_MAX) {
@@ -97,7 +92,7 @@ pub(in crate::dispatch) fn acceptable_delays(
         let unlimited = (rules.off || letter_queues.contains(name)).then_some(u64::MAX);
         Some((name.clone(), unlimited.or(rules.max_wait_ms).or_else(|| delay_ms_of(parts, name))?))
     };
-    queues.iter().filter(|queue| queue.workers == 0 && has_ready_jobs(queue)).filter_map(delay).collect()
+    queues.iter().filter(|queue| queue.workers == 0 && queue.ready() > 0).filter_map(delay).collect()
 }
 
 /// Returns the number of jobs that have succeeded since the start. Work queues and delay queues can be
