@@ -46,6 +46,9 @@ pub use crate::renamed::job::*;
 
 /// The default content type of a payload.
 pub const JSON: &str = "application/json";
+/// The kind of the jobs whose payload is a command line.
+#[doc(hidden)]
+pub const SHELL_KIND: &str = "shell";
 
 /// The content type of a [note](Payload::note), which explains why a job's result was not stored.
 const NOTE: &str = "text/x-windlass-note";

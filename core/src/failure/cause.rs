@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::pattern::pattern;
 use crate::id::{InvalidName, QueueName};
-use crate::job::{AttemptOutcome, JobState};
+use crate::job::{AttemptOutcome, JobState, SHELL_KIND};
 use crate::requests::JobView;
 use crate::schedule::HEADER_SCHEDULE;
 
@@ -32,7 +32,7 @@ impl Cause {
 
     /// All commands have the same kind, so those of a schedule are told apart by its name.
     pub(crate) fn in_schedule(mut self, schedule: Option<&str>) -> Cause {
-        if let Some(name) = schedule.filter(|_| self.kind == "shell") {
+        if let Some(name) = schedule.filter(|_| self.kind == SHELL_KIND) {
             self.error = format!("schedule {name}: {}", self.error);
         }
         self

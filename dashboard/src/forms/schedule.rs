@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload};
+use windlass_core::job::{JobSpec, Payload, SHELL_KIND};
 use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
@@ -171,7 +171,7 @@ fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Res
         Some(view) => JobSpec { kind, payload, ..view.spec.job.clone() },
         None => JobSpec::new(kind, payload),
     };
-    if before.is_none() && job.kind == "shell" {
+    if before.is_none() && job.kind == SHELL_KIND {
         job.set_live_log(true);
     }
     let max_attempts = number(fields, "max_attempts", "the number of attempts")?;

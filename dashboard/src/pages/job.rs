@@ -9,8 +9,8 @@ use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, LIVE_LOG, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY, amqp,
-    waits_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobState, LIVE_LOG, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY,
+    SHELL_KIND, amqp, waits_in,
 };
 use windlass_core::requests::{
     AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
@@ -82,7 +82,7 @@ impl Page {
 
     /// Returns the kind. All commands have the same one, so that of a schedule gets the schedule's name.
     fn heading(&self) -> &str {
-        self.view.header(HEADER_SCHEDULE).filter(|_| self.view.kind == "shell").unwrap_or(&self.view.kind)
+        self.view.header(HEADER_SCHEDULE).filter(|_| self.view.kind == SHELL_KIND).unwrap_or(&self.view.kind)
     }
 
     /// Returns the name and the URL of the schedule that has created the job.
@@ -398,7 +398,7 @@ pub(crate) async fn load(
 
 /// Returns the result of a shell job as plain text.
 fn stdout_of(job: &JobView) -> Option<String> {
-    let result = job.result.as_ref().filter(|result| job.kind == "shell" && result.as_note().is_none())?;
+    let result = job.result.as_ref().filter(|result| job.kind == SHELL_KIND && result.as_note().is_none())?;
     Some(without_colours(&serde_json::from_slice::<String>(&result.data).ok()?).into_owned())
 }
 

@@ -25,6 +25,7 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use windlass_core::job::Payload;
+pub(crate) use windlass_core::job::SHELL_KIND as KIND;
 use windlass_core::requests::body;
 use windlass_core::schedule::HEADER_NOMINAL;
 use windlass_core::text;
@@ -38,8 +39,6 @@ use super::process_tree::{groups_below, is_running};
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
 use crate::task;
 
-/// The job kind of shell jobs.
-pub(crate) const KIND: &str = "shell";
 /// Time between SIGTERM and SIGKILL.
 const KILL_AFTER: Duration = Duration::from_secs(3);
 /// Interval at which a process group is polled, after a signal, to see whether all its processes have exited.
