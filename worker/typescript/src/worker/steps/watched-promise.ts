@@ -52,9 +52,7 @@ export class WatchedPromise<Value> extends Promise<Value> {
   /** Whether nothing awaits it or combines it, nor any promise that follows from it with `then`. */
   get hasOnlyListeners(): boolean {
     return (
-      this.#awaits === 0 &&
-      this.#combinators.length === 0 &&
-      this.#listeners.every((next) => next.hasOnlyListeners)
+      this.#awaits === 0 && this.#combinators.length === 0 && this.#listeners.every((next) => next.hasOnlyListeners)
     );
   }
 
