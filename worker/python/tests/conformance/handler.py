@@ -149,6 +149,8 @@ class Scope:
                 return current_job().is_last_attempt()
             case "cancel":
                 await self.program.call(self.program.main.handle(current_job().id), "cancel")
+            case "signal":
+                await self.program.call(self.program.main.handle(current_job().id), "signal", *arguments)
             case "hold":
                 self.program.is_holding = True
                 while self.program.is_holding:

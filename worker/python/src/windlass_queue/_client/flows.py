@@ -112,13 +112,13 @@ class ServerFlows:
         with needs_0_1_2("loop", "forget"), needs_0_1_2("close_series", "close", version="0.1.3"):
             return dict(with_optional(optional, put))
 
-    def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         self.flush(job)
         post = partial(self._server.request, "POST")
         with ignoring("unknown_route"):
-            path, request = f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits}
+            path, request = f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits, **members}
             optional = {"keep_attempts": True} if job.keeps_attempts else {}
-            return list(with_optional(optional, lambda members: post(path, request | members))["ended"])
+            return list(with_optional(optional, lambda known: post(path, request | known))["ended"])
         body = {"lease": job.lease, **waits[0]}
         if "until_ms" in body:
             body["timeout_ms"] = max(body.pop("until_ms") - int(time.time() * 1000), 0)
@@ -127,6 +127,10 @@ class ServerFlows:
         if wait["state"] == "saved":
             raise Dead(f"a step and a wait are both named {name!r}, which needs a server of version 0.1.2 or later")
         return [] if wait["state"] == "suspended" else [wait]
+
+    def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
+        body = {"lease": job.lease, "waits": waits, "suspend": False, **members}
+        return dict(self._server.request("POST", f"/jobs/{job.id}/waits", body))
 
     def wake_on_cancel(self, job: Leased) -> None:
         path, body = f"/jobs/{job.id}/wake-on-cancel", {"lease": job.lease}

@@ -24,6 +24,7 @@ from .options import (
     ON_CANCEL_HEADER,
     PROGRESS_HEADER,
     REDELIVER_HEADER,
+    STEP_ORDER_HEADER,
     THROTTLES_HEADER,
     WOKEN_BY_HEADER,
     Changes,

@@ -71,10 +71,13 @@ class Flows(Protocol):
     def steps(self, job: Leased) -> list[dict[str, Any]]: ...
 
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
-        """Saves an encoded JSON value. `members` may have `forget`, `abandon` and `close`."""
+        """Saves an encoded JSON value. `members` may have `forget`, `abandon`, `close` and `not_before_ms`."""
 
-    def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         """Returns the waits that have ended. If there is none, the job is suspended."""
+
+    def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
+        """Registers waits without suspending the job. The response has `ended`, and perhaps `cancelled`."""
 
     def now_ms(self) -> int | None:
         """Returns the server's time, or `None` if the server is older than 0.1.3."""

@@ -26,6 +26,7 @@ LIVE_LOG_HEADER = "windlass-live-log"
 ON_CANCEL_HEADER = "windlass-on-cancel"
 PROGRESS_HEADER = "windlass-progress"
 CANCELLED_AT_HEADER = "windlass-cancelled-at"
+STEP_ORDER_HEADER = "windlass-step-order"
 _ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
 
 

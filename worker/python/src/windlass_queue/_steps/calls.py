@@ -40,10 +40,11 @@ OnError = Callable[[Exception], dict[str, Any]]
 async def step(steps: Steps, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     check_function(function, f"step({name!r}, charge, order)")
     key, codec = Key("steps", steps.own_name(name)), result_codec(function, steps.app.strict_values)
-    with steps.claim(key), steps.run.counting(steps.undecided), await steps.run.working(name):
+    with steps.claim(key), steps.order.calling(key), steps.run.counting(steps.undecided), await steps.run.working(name):
         await steps.reach(key)
         if not steps.has(key) or ((failure := steps.failure(key)) and not failure.unsaved):
             await StepCall(steps, key, codec, partial(function, *args, **kwargs)).run()
+        await steps.waits.deliver(key)
         return steps.result(key, codec)
 
 

@@ -13,6 +13,7 @@ from .._core import (
     ON_CANCEL_HEADER,
     RunningJob,
     encode_json,
+    has_defaults,
     has_event_loop,
     offload,
     running,
@@ -26,6 +27,7 @@ from .._values import Codec, check_name, check_series_name, codec_for, codec_of,
 from .._workflows import Addition, ContentKeys, WorkflowHandle
 from .branches import Branch, current_branch, is_working, pass_on_suspension, retrieve_suspension
 from .checks import Checks
+from .order import Order
 from .run import Calls, Run
 from .table import PATCH, Failure, Key, StepTable
 from .tasks import tasks_of
@@ -53,8 +55,9 @@ class Steps:
 
     def __init__(self, job: RunningJob, app: Client, checks: Checks, handler: Branch) -> None:
         self.job, self.app, self.flows, self.checks = job, app, job.flows, checks
-        self.run, self.table = Run(job, handler), StepTable(job)
-        self.waits, self.scope = Waits(self.run, self.table), self.run.root.current
+        self.run, self.table = Run(job, handler), StepTable(job, has_defaults(app.defaults, 2028))
+        self.order, self.scope = Order(self.run, self.table), self.run.root.current
+        self.waits = Waits(self.run, self.table, self.order, self.request)
         job.uses_steps, job.expects_lost_lease, job.on_stop = True, self.run.expects_lost_lease, self.run.notify
         #: The names that this run has used, and whether `save` used them.
         self.claimed: dict[Key, bool] = {}
@@ -167,7 +170,9 @@ class Steps:
             raise
         finally:
             with run:
-                self.waits.last_outcome = run.version, branch
+                # Later runs skip the calls inside a step, so those must not affect the order.
+                if not (scope.step and self.table.is_ordered):
+                    self.waits.last_outcome = run.version, branch
                 scope.add_active(-1)
 
     def free(self, keys: set[Key]) -> None:
@@ -291,8 +296,14 @@ class Steps:
             raise TooLarge(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
         if forget is not None:
             members["forget"] = {of: sorted(it.name for it in forget if it.space == of) for of in ("steps", "waits")}
+        deletes_waits = members.get("abandon") or any(it.space == "waits" for it in removed)
+
+        def send(order: dict[str, Any]) -> dict[str, Any]:
+            return self.flows.save(job, key.name, data, members | order)
+
         try:
-            answer = self.request(key.name, lambda: self.flows.save(job, key.name, data, members))
+            with self.order.changing_waits if deletes_waits else contextlib.nullcontext():
+                answer = self.request(key.name, lambda: self.order.save(key, send))
         except WindlassError as error:
             if error.status == 413 and not job.stop.is_set():
                 raise TooLarge(f"{key.name!r} has run, but its {len(data)} bytes cannot be saved: {error}") from error
@@ -304,7 +315,8 @@ class Steps:
             if not job.keeps_attempts:
                 job.attempt = 1  # This is progress, so the server no longer counts the earlier failures.
             job.has_enqueued = False
-        self.table.put(key, {"state": "saved", "value": plain}, len(data), removed)
+        self.table.note_time(at := answer.get("at", 0))
+        self.table.put(key, {"state": "saved", "value": plain, "ended_at": at}, len(data), removed)
 
     def request(self, name: str, send: Callable[[], T]) -> T:
         """Sends a request with the job's lease. Stops the handler if that is lost, so that it runs no further step."""

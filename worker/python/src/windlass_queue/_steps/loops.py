@@ -21,12 +21,13 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
     key, codec = Key("steps", name := steps.own_name(name)), result_codec(function, steps.app.strict_values)
     # `series` has the positions of the series that the finished turns have read.
     record: Any = {"turn": 0, "state": encode(codec, start), "done": False, "series": {}}
-    with steps.claim(key):
+    with steps.claim(key), steps.order.calling(key):
         await steps.reach(key)
         if not steps.has(key):
             # This marks the start of the first turn, so that it inherits no earlier step.
             steps.check_not_cancelled(name)
             await steps.commit(key, record)
+        await steps.waits.deliver(key)
         if not isinstance(stored := steps.table.get(key)["value"], dict) or not stored.keys() >= record.keys():
             raise TypeError(f"the job has saved {name!r} as a step and not as a loop; give the loop another name")
         record, known = stored, stored["state"]
@@ -50,6 +51,7 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
             }
             known = plain
             await _save_turn(steps, key, scope, record)
+            await steps.waits.deliver(key)
     return decode(name, codec, record["state"])
 
 

@@ -46,9 +46,11 @@ async def try_step(
         # A random name cannot meet the outcome of a wait from before a reset of the step.
         return record | {"wait": f"retry-{secrets.token_hex(4)}", "due": _now_ms() + delay_ms}
 
-    with steps.claim(key, may_wait=attempts > 1), run.counting(steps.tried) as place:
+    with steps.claim(key, may_wait=attempts > 1), steps.order.calling(key), run.counting(steps.tried) as place:
         with run.counting(steps.undecided):
             await steps.reach(key)
+            if steps.has(key):
+                await steps.waits.deliver(key)
             while failure.wait if (failure := steps.failure(key)) else not steps.has(key):
                 if failure and failure.wait:
                     await _back_off(steps, failure.wait, failure.due or _now_ms() + backoff_after(failure.failures))
@@ -61,6 +63,7 @@ async def try_step(
                         if is_snooze(job, error) and not run.is_in_step():
                             run.fail(error)
                         raise
+                    await steps.waits.deliver(key)
         if failure and not run.is_in_step():
             await _wait_for_siblings(steps, place)
     return steps.result(key, codec)

@@ -7,6 +7,7 @@ from typing import Any, Literal, NamedTuple
 
 from .._core import (
     CANCELLED_AT_HEADER,
+    STEP_ORDER_HEADER,
     WOKEN_BY_HEADER,
     RunningJob,
     UnreadSignals,
@@ -21,6 +22,8 @@ FAILED = "windlass_failed"
 #: The prefix of the steps that hold the answers of `patched`.
 PATCH = "windlass:patch:"
 _LOOP_MEMBERS = {"turn", "state", "done", "series"}
+#: The order of the outcomes that have the same time.
+_ENDS = ("timed_out", "signalled", "saved")
 
 
 class Key(NamedTuple):
@@ -46,9 +49,13 @@ class Failure(NamedTuple):
 class StepTable:
     """The entries have the form of the HTTP API, but only the loaded ones have `at`. It is safe across threads."""
 
-    def __init__(self, job: RunningJob) -> None:
+    def __init__(self, job: RunningJob, prefers_order: bool) -> None:
         self._job, self._lock = job, threading.RLock()
         self.is_loaded = "windlass-steps" not in job.headers
+        #: Whether steps and waits return in the order of their times. A job keeps the rule with which it has begun.
+        self.is_ordered = prefers_order or STEP_ORDER_HEADER in job.headers
+        #: The highest time of the known entries, except for the signals that no wait of this run has asked for.
+        self.latest: float = 0
         #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
@@ -72,11 +79,18 @@ class StepTable:
                 return
             for entry in persist(job, lambda: job.flows.steps(job)):
                 self.put(key := Key("steps" if entry["state"] == "saved" else "waits", entry["name"]), entry)
+                if entry["state"] != "signalled":
+                    self.is_ordered &= STEP_ORDER_HEADER in job.headers
+                    self.note_time(entry["at"])
                 # Any other signal may have arrived before the job has reached its wait.
                 if entry["state"] != "signalled" or key.name == job.headers.get(WOKEN_BY_HEADER):
                     self._unvisited[key] = entry["at"], entry["state"] == "suspended"
             self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
             self.is_loaded = True
+
+    def note_time(self, at: float) -> None:
+        with self._lock:
+            self.latest = max(self.latest, at)
 
     def visit(self, key: Key) -> None:
         place = self._unvisited.pop(key, None)
@@ -117,14 +131,15 @@ class StepTable:
         """Returns an empty entry for an unknown name."""
         return self._entries.get(key, ({}, 0))[0]
 
-    def end_of(self, key: Key) -> tuple[float, bool, str] | None:
-        """Returns the place of an ended wait in the server's order."""
-        if (wait := self.get(key)).get("state") in ("signalled", "timed_out"):
-            return wait.get("at", 0) or wait["ended_at"], wait["state"] == "signalled", key.name
+    def end_of(self, key: Key) -> tuple[float, int, str] | None:
+        """Returns the place of an ended wait or a saved step in the server's order."""
+        if (entry := self.get(key)).get("state") in _ENDS:
+            return entry.get("at") or entry["ended_at"], _ENDS.index(entry["state"]), key.name
         return None
 
     def put_end(self, wait: dict[str, Any]) -> None:
         self.put(Key("waits", wait["name"]), wait | {"at": None, "ended_at": wait["at"]})
+        self.note_time(wait["at"])
 
     def is_older(self, key: Key, time: float) -> bool:
         """Whether an earlier run has stored the entry before this time of the server."""

@@ -1,22 +1,28 @@
 """Returns the open waits of a run in the order of their ends, and suspends the job once every branch waits.
 
-The waits form a queue, and only its head acts. Every run therefore has the same winner in a race.
+The waits form a queue, and only its head acts. Every run therefore has the same winner in a race. In an ordered run,
+saved steps join that queue, and the head asks the server about the open waits while the job cannot be suspended.
 """
 
 import asyncio
 import bisect
+import contextlib
 import dataclasses
+import itertools
 import math
 import threading
 import time
 import weakref
+from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
-from .._core import has_event_loop, offload, wait_for_future, warn_once
-from .._errors import ignoring
+from .._core import has_event_loop, offload, pause, wait_for_future, warn_once
+from .._errors import Suspended, ignoring
 from .._transport import persist
 from .branches import Branch, current_branch, is_working, join_of
+from .order import Order
 from .run import Calls, Run
 from .scopes import Scope
 from .table import Key, StepTable
@@ -27,12 +33,19 @@ _WAITS_MAX = 256
 #: How long an outcome may take to reach the branch that awaits it: in iterations of the event loop, of which each
 #: nested task needs two, or in seconds between threads.
 _SETTLE_ITERATIONS, _SETTLE_TIME = 16, 0.05
+#: The shorter delays of steps, which are far more frequent: the iterations in which new tasks begin, and the time for
+#: a thread of a pool.
+_START_ITERATIONS, _POOL_SETTLE_TIME = 4, 0.005
+#: How often a job that is not suspended asks about its open waits, in seconds.
+_POLL_TIME = 0.5
 #: How long work outside steps delays a wait, in seconds. The longer time applies if the wait may have lost a race.
 _WORK_TIME, _WORK_TIME_AFTER_RACE = 2.0, 60.0
 
 
 @dataclasses.dataclass(eq=False)
 class _Wait:
+    """A wait, or a saved step that has not returned."""
+
     key: Key
     #: The wait as the HTTP API takes it.
     body: dict[str, Any]
@@ -40,27 +53,42 @@ class _Wait:
     branch: Branch
     #: The version of the run at which it was opened.
     since: int
-    deadline: float
+    deadline: float = math.inf
     #: The future that the owner of the scope was awaiting at that time.
-    join: object
-    is_sent: bool = False
+    join: object = None
+    #: The monotonic time of the last response about it, and the server's time up to which it has not ended.
+    asked_at: float = -math.inf
+    open_until: float = -math.inf
+    #: The version of the run at which its end became known, if that was after it was opened.
+    ended_in: int = 0
     #: Completed when the wait becomes the head, or its turn ends.
     woken: Future[None] = dataclasses.field(default_factory=Future)
+
+    @property
+    def is_step(self) -> bool:
+        return self.key.space == "steps"
 
     def wake(self) -> None:
         if not self.woken.done():
             self.woken.set_result(None)
 
 
-async def _settle() -> None:
-    for _ in range(_SETTLE_ITERATIONS):
+async def _settle(iterations: int = _SETTLE_ITERATIONS) -> None:
+    for _ in range(iterations):
         await asyncio.sleep(0)
 
 
 class Waits:
-    def __init__(self, run: Run, table: StepTable) -> None:
-        self._run, self._job, self._table = run, run.job, table
+    def __init__(self, run: Run, table: StepTable, order: Order, request: Callable[..., Any]) -> None:
+        self._run, self._job, self._table, self._order, self._request = run, run.job, table, order, request
         self._queue: list[_Wait] = []
+        #: The number of changes to the queue. Unlike the version of the run, it ignores what running steps do.
+        self._changes = 0
+        #: Whether the next step passes the ended waits, because the first of them may have lost a race.
+        self._steps_pass = False
+        #: The branches that the queue has returned to, and whether the last one was the owner of its scope.
+        self._served: weakref.WeakSet[Branch] = weakref.WeakSet()
+        self._has_served_owner = True
         #: The calls that are loading the job's steps. One of them may be the winner of a race.
         self.loading: Calls = {}
         #: The branches that have called a step or wait.
@@ -76,51 +104,92 @@ class Waits:
         deadline = body.get("until_ms", time.time() * 1000 + body.get("timeout_ms", math.inf))
         deadline = self._table.get(key).get("deadline") or deadline
         wait = _Wait(key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner))
-        with run:
-            if not self._queue and wait.branch is not scope.owner:
-                self._older_tasks = tasks_of(self._job)
+        if wait.branch is not scope.owner and all(it.is_step for it in reversed(self._queue)):
+            self._older_tasks = tasks_of(self._job)
+        if end := self._table.end_of(key):
+            self._table.note_time(end[0])
+        await self._pass_queue(wait)
+        self._table.pass_wait(key)
+        return self._table.get(key)
+
+    async def deliver(self, key: Key) -> None:
+        """Returns when the record of a step or loop is the next outcome for the handler."""
+        if self._keeps_order() and (scope := self._run.root.current()).step is None:
+            await self._pass_queue(_Wait(key, {}, scope, current_branch(), self._run.version))
+
+    async def _pass_queue(self, wait: _Wait) -> None:
+        with self._run:
+            self._order.saving.pop(wait.key, None)
+            self._changes += 1
             bisect.insort(self._queue, wait, key=self._rank)
         try:
             while not await self._advance(wait):
                 pass
-            self._table.pass_wait(key)
-            return self._table.get(key)
+            self._served.add(wait.branch)
+            self._has_served_owner = wait.branch is wait.scope.owner
         finally:
-            with run:
+            with self._run:
                 self._queue.remove(wait)
+                self._changes += 1
+                if wait.is_step and self._steps_pass:
+                    self._steps_pass = False
+                    self._sort()
                 if self._queue:
                     self._queue[0].wake()
 
     def end_turn(self, scope: Scope) -> None:
         with self._run:
             scope.has_returned = True
+            self._changes += 1
             for wait in self._queue:
                 wait.wake()
 
     def _rank(self, wait: _Wait) -> tuple[Any, ...]:
         end = self._table.end_of(wait.key)
-        return (0, *end) if end else (1, wait.deadline)
+        return (self._steps_pass and not wait.is_step, *end) if end else (2, wait.deadline)
+
+    def _sort(self) -> None:
+        self._changes += 1
+        self._queue.sort(key=self._rank)
+        if self._queue:
+            self._queue[0].wake()
+
+    def _open_waits(self) -> list[_Wait]:
+        with self._run.lock:
+            return list(itertools.takewhile(lambda it: not self._table.end_of(it.key), reversed(self._queue)))[::-1]
+
+    def _keeps_order(self) -> bool:
+        """The order no longer matters once no further step can begin."""
+        run = self._run
+        return self._table.is_ordered and not (run.ending or run.error or run.is_closed or self._job.stop.is_set())
 
     async def _advance(self, wait: _Wait) -> bool:
         """Waits for one event, or sends one request. Returns whether the wait may return."""
         run = self._run
         with run.lock:
-            version, has_ended = run.version, bool(self._table.end_of(wait.key))
-            may_act = run.is_active() and not self.loading and (has_ended or not run.running)
-            if any(scope.has_returned for scope in wait.scope.chain()):
+            version, changes, end = run.version, self._changes, self._table.end_of(wait.key)
+            if wait.is_step and not (end and self._keeps_order()):
+                return True
+            may_act = (wait.is_step or run.is_active()) and not self.loading
+            if not wait.is_step and any(scope.has_returned for scope in wait.scope.chain()):
                 raise asyncio.CancelledError
+            is_held = self._order.is_saving_since(max(wait.since, wait.ended_in)) if end else run.running
             is_head, wait.woken = wait is self._queue[0], Future()
         if not is_head:
             await wait_for_future(wait.woken)
         elif not may_act:
             await run.until(lambda: run.version != version)
+        elif is_held:
+            await self._poll(version)
+        elif end and self._table.is_ordered:
+            return await self._is_next(wait, end[0], changes)
         else:
-            await self._let_branches_run(wait, has_ended, version)
+            await self._let_branches_run(wait, has_ended := bool(end), version)
             with run.lock:
                 if run.version != version:
                     return False
                 # A wait that this run has not sent may have ended before this one.
-                others = [it for it in self._queue[1:] if not (has_ended and it.is_sent)]
+                others = [it for it in self._queue[1:] if not (has_ended and it.asked_at > -math.inf)]
                 if has_ended and all(self._table.end_of(it.key) for it in reversed(others)):
                     return True
                 run.is_asking = True
@@ -128,27 +197,60 @@ class Waits:
             await offload(self._send, [wait, *others][:_WAITS_MAX], shielded=True)
         return False
 
+    async def _is_next(self, head: _Wait, at: float, changes: int) -> bool:
+        """Returns whether the handler has reacted to the last outcome, and no earlier one than `head` can appear."""
+        run = self._run
+        if any(it.open_until < at for it in self._open_waits()):
+            await offload(self._check)
+            return False
+        is_sequential = len(self._queue) == 1 and self._has_served_owner and head.branch is head.scope.owner
+        if not is_sequential and has_event_loop():
+            await _settle()
+        elif not is_sequential:
+            await pause(_POOL_SETTLE_TIME if head.is_step and head.branch in self._served else _SETTLE_TIME)
+        elif has_event_loop() and self._table.is_older(head.key, math.inf):
+            # A replay has not yielded since the handler may have created tasks.
+            await _settle(_START_ITERATIONS)
+        if not head.is_step and changes == self._changes and not await self._give_way(head, True, run.version):
+            return False
+        with run.lock:
+            return changes == self._changes and not self.loading and (head.is_step or run.is_active())
+
+    async def _poll(self, version: int, timeout: float = math.inf) -> None:
+        """Waits for the next transition, or asks about the open waits if that is due."""
+        asked_at = min((it.asked_at for it in self._open_waits() if self._keeps_order()), default=math.inf)
+        if (remaining := asked_at + _POLL_TIME - time.monotonic()) > 0:
+            await self._run.until(lambda: self._run.version != version, min(timeout, remaining))
+        else:
+            await offload(self._check)
+
     async def _let_branches_run(self, wait: _Wait, has_ended: bool, version: int) -> None:
         """Returns at the next transition, or once the other branches are blocked or have had their time."""
-        run, began = self._run, time.monotonic()
-
-        def has_changed() -> bool:
-            return run.version != version
-
         if has_event_loop():
             await _settle()
         elif len(self._queue) > 1 or wait.branch not in (wait.scope.owner, has_ended and self.last_outcome[1]):
-            await run.until(has_changed, _SETTLE_TIME)
-        while not has_changed() and (limit := self._time_for_work(wait, has_ended)):
+            await self._run.until(lambda: self._run.version != version, _SETTLE_TIME)
+        await self._give_way(wait, has_ended, version)
+
+    async def _give_way(self, wait: _Wait, has_ended: bool, version: int) -> bool:
+        """Waits for the branches that work. Returns `False` if a transition comes first."""
+        run, began = self._run, time.monotonic()
+        while run.version == version and (limit := self._time_for_work(wait, has_ended)):
+            if has_ended and any(it.is_step for it in self._queue):
+                with run:
+                    self._steps_pass = True
+                    self._sort()
+                return False
             if (elapsed := time.monotonic() - began) >= min(limit, (self._job.deadline - began) / 2):
                 if limit > _WORK_TIME and not has_ended:
                     warn_once(self._job.kind, "%s works outside a step beside the wait %r; use a step", wait.key.name)
-                return
+                return True
             # The end of such work causes no transition unless a step or wait follows.
-            await run.until(has_changed, _SETTLE_TIME + elapsed / 4)
+            await self._poll(version, _SETTLE_TIME + elapsed / 4)
             if has_event_loop() and not self._time_for_work(wait, has_ended):
                 # No branch appears to work while the end of a task is on its way to the one that awaits it.
                 await _settle()
+        return run.version == version
 
     def _time_for_work(self, wait: _Wait, has_ended: bool) -> float:
         """Returns how long the head must give way to branches that work outside steps, or 0 if there is none."""
@@ -157,17 +259,19 @@ class Waits:
         if has_ended and not (may_have_lost and wait.scope.turns):
             return 0
         with run.lock:
-            waiting, known = {*run.blocked, *(it.branch for it in self._queue)}, set(self.branches)
+            # A step that is saved and has not returned counts as running.
+            in_steps, known = {it.branch for it in self._queue if it.is_step}, set(self.branches)
+            waiting = {*run.blocked, *(it.branch for it in self._queue)} - in_steps
         has_thread = any(isinstance(it, threading.Thread) for it in waiting)
         has_gone_on = (
             may_have_lost
             and owner not in waiting
-            and (join_of(owner) is not wait.join or is_working(owner, has_thread))
+            and (join_of(owner) is not wait.join or owner in in_steps or is_working(owner, has_thread))
         )
         if has_ended and not has_gone_on:
             return 0
         branches = (known if run.root.owner in waiting else known | tasks_of(self._job)) - {threading.current_thread()}
-        if working := {
+        if working := in_steps | {
             it for it in branches - waiting if is_working(it, has_thread and not (has_gone_on and it is owner))
         }:
             return _WORK_TIME_AFTER_RACE if may_have_lost and working - (self._older_tasks - known) else _WORK_TIME
@@ -177,20 +281,50 @@ class Waits:
         run, job, table, ended = self._run, self._job, self._table, []
         # An older server gets only the first wait.
         waits.sort(key=lambda it: not any(table.end_of(Key("waits", name)) for name in it.body.get("signals", ())))
-        try:
-            # An earlier try of this request may have suspended the job, which ends its lease.
-            with ignoring("stale_lease"):
-                ended = persist(job, lambda: job.flows.wait(job, [it.body for it in waits]))
+        send = partial(job.flows.wait, job, [it.body for it in waits])
+        with self._order.changing_waits:
+            try:
+                latest = table.latest
+                # An earlier try of this request may have suspended the job, which ends its lease.
+                with ignoring("stale_lease"):
+                    ended = persist(job, lambda: self._order.request(send, latest))
+                self._record(waits, ended, latest)
+                if not ended:
+                    table.warn_if_new([it.key for it in waits])
+                    run.end("suspended", waits[0].key.name)
+            finally:
+                with run:
+                    run.is_asking = False
+
+    def _check(self) -> None:
+        """Registers the open waits and learns their ends, without suspending the job."""
+        job, order = self._job, self._order
+        # The head learns from the state of the run that it has ended.
+        with order.changing_waits, contextlib.suppress(Suspended):
+            waits = sorted(self._open_waits(), key=lambda it: it.asked_at)[:_WAITS_MAX]
+            if not (waits and self._keeps_order()):
+                return
+
+            def send(members: dict[str, Any]) -> dict[str, Any] | None:
+                return job.flows.check_waits(job, [it.body for it in waits], members) if members else None
+
+            name, latest = waits[0].key.name, self._table.latest
+            if answer := self._request(name, lambda: order.request(send, latest)):
+                if answer.get("cancelled"):
+                    self._run.end("released", name)
+                self._record(waits, answer["ended"], latest)
+
+    def _record(self, waits: list[_Wait], ended: list[dict[str, Any]], not_before_ms: float) -> None:
+        """Only an end is a transition, or each poll would restart the time that other work gets."""
+        # The response may be cut off after any end.
+        open_until = max((it["at"] for it in ended), default=not_before_ms)
+        with self._run.lock:
             for wait in waits:
-                wait.is_sent = True
-            if not ended:
-                table.warn_if_new([it.key for it in waits])
-                run.end("suspended", waits[0].key.name)
-        finally:
-            with run:
-                run.is_asking = False
-                for entry in ended:
-                    table.put_end(entry)
-                self._queue.sort(key=self._rank)
-                for wait in self._queue:
-                    wait.wake()
+                wait.asked_at, wait.open_until = time.monotonic(), max(wait.open_until, open_until)
+            for entry in ended:
+                self._table.put_end(entry)
+            if names := {it["name"] for it in ended}:
+                for wait in (it for it in self._queue if it.key.name in names):
+                    wait.ended_in = self._run.version
+                self._sort()
+                self._run.notify()

@@ -14,7 +14,7 @@ from typing import Any
 from .._client import RESULT_NOT_KEPT
 from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json
 from .._errors import WindlassError, ignoring
-from .._steps import digests_agree
+from .._steps import Key, digests_agree
 from ._fake_jobs import JobStore, StoredJob
 from ._fake_steps import conflict
 
@@ -452,22 +452,35 @@ class FakeFlows:
         with self._store.lock:
             stored, now_ms = self._store.stored(job.id, job.queue), self._store.advanced_ms
             stored.output.close(name)
+            stored.steps.is_ordered |= "not_before_ms" in members
             if stored.steps.save(name, json.loads(value), members, now_ms) and not job.keeps_attempts:
                 stored.view["attempt"] = 1
             if stored.is_cancelling and stored.on_cancel == "wake":
                 return {"cancelled": True}
             self._end_if_cancelled(stored)
-            return {"expired": (stored.expiry_ms or math.inf) <= now_ms}
+            at = stored.steps.entries[Key("steps", name)]["at"]
+            return {"expired": (stored.expiry_ms or math.inf) <= now_ms, "at": at}
 
-    def wait(self, job: Leased, waits: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         with self._store.lock:
             self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
+            stored.steps.is_ordered |= "not_before_ms" in members
             waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
             if not (ended := [it for it in waits if it["state"] != "suspended"]):
                 used = stored.view["attempt"] - 1 if job.keeps_attempts else 0
                 self._store.suspend(stored, [it["name"] for it in waits], min(it["deadline"] for it in waits))
                 stored.view["attempt"] = used
             return ended
+
+    def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
+        with self._store.lock:
+            stored = self._store.stored(job.id, job.queue)
+            if stored.is_cancelling and stored.on_cancel == "wake":
+                return {"ended": [], "cancelled": True}
+            self._end_if_cancelled(stored)
+            stored.steps.is_ordered |= "not_before_ms" in members
+            waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
+            return {"ended": [it for it in waits if it["state"] != "suspended"]}
 
     def wake_on_cancel(self, job: Leased) -> None:
         with self._store.lock:
@@ -478,7 +491,7 @@ class FakeFlows:
             self.settle()
             for workflow in self._children.get(stored, ()):
                 if workflow.woken_parent is not None:
-                    self.wait(job, [{"name": _end_signal(workflow)}])
+                    self.wait(job, [{"name": _end_signal(workflow)}], {})
                     raise WindlassError(f"job {job.id} waits for the end of its children", "stale_lease", 409)
 
     def is_cancel_requested(self, job: Leased) -> bool:

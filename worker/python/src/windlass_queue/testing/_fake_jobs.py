@@ -12,6 +12,7 @@ from .._core import (
     CANCELLED_AT_HEADER,
     ON_CANCEL_HEADER,
     PROGRESS_HEADER,
+    STEP_ORDER_HEADER,
     THROTTLES_HEADER,
     WOKEN_BY_HEADER,
     Flows,
@@ -60,6 +61,7 @@ class StoredJob:
         steps |= {ON_CANCEL_HEADER: self.on_cancel} if self.on_cancel else {}
         steps |= {THROTTLES_HEADER: str(self.throttles), WOKEN_BY_HEADER: self.steps.woken_by}
         steps |= {PROGRESS_HEADER: ""} if self.view.get("last_progress") else {}
+        steps |= {STEP_ORDER_HEADER: ""} if self.steps.is_ordered else {}
         steps[CANCELLED_AT_HEADER] = str(self.steps.cancelled_at)
         group = {"windlass-group": body["group"]} if "group" in body else {}
         defaults = {"tags": [], "max_attempts": _MAX_ATTEMPTS, "token": {"epoch": 1, "delivery": 1}, "lease": ""}

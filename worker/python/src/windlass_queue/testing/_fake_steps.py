@@ -22,6 +22,8 @@ class FakeSteps:
     #: The wait whose signal has last woken the job.
     woken_by: str = ""
     cancelled_at: float = 0
+    #: Whether a request has had `not_before_ms`. Its value is not needed, because each new time is the highest.
+    is_ordered: bool = False
     #: The names and idempotency keys of the signals so far. The name of a series ends with `#`.
     receipts: set[tuple[str, str]] = dataclasses.field(default_factory=set)
     #: The highest number that each series has used.
@@ -80,7 +82,9 @@ class FakeSteps:
                 value = {"signal": first, "value": self.get(first)["value"]}
                 wait.update(state="signalled", value=value, taken=first, at=max(at, wait["at"]))
             elif wait["deadline"] <= now_ms or (signals and all(map(self._is_closed, signals))):
-                wait.update(state="timed_out", at=max(min(wait["deadline"], now_ms), wait["at"]))
+                wait.update(state="timed_out", at=max(min(wait["deadline"], now_ms), wait.get("open_at", wait["at"])))
+            elif self.is_ordered:
+                wait["open_at"] = self._time(now_ms)
         return wait | {"name": key.name}
 
     def signal(self, name: str, value: Any, now_ms: int, turn: str | None = None) -> bool:

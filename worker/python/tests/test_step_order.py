@@ -1,0 +1,240 @@
+"""With `defaults=2028`, waits end while steps run, and every run gets the outcomes in the stored order."""
+
+import asyncio
+import contextvars
+import threading
+from concurrent import futures
+
+import pytest
+from support import DEADLINE, running_worker, until
+
+from windlass_queue import TIMED_OUT, Windlass, current_job
+
+
+@pytest.fixture
+def app():
+    return Windlass(defaults=2028)
+
+
+async def after_save_of(name):
+    """The function of a step that ends after another one."""
+    while name and await current_job().asaved(name) is None:  # noqa: ASYNC110
+        await asyncio.sleep(0.005)
+    # Under the earlier defaults, the other step needs this time to return.
+    await asyncio.sleep(0.05)
+    return True
+
+
+def pause_and_resume(runner, app, handle):
+    runner.run_all(app)
+    handle.signal("resume")
+    runner.run_all(app)
+    assert handle.status().state == "succeeded"
+
+
+async def first_completed(branches):
+    done, _ = await asyncio.wait(map(asyncio.create_task, branches), return_when=asyncio.FIRST_COMPLETED)
+    return sorted(it.result() for it in done)
+
+
+async def as_completed(branches):
+    return [await it for it in asyncio.as_completed(branches)]
+
+
+async def task_group(branches):
+    order = []
+
+    async def note(branch):
+        order.append(await branch)
+
+    async with asyncio.TaskGroup() as group:
+        for branch in branches:
+            group.create_task(note(branch))
+    return order
+
+
+async def named_step(name, after):
+    await current_job().astep(name, after_save_of, after)
+    return name
+
+
+@pytest.mark.parametrize(("join", "expected"), [(first_completed, "c"), (as_completed, "cab"), (task_group, "cab")])
+def test_tasks_get_their_steps_in_the_same_order_in_every_run(runner, app, join, expected):
+    if join is task_group and not hasattr(asyncio, "TaskGroup"):
+        pytest.skip("needs Python 3.11")
+    orders, stored = [], []
+
+    @app.job
+    async def collect():
+        orders.append("".join(await join([named_step("a", "c"), named_step("b", "a"), named_step("c", None)])))
+        for number, name in enumerate(orders[-1]):
+            await current_job().astep(f"store-{number}", stored.append, name)
+        await current_job().await_for("resume")
+
+    pause_and_resume(runner, app, collect.enqueue())
+    assert (orders, stored) == ([expected] * 2, [*expected])
+
+
+def test_race_of_threads_has_the_same_winner_in_every_run(runner, app, monkeypatch):
+    monkeypatch.setattr("windlass_queue._steps.waits._SETTLE_TIME", 0.3)
+    winners = []
+
+    @app.job
+    def race():
+        job = current_job()
+        offers = {"a slow": lambda: until(lambda: job.saved("b fast")) and "slow", "b fast": lambda: "fast"}
+        with futures.ThreadPoolExecutor() as pool:
+            calls = [pool.submit(contextvars.copy_context().run, job.step, *it) for it in offers.items()]
+            winners.extend(it.result() for it in futures.wait(calls, return_when=futures.FIRST_COMPLETED).done)
+        job.wait_for("resume")
+
+    pause_and_resume(runner, app, race.enqueue())
+    assert winners == ["fast", "fast"]
+
+
+def test_stop_signal_ends_consecutive_steps_at_the_same_step_in_every_run(runner, app):
+    done, last_steps = [], []
+
+    def work(number):
+        done.append(number)
+        if number == 3:
+            handle.signal("stop")
+
+    @app.job
+    async def batch():
+        job = current_job()
+        stop = asyncio.create_task(job.await_for("stop"))
+        for number in range(10):
+            await job.astep(f"item-{number}", work, number)
+            if stop.done():
+                break
+        last_steps.append(number)
+        await job.await_for("resume")
+
+    pause_and_resume(runner, app, handle := batch.enqueue())
+    assert (done, last_steps) == ([0, 1, 2, 3], [3, 3])
+
+
+def test_wait_in_a_thread_ends_while_a_step_runs(runner, app):
+    @app.job
+    def watch():
+        job, has_ended = current_job(), threading.Event()
+
+        def work():
+            until(lambda: handle.steps())
+            handle.signal("stop")
+            while not has_ended.is_set():
+                job.save("progress", 1)
+
+        with futures.ThreadPoolExecutor() as pool:
+            pool.submit(contextvars.copy_context().run, job.step, "work", work)
+            try:
+                job.wait_for("stop")
+            finally:
+                has_ended.set()
+
+    handle = watch.enqueue()
+    assert (runner.run_all(app), handle.status().state) == (1, "succeeded")
+
+
+def test_wait_times_out_while_a_step_runs(server):
+    app = Windlass(server.url, defaults=2028, timeout=DEADLINE)
+
+    @app.job
+    async def tool():
+        job = current_job()
+        wait = asyncio.create_task(job.await_for("ok", timeout="100ms"))
+
+        async def work():
+            return await wait is TIMED_OUT
+
+        return await job.astep("tool", work)
+
+    with running_worker(app):
+        assert tool.enqueue().result(DEADLINE) is True
+
+
+def test_isolated_job_has_live_waits(server, jobs, start_worker):
+    start_worker(server, "apps.ordered:jobs")
+    handle = jobs.job(kind="listen")(lambda: None).enqueue()
+    until(handle.steps)
+    handle.signal("stop", "enough")
+    assert handle.result(DEADLINE) == "enough"
+
+
+@pytest.mark.parametrize(("first", "second", "replayed"), [(2028, 2027, "ba"), (2027, 2028, "ab")])
+def test_job_keeps_its_rule_when_the_defaults_change(runner, first, second, replayed):
+    orders = []
+
+    async def collect():
+        job, order = current_job(), []
+        # This loads the steps, so that under the earlier rule the others return in the order of the calls.
+        await job.astep("first", int)
+
+        async def note(name, after):
+            order.append(await named_step(name, after))
+
+        await asyncio.gather(note("a", "b"), note("b", None))
+        orders.append("".join(order))
+        await job.await_for("resume")
+
+    old, new = Windlass(defaults=first), Windlass(defaults=second)
+    handle = old.job(collect).enqueue()
+    new.job(collect)
+    runner.run_all(old)
+    handle.signal("resume")
+    runner.run_all(new)
+    assert orders[1:] == [replayed]
+
+
+def step_requests(proxy, handle):
+    prefix = f"/jobs/{handle.id}/"
+    return [(path.removeprefix(prefix), body) for path, body in proxy.requests if path.startswith(prefix) and body]
+
+
+def test_lone_wait_and_steps_without_waits_send_no_further_request(server, proxy):
+    app = Windlass(proxy.url, defaults=2028, timeout=DEADLINE)
+
+    @app.job
+    async def order():
+        job = current_job()
+        await asyncio.gather(job.astep("a", asyncio.sleep, 0.6), job.astep("b", int))
+        await job.await_for("paid")
+        await job.astep("c", int)
+
+    with running_worker(app):
+        handle = order.enqueue()
+        until(lambda: server.job(handle)["state"] == "scheduled")
+        server.request("POST", f"/jobs/{handle.id}/signals/paid", {})
+        handle.result(DEADLINE)
+    requests = [(path, body) for path, body in step_requests(proxy, handle) if path.startswith(("steps", "waits"))]
+    assert sorted(path for path, _ in requests) == ["steps/a", "steps/b", "steps/c", "waits"]
+    assert all("not_before_ms" in body and "suspend" not in body for _, body in requests)
+
+
+@pytest.mark.parametrize("first_request", ["save", "check", "suspension"])
+def test_older_server_is_asked_once_in_a_run(server, proxy, first_request):
+    app, refused = Windlass(proxy.url, defaults=2028, timeout=DEADLINE), []
+
+    def refuse(path, body):
+        if member := next((it for it in ("suspend", "not_before_ms") if it in (body or {})), None):
+            refused.append(path)
+            return 422, {"code": "invalid", "detail": f'there is no key "{member}"'}
+        return None
+
+    @app.job
+    async def order():
+        job = current_job()
+        if first_request == "save":
+            await job.astep("first", int)
+        beside = [] if first_request == "suspension" else [job.astep("beside", until, lambda: bool(refused))]
+        await asyncio.gather(job.await_for("paid"), *beside)
+        return await job.astep("last", lambda: "shipped")
+
+    proxy.fault = refuse
+    with running_worker(app):
+        handle = order.enqueue()
+        until(lambda: server.job(handle)["state"] == "scheduled")
+        assert len(refused) == 1
+        handle.signal("paid")
+        assert handle.result(DEADLINE) == "shipped"
