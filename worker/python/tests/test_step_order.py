@@ -18,7 +18,7 @@ def app():
 
 async def after_save_of(name):
     """The function of a step that ends after another one."""
-    while name and await current_job().asaved(name) is None:  # noqa: ASYNC110
+    while name and await current_job().asaved(name) is None:
         await asyncio.sleep(0.005)
     # Under the earlier defaults, the other step needs this time to return.
     await asyncio.sleep(0.05)
@@ -185,6 +185,50 @@ def test_job_keeps_its_rule_when_the_defaults_change(runner, first, second, repl
     handle.signal("resume")
     runner.run_all(new)
     assert orders[1:] == [replayed]
+
+
+@pytest.mark.parametrize("waiter", ["task", "handler"])
+def test_jobs_behind_a_shared_semaphore_all_ask_before_their_suspension(server, monkeypatch, waiter):
+    monkeypatch.setattr("windlass_queue._steps.waits._WORK_TIME", 0.05)
+    monkeypatch.setattr("windlass_queue._steps.waits._LOCK_TIME", DEADLINE)
+    app, limit, asked = Windlass(server.url, defaults=2028, timeout=DEADLINE), asyncio.Semaphore(2), []
+
+    async def ask(job):
+        has_queued = limit.locked()
+        async with limit:
+            if has_queued:
+                await asyncio.sleep(0.1)
+            await job.astep("draft", asyncio.sleep, 0.2)
+        await job.astep("ask", asked.append, job.id)
+
+    @app.job
+    async def approval():
+        asking, approved = asyncio.create_task(ask(job := current_job())), job.await_for("approved", timeout="1d")
+        await (asyncio.gather(approved, asking) if waiter == "task" else approved)
+
+    handles = [approval.enqueue() for _ in range(5)]
+    with running_worker(app, concurrency=5):
+        until(lambda: all(server.job(it)["state"] == "scheduled" for it in handles))
+    assert sorted(asked) == sorted(it.id for it in handles)
+
+
+def test_semaphore_that_the_job_holds_itself_delays_only_a_real_suspension(runner, app, monkeypatch, caplog):
+    is_fake = not hasattr(runner, "url")
+    monkeypatch.setattr("windlass_queue._steps.waits._LOCK_TIME", DEADLINE if is_fake else 0.1)
+
+    @app.job(kind=f"naps-{is_fake}")
+    async def naps():
+        limit = asyncio.Semaphore()
+
+        async def nap(name):
+            async with limit:
+                await current_job().asleep(name, "1h")
+
+        await asyncio.gather(nap("a"), nap("b"))
+
+    handle = naps.enqueue()
+    runner.run_all(app)
+    assert (handle.status().state, "waits for a lock" in caplog.text) == ("scheduled", not is_fake)
 
 
 def step_requests(proxy, handle):

@@ -17,6 +17,7 @@ Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 
 #: The modules in which one branch waits for another.
 _JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
+_LOCKS = ("asyncio.locks", "anyio.")
 
 
 def current_branch() -> Branch:
@@ -43,6 +44,14 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
     # anyio, on which httpx is built, waits for its sockets with events. Its memory streams connect tasks.
     is_socket = any(it.startswith("anyio.") for it in modules) and "anyio.streams.memory" not in modules
     return is_socket or frames[-1].f_code.co_name == "sleep"
+
+
+def is_queued_at_lock(task: asyncio.Task[Any]) -> bool:
+    """Whether a task waits for a lock or semaphore, which another job may hold."""
+    return any(
+        it.f_code.co_name.startswith("acquire") and it.f_globals.get("__name__", "").startswith(_LOCKS)
+        for it in _awaited_by(task)[0]
+    )
 
 
 def _is_exit_of_anyio_group(frame: FrameType) -> bool:

@@ -21,7 +21,7 @@ from typing import Any
 from .._core import has_event_loop, offload, pause, wait_for_future, warn_once
 from .._errors import Suspended, ignoring
 from .._transport import persist
-from .branches import Branch, current_branch, is_working, join_of
+from .branches import Branch, current_branch, is_queued_at_lock, is_working, join_of
 from .order import Order
 from .run import Calls, Run
 from .scopes import Scope
@@ -40,6 +40,8 @@ _START_ITERATIONS, _POOL_SETTLE_TIME = 4, 0.005
 _POLL_TIME = 0.5
 #: How long work outside steps delays a wait, in seconds. The longer time applies if the wait may have lost a race.
 _WORK_TIME, _WORK_TIME_AFTER_RACE = 2.0, 60.0
+#: How long a task that has queued at a lock delays the suspension of an ordered run, in seconds.
+_LOCK_TIME = 30.0
 
 
 @dataclasses.dataclass(eq=False)
@@ -95,6 +97,8 @@ class Waits:
         self.branches = weakref.WeakSet([run.root.owner])
         #: The tasks that are older than the open waits. They may be background tasks that never end.
         self._older_tasks: set[Branch] = set()
+        #: The tasks that were seen queued at a lock. They keep their time once they have acquired it.
+        self._lock_users: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         #: The version of the run at which the handler last got an outcome, and the branch that got it.
         self.last_outcome = 0, run.root.owner
 
@@ -235,22 +239,36 @@ class Waits:
     async def _give_way(self, wait: _Wait, has_ended: bool, version: int) -> bool:
         """Waits for the branches that work. Returns `False` if a transition comes first."""
         run, began = self._run, time.monotonic()
-        while run.version == version and (limit := self._time_for_work(wait, has_ended)):
+
+        def time_for_others() -> float:
+            return max(self._time_for_work(wait, has_ended), 0 if has_ended else self._time_for_locks())
+
+        while run.version == version and (limit := time_for_others()):
             if has_ended and any(it.is_step for it in self._queue):
                 with run:
                     self._steps_pass = True
                     self._sort()
                 return False
             if (elapsed := time.monotonic() - began) >= min(limit, (self._job.deadline - began) / 2):
-                if limit > _WORK_TIME and not has_ended:
+                if limit == _LOCK_TIME:
+                    warn_once(self._job.kind, "%s is suspended at %r while its task waits for a lock", wait.key.name)
+                elif limit > _WORK_TIME and not has_ended:
                     warn_once(self._job.kind, "%s works outside a step beside the wait %r; use a step", wait.key.name)
                 return True
             # The end of such work causes no transition unless a step or wait follows.
             await self._poll(version, _SETTLE_TIME + elapsed / 4)
-            if has_event_loop() and not self._time_for_work(wait, has_ended):
+            if has_event_loop() and not time_for_others():
                 # No branch appears to work while the end of a task is on its way to the one that awaits it.
                 await _settle()
         return run.version == version
+
+    def _time_for_locks(self) -> float:
+        # The fake, which has no URLs, runs one job at a time, so no other job could release a lock.
+        if not (self._table.is_ordered and self._job.flows.urls):
+            return 0
+        tasks = tasks_of(self._job) - {current_branch()}
+        self._lock_users |= (queued := set(filter(is_queued_at_lock, tasks)))
+        return _LOCK_TIME if queued or any(is_working(it) for it in tasks if it in self._lock_users) else 0
 
     def _time_for_work(self, wait: _Wait, has_ended: bool) -> float:
         """Returns how long the head must give way to branches that work outside steps, or 0 if there is none."""
