@@ -67,6 +67,44 @@ def test_cancelled_step_is_reported_at_the_suspension(windlass_fake, app, caplog
     assert "has cancelled the step 'pay'" in caplog.text
 
 
+@pytest.mark.parametrize("items", [2, 3])
+def test_pool_around_a_queue_is_suspended_without_an_error(windlass_fake, app, caplog, items):
+    @app.job
+    async def pool():
+        queue = asyncio.Queue()
+
+        async def consume():
+            while True:
+                name = await queue.get()
+                try:
+                    await current_job().asleep(name, "1h")
+                finally:
+                    queue.task_done()
+
+        for number in range(items):
+            queue.put_nowait(f"item-{number}")
+        consumers = [asyncio.create_task(consume()) for _ in range(2)]
+        await queue.join()
+        for consumer in consumers:
+            consumer.cancel()
+
+    handle = pool.enqueue()
+    for _ in range(3):
+        windlass_fake.run_all(app)
+        windlass_fake.advance("1h")
+    assert (handle.status().state, caplog.messages) == ("succeeded", [])
+
+
+def test_asyncio_wait_for_around_a_wait_is_reported(windlass_fake, app, caplog):
+    @app.job
+    async def limited():
+        await asyncio.wait_for(current_job().await_for("approved"), 60)
+
+    limited.enqueue()
+    windlass_fake.run_all(app)
+    assert "asyncio.wait_for does not limit await_for('approved')" in caplog.text
+
+
 def test_reader_of_an_anyio_memory_stream_does_not_delay_a_wait():
     async def main():
         sender, receiver = anyio.create_memory_object_stream()

@@ -207,7 +207,7 @@ class _Call:
     def _record_suspension(self, job: RunningJob, ending: Ending) -> None:
         """Replaces the outcome, because the job's work is not done."""
         error = self._outcomes[job].error
-        if error is None and not self._has_unwound:
+        if error is None and not self._has_unwound and not (self._steps and self._steps.misses_suspension):
             advice = "raise it again, or catch Exception instead of BaseException"
             error = RuntimeError(f"{self._handler.name} caught Suspended at {ending.name!r} and went on; {advice}")
             log.error("%s is %s, but %s", job, ending.cause, error)

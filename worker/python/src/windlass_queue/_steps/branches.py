@@ -18,6 +18,8 @@ Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 #: The modules in which one branch waits for another.
 _JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
 _LOCKS = ("asyncio.locks", "anyio.")
+#: How long the consumers of a queue may clean up after a suspension, in seconds.
+_QUEUE_TIME = 1.0
 
 
 def current_branch() -> Branch:
@@ -52,6 +54,19 @@ def is_queued_at_lock(task: asyncio.Task[Any]) -> bool:
         it.f_code.co_name.startswith("acquire") and it.f_globals.get("__name__", "").startswith(_LOCKS)
         for it in _awaited_by(task)[0]
     )
+
+
+def joins_queue(branch: Branch) -> bool:
+    frames = _awaited_by(branch)[0] if isinstance(branch, asyncio.Task) else ()
+    return any(it.f_code is asyncio.Queue.join.__code__ for it in frames)
+
+
+def is_in_wait_for(coroutine: Any) -> bool:
+    """Whether this running coroutine was passed to `asyncio.wait_for`, which gives it a task before Python 3.12."""
+    task, caller = asyncio.current_task(), coroutine.cr_frame.f_back
+    if task and task.get_coro() is coroutine:
+        return "_release_waiter" in repr(task)
+    return bool(caller and caller.f_code is asyncio.wait_for.__code__)
 
 
 def _is_exit_of_anyio_group(frame: FrameType) -> bool:
@@ -97,6 +112,9 @@ def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
 
         for task in tasks:
             task.add_done_callback(cancel)
+        if joins_queue(parent):
+            # The remaining items have no consumer any more, so the call might never return.
+            parent.get_loop().call_later(_QUEUE_TIME, lambda: join.done() or parent.cancel())
 
 
 def _group_fails(task: asyncio.Task[Any]) -> bool:

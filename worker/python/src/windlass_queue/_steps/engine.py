@@ -25,7 +25,15 @@ from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError,
 from .._transport import persist
 from .._values import Codec, check_name, check_series_name, codec_for, codec_of, decode, encode
 from .._workflows import Addition, ContentKeys, WorkflowHandle
-from .branches import Branch, current_branch, is_working, pass_on_suspension, retrieve_suspension
+from .branches import (
+    Branch,
+    current_branch,
+    is_in_wait_for,
+    is_working,
+    joins_queue,
+    pass_on_suspension,
+    retrieve_suspension,
+)
 from .checks import Checks
 from .order import Order
 from .run import Calls, Run
@@ -73,6 +81,8 @@ class Steps:
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
         self.has_compensation = self.has_own_names = False
+        #: Whether the handler was in `Queue.join` when a task got `Suspended`. It then goes on without an exception.
+        self.misses_suspension = False
         #: Called when the handler has ended.
         self.on_finish: Callable[[], object] = bool
 
@@ -84,6 +94,9 @@ class Steps:
             try:
                 return await start()
             except Suspended:
+                if call.startswith(("await_for", "areceive")) and is_in_wait_for(coroutine):
+                    message = "%s: asyncio.wait_for does not limit %s while the job is suspended; pass it a timeout"
+                    warn_once(self.job.kind, message, call)
                 # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
                 await self.run.until(lambda: not self.run.running or self.run.is_in_step(), _BRANCH_WAIT)
                 self._spread_suspension()
@@ -105,6 +118,7 @@ class Steps:
             receiver.remove_done_callback(retrieve_suspension)
             receiver.add_done_callback(retrieve_suspension)
         for owner in owners:
+            self.misses_suspension |= joins_queue(owner)
             pass_on_suspension(owner, {task} | others)
         scope.is_unwinding = True
 
