@@ -68,8 +68,9 @@ async fn leases_wait_for_unreachable_workers_after_a_long_time_without_an_owner(
     });
     fleet.node("n1").kill()?;
     fleet.wait_for_new_owner("n1", TIMEOUT).await?;
-    // The request waits until n2 serves the queues.
-    let _ = api.get("/queues");
+    // The database names the new owner shortly before that node stops forwarding requests to the old one.
+    let serves = async || fleet.get("n2", "/api/v1/queues").is_ok_and(|(status, _)| status == 200);
+    windlass_tests::wait::until("n2 serves the queues", TIMEOUT, serves).await?;
     fleet.node("n1").restart()?;
     fleet.wait_for_new_owner("n2", TIMEOUT).await?;
     // A load balancer needs this long to take the nodes back.
