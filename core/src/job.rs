@@ -24,10 +24,10 @@ pub use flags::{KEEP_EXPIRY, LIVE_LOG, REDELIVER, redeliver_in};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
 pub use membership::{
-    CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEPS, WOKEN_BY, WORKFLOW,
+    CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEP_ORDER, STEPS, WOKEN_BY, WORKFLOW,
     signals_awaited_in, steps_in, waits_in,
 };
-pub(crate) use membership::{EARLY_SIGNALS, is_set_by_server};
+pub(crate) use membership::{EARLY_SIGNALS, LATE_CALLS, is_set_by_server};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
@@ -310,6 +310,8 @@ impl JobOptions {
             (OUTPUT, Some(crate::output::stored::HEADER_BYTES_MAX)),
             (PROGRESS, Some(limits::HEADERS_BYTES_MAX)),
             (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
+            (STEP_ORDER, Some(1)),
+            (LATE_CALLS, Some(limits::HEADERS_BYTES_MAX)),
             (CANCELLED_AT, Some(u64::MAX.ilog10() as usize + 1)),
             (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),

@@ -150,6 +150,14 @@ impl StepOptions {
 /// Records from the store, by the names in their keys.
 pub(crate) type StoredSteps = BTreeMap<String, StepRecord>;
 
+/// The work of a command that no [`StepAction`] describes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum StepCall {
+    Waits { token: Token, waits: Vec<OpenWait>, may_suspend: bool },
+    Emit(EmitOutput),
+    Late,
+}
+
 /// A command about one step of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepCommand {
@@ -158,10 +166,10 @@ pub struct StepCommand {
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
     pub(crate) options: StepOptions,
-    /// The waits of [`StepCommand::wait_for_any`], which take the place of the one in `action`.
-    pub(crate) waits: Vec<OpenWait>,
-    /// The events of [`StepCommand::emit`], which take the place of `action`.
-    pub(crate) output: Option<EmitOutput>,
+    /// Takes the place of `action`, whose public type cannot gain variants.
+    pub(crate) call: Option<StepCall>,
+    /// The earliest time for the records that the command stores.
+    pub(crate) not_before: Option<Timestamp>,
     /// Whether the store has room for new work. The driver fills it in.
     pub(crate) has_room: bool,
 }
@@ -200,8 +208,8 @@ impl StepCommand {
             action,
             stored: StoredSteps::new(),
             options: StepOptions::default(),
-            waits: Vec::new(),
-            output: None,
+            call: None,
+            not_before: None,
             has_room: true,
         })
     }
@@ -212,6 +220,19 @@ impl StepCommand {
     /// # Errors
     /// [`InvalidName`] if a wait is invalid, two have the same name, or there are none or too many.
     pub fn wait_for_any(token: Token, waits: Vec<OpenWait>) -> Result<StepCommand, InvalidName> {
+        StepCommand::of_waits(token, waits, true)
+    }
+
+    /// Like [`wait_for_any`](StepCommand::wait_for_any), but the job keeps its lease. The reply converts to
+    /// [`CheckedWaits`](crate::requests::calls::CheckedWaits).
+    ///
+    /// # Errors
+    /// [`InvalidName`] in the same cases.
+    pub fn check_waits(token: Token, waits: Vec<OpenWait>) -> Result<StepCommand, InvalidName> {
+        StepCommand::of_waits(token, waits, false)
+    }
+
+    fn of_waits(token: Token, waits: Vec<OpenWait>, may_suspend: bool) -> Result<StepCommand, InvalidName> {
         let (names, max) = (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
         if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
             return Err(InvalidName(format!("give 1 to {max} waits with different names")));
@@ -220,7 +241,25 @@ impl StepCommand {
             validate_wait(name, Some(&signals[..]).filter(|it| !it.is_empty()), *timeout_ms)?;
         }
         let action = StepAction::Wait { token, timeout_ms: None };
-        Ok(StepCommand { waits, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
+        let call = Some(StepCall::Waits { token, waits, may_suspend });
+        Ok(StepCommand { call, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
+    }
+
+    /// Creates the command for a [late call](crate::requests::calls::ReportLateCall). The reply is `Done(1)`,
+    /// or `Done(0)` if the job is not suspended.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if the name is invalid.
+    pub fn late_call(name: String) -> Result<StepCommand, InvalidName> {
+        // Like a reset, it needs the job even if that is only in the store.
+        let command = StepCommand::new(name, StepAction::Reset(StepKind::Step))?;
+        Ok(StepCommand { call: Some(StepCall::Late), ..command })
+    }
+
+    /// Sets the earliest time for a saved step or a new wait. The reply to a save then converts only to
+    /// [`StepSaved`](crate::requests::calls::StepSaved).
+    pub fn set_not_before(&mut self, time: Option<Timestamp>) {
+        self.not_before = time;
     }
 
     /// Creates a command that adds to the output of a running job. The reply is `Done(1)`.
@@ -233,7 +272,7 @@ impl StepCommand {
         }
         call.events.iter().try_for_each(crate::output::Emitted::validate)?;
         let command = StepCommand::new(crate::job::OUTPUT.to_owned(), StepAction::Attach(call.lease.token))?;
-        Ok(StepCommand { output: Some(call), ..command })
+        Ok(StepCommand { call: Some(StepCall::Emit(call)), ..command })
     }
 
     /// Sets the options.
@@ -261,6 +300,12 @@ impl StepCommand {
                 signals.iter().cloned().chain(signals.iter().filter_map(|it| names::closed_for(it))),
             )
         };
+        if let Some(StepCall::Waits { waits, .. }) = &self.call {
+            return waits
+                .iter()
+                .flat_map(|wait| [awaited(&wait.signals), vec![wait.name.clone()]].concat())
+                .collect();
+        }
         let others = match &self.action {
             StepAction::Attach(_) | StepAction::AwaitRoom { .. } | StepAction::WakeOnCancel(_) => {
                 return Vec::new();
@@ -277,13 +322,6 @@ impl StepCommand {
             }
             StepAction::Reset(_) => names::place_in_series(&self.name).map(|it| it.0).into_iter().collect(),
             StepAction::WaitForFirst { signals, .. } => awaited(signals),
-            StepAction::Wait { .. } if !self.waits.is_empty() => {
-                return self
-                    .waits
-                    .iter()
-                    .flat_map(|wait| [awaited(&wait.signals), vec![wait.name.clone()]].concat())
-                    .collect();
-            }
             _ => Vec::new(),
         };
         let StepOptions { abandon, close, key, .. } = &self.options;

@@ -280,7 +280,10 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/waits" => steps::wait_for_any,
-        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<calls::EndedWaits>()
+        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<calls::CheckedWaits>()
+            .errors(&[404, 409])),
+    route!(Post Work "/api/v1/jobs/{id}/wake" => steps::wake,
+        doc("steps", "route.wake").body::<steps::LateCallBody>().returns::<calls::JobWoken>()
             .errors(&[404, 409])),
     call!(Post "/api/v1/step-failures/reset" => ResetFailures,
         doc("steps", "route.failures_reset").body::<calls::ResetFailures>()),

@@ -8,6 +8,7 @@ mod descendants;
 mod failures;
 mod features;
 mod graphs;
+mod order;
 pub(crate) mod parents;
 mod progress;
 mod races;

@@ -328,4 +328,8 @@ operations! {
     GetDemand "queue.demand" Replay (GetDemand -> Demand, Repeat) "Count the jobs that run or could start.";
     AcceptClock "clock.accept" Manage (AcceptClock -> HeldData, Repeat) [AllQueues]
         "Let old data be deleted again.";
+    CheckWaits "step.wait.check" Work (CheckWaits -> CheckedWaits, Repeat)
+        "Begin waits without suspending their job.";
+    ReportLateCall "step.late" Work (ReportLateCall -> JobWoken, Repeat)
+        "Wake a job that was suspended before one of its calls.";
 }

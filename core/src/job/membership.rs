@@ -24,6 +24,13 @@ const AWAITS: &str = "windlass-awaits";
 const OTHER_WAITS: &str = "windlass-waits";
 /// The header with the name of the last wait whose signal has woken the job.
 pub const WOKEN_BY: &str = "windlass-woken-by";
+/// The header of a job whose worker returns steps and waits in the order of their stored times. Later runs
+/// must do the same.
+pub const STEP_ORDER: &str = "windlass-step-order";
+/// The header with the names of the calls that have come after a suspension and woken the job, as a JSON list.
+pub(crate) const LATE_CALLS: &str = "windlass-late-calls";
+/// The maximum length of that list. Older names are dropped.
+const LATE_CALLS_MAX: usize = 16;
 /// The header with the signals that a node has got while it was held, as a JSON list of pairs.
 pub(crate) const EARLY_SIGNALS: &str = "windlass-signals";
 
@@ -41,6 +48,8 @@ pub(crate) fn is_set_by_server(header: &str) -> bool {
         AWAITS,
         OTHER_WAITS,
         WOKEN_BY,
+        STEP_ORDER,
+        LATE_CALLS,
         EARLY_SIGNALS,
         EARLIER_RETURNS,
         THROTTLES,
@@ -221,6 +230,17 @@ impl JobOptions {
 
     pub(crate) fn set_woken_by(&mut self, wait: &str) {
         self.set_header(WOKEN_BY, wait);
+    }
+
+    pub(crate) fn add_late_call(&mut self, name: &str) {
+        let list = self.headers.iter().find(|(name, _)| name == LATE_CALLS);
+        let mut names: Vec<String> =
+            list.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default();
+        names.push(name.to_owned());
+        self.set_header(
+            LATE_CALLS,
+            Value::from(&names[names.len().saturating_sub(LATE_CALLS_MAX)..]).to_string(),
+        );
     }
 
     pub(crate) fn set_on_cancel(&mut self, state: OnCancel) {

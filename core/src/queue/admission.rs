@@ -18,7 +18,7 @@ use self::length::Length;
 use super::command::Command;
 use crate::job::{DEAD_LETTER, JobSpec, amqp};
 use crate::requests::{LengthLimits, StepState};
-use crate::step::StepAction;
+use crate::step::{StepAction, StepCall};
 use crate::store::Room;
 use crate::time::Timestamp;
 
@@ -105,9 +105,7 @@ impl Command {
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
             // Without ample room the output is dropped, and only that fact is stored.
-            Command::Step { step, .. }
-                if step.output.as_ref().is_some_and(|call| !call.is_only_progress()) =>
-            {
+            Command::Step { step, .. } if matches!(&step.call, Some(StepCall::Emit(call)) if !call.is_only_progress()) => {
                 Some(Room::Exhausted)
             }
             Command::Step { step, .. } => {

@@ -1,7 +1,11 @@
 //! Converts a [`Reply`] to the type that the caller expects.
 
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
 use super::Reply;
 use crate::job::Payload;
+use crate::requests::calls::{CheckedWaits, StepSaved};
 use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepState, StepView};
 use crate::time::Timestamp;
 use crate::wire::ReportResult;
@@ -49,10 +53,21 @@ impl TryFrom<Reply> for Box<StepView> {
 }
 
 impl Reply {
-    /// Returns a step whose value lists the waits, because this released enum cannot gain a variant.
-    pub(super) fn of_ended_waits(name: String, ended: &[StepView], at: Timestamp) -> Reply {
-        let value = serde_json::to_string(ended).ok().map(Payload::json);
-        Reply::Step(Box::new(StepView { name, state: StepState::Saved, value, at, deadline: None }))
+    /// The public enum cannot gain variants, so the result of a call travels as the value of a step.
+    pub(super) fn of_call(result: &impl Serialize) -> Reply {
+        let (name, value) = (String::new(), serde_json::to_string(result).ok().map(Payload::json));
+        Reply::Step(Box::new(StepView {
+            name,
+            state: StepState::Saved,
+            value,
+            at: Timestamp(0),
+            deadline: None,
+        }))
+    }
+
+    fn into_call<T: DeserializeOwned>(self) -> Result<T, ApiError> {
+        let result = Box::<StepView>::try_from(self)?.value.ok_or_else(unexpected)?;
+        serde_json::from_slice(&result.data).map_err(|_| unexpected())
     }
 }
 
@@ -62,8 +77,25 @@ impl TryFrom<Reply> for Vec<StepView> {
     type Error = ApiError;
 
     fn try_from(reply: Reply) -> Result<Self, ApiError> {
-        let list = Box::<StepView>::try_from(reply)?.value.ok_or_else(unexpected)?;
-        serde_json::from_slice(&list.data).map_err(|_| unexpected())
+        CheckedWaits::try_from(reply).map(|checked| checked.ended)
+    }
+}
+
+/// Converts the reply to [`StepCommand::check_waits`](crate::step::StepCommand::check_waits).
+impl TryFrom<Reply> for CheckedWaits {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        reply.into_call()
+    }
+}
+
+/// Converts the reply to a save.
+impl TryFrom<Reply> for StepSaved {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        if let Reply::Done(count) = reply { Ok(StepSaved::of_count(count)) } else { reply.into_call() }
     }
 }
 

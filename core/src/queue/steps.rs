@@ -18,13 +18,12 @@ use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{EARLY_SIGNALS, Job, JobState, OnCancel, Payload, Stepping};
-
-use crate::requests::calls::OpenWait;
+use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
+use crate::requests::calls::{CheckedWaits, OpenWait, StepSaved};
 use crate::requests::{Forgotten, StepKind, StepState};
 use crate::step::{
-    NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCommand, StepOptions,
-    StepRecord, StoredSteps, names,
+    NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCall, StepCommand,
+    StepOptions, StepRecord, StoredSteps, names,
 };
 use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
@@ -39,36 +38,70 @@ impl Queue {
         now: Now,
         (id, known): (JobId, Known),
         reply: RequestId,
-        step: StepCommand,
+        mut step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let StepCommand { name, action, stored, options, waits, output, has_room } = step;
-        if let Some(call) = output {
-            let records = self.records_of(self.leased(id, call.lease.token)?, stored);
-            self.emit(&records, call, has_room, fx);
-            fx.reply(reply, Reply::Done(1));
-            return Ok(());
-        }
-        let answer = match action {
+        let answer = match step.call.take() {
+            Some(call) => self.step_call(now, (id, known), call, step, fx)?,
+            None => self.step_action(now, (id, known), step, fx)?,
+        };
+        fx.reply(reply, answer);
+        Ok(())
+    }
+
+    fn step_call(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        call: StepCall,
+        step: StepCommand,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        Ok(match call {
+            StepCall::Emit(call) => {
+                let records = self.records_of(self.leased(id, call.lease.token)?, step.stored);
+                self.emit(&records, call, step.has_room, fx);
+                Reply::Done(1)
+            }
+            StepCall::Waits { token, waits, may_suspend } => {
+                let records = self.begin_step((id, token), step.stored, step.not_before, fx)?;
+                let ended = match may_suspend {
+                    true => self.wait_for_any(now, &records, (&waits, &step.options), fx),
+                    false => {
+                        self.mark_running(&id, fx);
+                        Ok(self.check_waits(now.wall, &records, &waits, fx).0)
+                    }
+                };
+                let cancelled = self.is_cancel_requested(&id);
+                ended.map_or_else(|stop| stop, |ended| Reply::of_call(&CheckedWaits { ended, cancelled }))
+            }
+            StepCall::Late => Reply::Done(self.wake_for_late_call(now, (id, known), &step.name, fx)?.into()),
+        })
+    }
+
+    fn step_action(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        step: StepCommand,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        let StepCommand { name, action, stored, options, not_before, .. } = step;
+        Ok(match action {
             StepAction::Save(token, value) => {
-                let records = self.begin_step((id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, not_before, fx)?;
                 self.save(now, (&records, &name), value, None, &options, fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
-                let records = self.begin_step((id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, not_before, fx)?;
                 self.save(now, (&records, &name), value, Some(&forgotten), &options, fx)
             }
-            StepAction::Wait { token, .. } if !waits.is_empty() => {
-                let records = self.begin_step((id, token), stored, fx)?;
-                self.wait_for_any(now, &records, (&waits, &options), fx)
-                    .map_or_else(|stop| stop, |ended| Reply::of_ended_waits(name, &ended, now.wall))
-            }
             StepAction::Wait { token, timeout_ms } => {
-                let records = self.begin_step((id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, not_before, fx)?;
                 self.wait(now, &records, OpenWait::new(name, Vec::new(), timeout_ms), fx)
             }
             StepAction::WaitForFirst { token, timeout_ms, signals } => {
-                let records = self.begin_step((id, token), stored, fx)?;
+                let records = self.begin_step((id, token), stored, not_before, fx)?;
                 self.wait(now, &records, OpenWait::new(name, signals, timeout_ms), fx)
             }
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
@@ -96,9 +129,7 @@ impl Queue {
                 let records = self.records_for_signal(&id, &known, stored)?;
                 self.reset_step(now, known, (&records, &name), kind, fx)?
             }
-        };
-        fx.reply(reply, answer);
-        Ok(())
+        })
     }
 
     fn attach(
@@ -120,18 +151,23 @@ impl Queue {
         &mut self,
         (id, token): (JobId, Token),
         stored: StoredSteps,
+        not_before: Option<Timestamp>,
         fx: &mut EffectsBuilder,
     ) -> Result<Records, Refusal> {
         let job = self.leased(id, token)?;
-        let records = self.records_of(job, stored);
+        let records = Records { not_before, ..self.records_of(job, stored) };
+        let chooses_order = not_before.is_some() && job.server_header(STEP_ORDER).is_none();
         let early = job.options.iter().flat_map(|options| options.early_signals());
         let early: Vec<_> =
             early.map(|(name, value)| (name, Payload::json(value.get().to_owned()))).collect();
-        if !early.is_empty() {
+        if chooses_order || !early.is_empty() {
             self.change_running(&id, fx, |job| {
                 let options = job.options.get_or_insert_default();
                 options.headers.retain(|(name, _)| name != EARLY_SIGNALS);
                 options.set_steps(Stepping::Active);
+                if chooses_order {
+                    options.set_header(STEP_ORDER, "1");
+                }
             });
         }
         let mut at = records.owner.enqueued_at;
@@ -158,8 +194,8 @@ impl Queue {
         }
         self.mark_running(&id, fx);
         // A resent request must not delete a signal that has arrived since.
-        let forgotten =
-            forgotten.filter(|_| old.as_ref().is_none_or(|old| old.value.as_ref() != Some(&value)));
+        let unchanged_since = old.as_ref().filter(|old| old.value.as_ref() == Some(&value)).map(|old| old.at);
+        let forgotten = forgotten.filter(|_| unchanged_since.is_none());
         // The turn of a loop is progress too. Another value is not, because it may count the attempts.
         if old.is_none() || forgotten.is_some() {
             self.count_progress(&id, options.keep_attempts, fx);
@@ -173,24 +209,37 @@ impl Queue {
         for name in options.abandon.iter().filter(|_| forgotten.is_some()) {
             self.abandon_wait(records, name, fx);
         }
+        if forgotten.is_some() {
+            self.forget_late_calls(&id, fx);
+        }
+        // Nor may it move the step, because the worker may have used the time in the first response.
+        let kept = unchanged_since.filter(|at| records.not_before.is_some_and(|earliest| earliest <= *at));
+        let at = kept.unwrap_or(self.steps.time_of_save(records, now.wall));
         if let Some(series) = &options.close {
             fx.writes.push(Feature::ClosedSeries.marker());
-            self.put_step(
-                records,
-                &names::closed(series),
-                StepRecord::new(StepState::Saved, None, now.wall),
-                fx,
-            );
+            self.put_step(records, &names::closed(series), StepRecord::new(StepState::Saved, None, at), fx);
         }
         self.change_output(records, fx, |head, run| head.save(run, name, &value));
-        self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), now.wall), fx);
+        self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), at), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
-        let saved = Reply::Done(match self.lease_of(&id).map(|lease| &lease.job) {
+        let count = match self.lease_of(&id).map(|lease| &lease.job) {
             Some(job) if job.on_cancel() == Some(OnCancel::Requested) => SAVED_AFTER_CANCELLATION,
             Some(job) if job.is_expired(now.wall) && job.keeps_expiry() => SAVED_AFTER_EXPIRY,
             _ => 1,
-        });
-        self.release_without_room(now, id, fx).unwrap_or(saved)
+        };
+        self.release_without_room(now, id, fx).unwrap_or_else(|| match records.not_before {
+            Some(_) => Reply::of_call(&StepSaved { at: Some(at), ..StepSaved::of_count(count) }),
+            None => Reply::Done(count),
+        })
+    }
+
+    /// The next turn of a loop uses the same names, and would wait for these calls at each of its suspensions.
+    fn forget_late_calls(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
+        if self.lease_of(id).is_some_and(|lease| lease.job.server_header(LATE_CALLS).is_some()) {
+            self.change_running(id, fx, |job| {
+                job.options.get_or_insert_default().headers.retain(|(name, _)| name != LATE_CALLS);
+            });
+        }
     }
 
     /// Makes the running attempt of a job its first one and removes its expiry, unless they are to be kept.
@@ -246,8 +295,12 @@ impl Queue {
 
     /// Ends the run of a job that was cancelled meanwhile. Returns the reply that stops its handler.
     fn yield_to_cancellation(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let lease = self.lease_of(&id).filter(|lease| lease.job.on_cancel() == Some(OnCancel::Requested))?;
+        let lease = self.lease_of(&id).filter(|_| self.is_cancel_requested(&id))?;
         Some(self.interrupt(now, id, (lease.worker, lease.token), Verdict::Released, fx))
+    }
+
+    fn is_cancel_requested(&self, id: &JobId) -> bool {
+        self.lease_of(id).is_some_and(|lease| lease.job.on_cancel() == Some(OnCancel::Requested))
     }
 
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.

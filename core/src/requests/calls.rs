@@ -22,7 +22,8 @@ pub use schedules::{LastRuns, ListLastRuns, ListRuns, RunList};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub use steps::{
-    AwaitAny, EndedWaits, FailuresReset, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal, StepSaved,
+    AwaitAny, CheckWaits, CheckedWaits, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient,
+    ReportLateCall, ResetFailures, SaveValue, SendSignal, StepSaved,
 };
 pub use workers::{AnnounceBlock, Demand, GetDemand, LimitWorker, LimitedWorkers};
 

@@ -15,10 +15,11 @@ use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::calls::{
-    AwaitAny, Callable, OpenWait, Recipient, SaveValue, SendSignal, StepSaved,
+    AwaitAny, Callable, CheckWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, StepSaved,
 };
 use windlass_core::requests::json::millis;
 use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
+use windlass_core::time::Timestamp;
 
 use super::http_workers::LeaseBody;
 use super::jobs::{IdempotencyKey, queue_of};
@@ -54,6 +55,8 @@ pub(crate) struct SaveBody<'a> {
     /// Whether the job's attempts stay as they are. By default a new step resets them.
     #[serde(default)]
     keep_attempts: bool,
+    /// The earliest time that the step may get, in milliseconds since 1970. The response then has `at`.
+    not_before_ms: Option<Timestamp>,
 }
 
 /// Asks for a signal, and suspends the running job if the signal has not arrived.
@@ -80,6 +83,22 @@ pub(crate) struct WaitsBody {
     /// Whether the job's attempts stay as they are. By default a suspension resets them.
     #[serde(default)]
     keep_attempts: bool,
+    /// Whether to suspend the job if no wait has ended. Defaults to `true`.
+    suspend: Option<bool>,
+    /// The earliest time that a new wait may get, in milliseconds since 1970. A wait that has not ended will
+    /// end after this time.
+    not_before_ms: Option<Timestamp>,
+}
+
+/// Wakes a job whose handler has called a step or wait after its suspension.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = LateCall)]
+pub(crate) struct LateCallBody {
+    /// The lease that the suspension has ended.
+    lease: String,
+    /// The name of the step or wait.
+    name: String,
 }
 
 #[derive(Deserialize)]
@@ -105,10 +124,12 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let SaveBody { lease, value, forget, abandon, close, keep_attempts } = body::object(&body.bytes)?;
+    let SaveBody { lease, value, forget, abandon, close, keep_attempts, not_before_ms } =
+        body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
     let mut save = SaveValue::new(lease, path(&req, "name")?, payload_of(value));
     (save.forget, save.abandon, save.close, save.keep_attempts) = (forget, abandon, close, keep_attempts);
+    save.not_before_ms = not_before_ms;
     if save.has_options() {
         return forward(&dashboard, save.into_request()).await;
     }
@@ -127,10 +148,20 @@ pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -
 }
 
 pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTES_MAX>) -> HttpResult {
-    let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    let mut call = AwaitAny::new(lease, request.body.waits);
-    call.keep_attempts = request.body.keep_attempts;
+    let WaitsBody { lease, waits, keep_attempts, suspend, not_before_ms } = request.body;
+    let lease = HeldLease::from_text(path(&request.req, "id")?, &lease)?.lease;
+    if suspend == Some(false) {
+        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms).into_request())
+            .await;
+    }
+    let mut call = AwaitAny::new(lease, waits);
+    (call.keep_attempts, call.not_before_ms) = (keep_attempts, not_before_ms);
     forward(&request.dashboard, call.into_request()).await
+}
+
+pub(crate) async fn wake(request: JsonRequest<LateCallBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
+    let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
+    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name).into_request()).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {

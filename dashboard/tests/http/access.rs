@@ -169,6 +169,7 @@ POST   /api/v1/jobs/{id}/heartbeat           wa
 POST   /api/v1/jobs/{id}/progress            wa
 DELETE /api/v1/workers/{worker}              wa
 POST   /api/v1/jobs/{id}/waits               wa
+POST   /api/v1/jobs/{id}/wake                wa
 POST   /api/v1/step-failures/reset           oa
 GET    /api/v1/time                          pwvoa
 POST   /api/v1/workers/{worker}/lost         wa

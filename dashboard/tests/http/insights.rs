@@ -45,8 +45,8 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
         Request::Call(call) => Ok(Response::of_call(match call.operation().name() {
             "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
             "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
-            "step.wait.any" => serde_json::json!({"ended": []}),
-            "worker.limit" => serde_json::json!({"count": 1}),
+            "step.wait.any" | "step.wait.check" => serde_json::json!({"ended": []}),
+            "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
             "queue.demand" => serde_json::json!({"demand": 1}),
             "job.follow" => {
                 let events = serde_json::json!([{"type": "output", "offset": 1, "value": "a"}]);

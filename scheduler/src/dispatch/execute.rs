@@ -297,6 +297,8 @@ impl DispatcherParts {
             Call::LimitWorker(call) => self.limit_workers(call).await.map(Response::of_call),
             Call::GetDemand(call) => self.demand(caller, &call.queues).await.map(Response::of_call),
             Call::AwaitAny(call) => self.await_any(call).await.map(Response::of_call),
+            Call::CheckWaits(call) => self.check_waits(call).await.map(Response::of_call),
+            Call::ReportLateCall(call) => self.report_late_call(call).await.map(Response::of_call),
             Call::SendSignal(call) => self.send_signal(&caller.grant, call).await.map(Response::of_call),
             Call::ResetFailures(call) => {
                 self.reset_failures(&caller.grant, call).await.map(Response::of_call)

@@ -9,7 +9,8 @@ use windlass_core::job::{ON_CANCEL, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::calls::{
-    Accepted, AwaitAny, EmitOutput, EndedWaits, Recipient, SaveValue, SendSignal, StepSaved,
+    Accepted, AwaitAny, CheckWaits, CheckedWaits, EmitOutput, EndedWaits, JobWoken, Recipient,
+    ReportLateCall, SaveValue, SendSignal, StepSaved,
 };
 use windlass_core::requests::{
     ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView,
@@ -89,14 +90,29 @@ impl DispatcherParts {
             ..StepOptions::default()
         })
         .map_err(invalid)?;
-        self.ask_leased(&call.lease, step).await.map(StepSaved::of_count)
+        step.set_not_before(call.not_before_ms);
+        self.ask_leased(&call.lease, step).await
     }
 
     pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
         let mut step = StepCommand::wait_for_any(call.lease.token, call.waits).map_err(invalid)?;
         let options = StepOptions { keep_attempts: call.keep_attempts, ..StepOptions::default() };
         step.set_options(options).map_err(invalid)?;
+        step.set_not_before(call.not_before_ms);
         Ok(EndedWaits { ended: self.ask_leased(&call.lease, Box::new(step)).await? })
+    }
+
+    pub(super) async fn check_waits(&self, call: CheckWaits) -> Result<CheckedWaits, ApiError> {
+        let mut step = StepCommand::check_waits(call.lease.token, call.waits).map_err(invalid)?;
+        step.set_not_before(call.not_before_ms);
+        self.ask_leased(&call.lease, Box::new(step)).await
+    }
+
+    pub(super) async fn report_late_call(&self, call: ReportLateCall) -> Result<JobWoken, ApiError> {
+        let step = StepCommand::late_call(call.name).map_err(invalid)?;
+        let mut woken = JobWoken::default();
+        woken.count = self.ask_leased(&call.lease, Box::new(step)).await?;
+        Ok(woken)
     }
 
     /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier

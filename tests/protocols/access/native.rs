@@ -6,9 +6,10 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::{
-    AcceptClock, AnnounceBlock, AwaitAny, Call, Callable, EmitOutput, ExplainDelay, FollowJobs, FollowedJob,
-    GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns, ListRuns, OpenWait, Recipient, ResetFailures,
-    ReturnDeadLetters, SaveValue, SendSignal, SetQueueAlerts, SilenceAlert, TestAlerts,
+    AcceptClock, AnnounceBlock, AwaitAny, Call, Callable, CheckWaits, EmitOutput, ExplainDelay, FollowJobs,
+    FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns, ListRuns, OpenWait, Recipient,
+    ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal, SetQueueAlerts, SilenceAlert,
+    TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -260,6 +261,12 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
         (SaveValue::new(lease.clone(), name(), value()).into_request(), "wa"),
         (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into_request(), "wa"),
+        (
+            CheckWaits::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)], None)
+                .into_request(),
+            "wa",
+        ),
+        (ReportLateCall::new(lease.clone(), name()).into_request(), "wa"),
         (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into_request(), "pwoa"),
         (ResetFailures::new(String::new()).into_request(), "oa"),
         (EmitOutput::new(lease.clone(), None, Vec::new()).into_request(), "wa"),

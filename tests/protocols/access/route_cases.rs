@@ -297,6 +297,12 @@ const ROUTE_CASES: &[RouteCases] = &[
         NOTHING,
         &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","waits":[{"name":"w"}]}"#],
     ),
+    (
+        "POST /api/v1/jobs/{id}/wake",
+        JOBS,
+        NOTHING,
+        &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","name":"w"}"#],
+    ),
     ("POST /api/v1/step-failures/reset", NOTHING, NOTHING, &[r#"{"filter":""}"#]),
     ("GET /api/v1/time", NOTHING, NOTHING, NOTHING),
     ("GET /api/v1/demand", NOTHING, NOTHING, NOTHING),

@@ -121,7 +121,12 @@ impl Queue {
         self.lease_with_token(&owner.job, run.token)?.reported.get_or_insert_default().head = Some(head);
         if old.as_ref() != Some(&new) {
             let stored = StoredSteps::from_iter(old.map(|old| (names::OUTPUT_HEAD.to_owned(), old)));
-            self.write_step(&Records { owner, stored, is_dead: false }, names::OUTPUT_HEAD, Some(new), fx);
+            self.write_step(
+                &Records { owner, stored, is_dead: false, not_before: None },
+                names::OUTPUT_HEAD,
+                Some(new),
+                fx,
+            );
             self.announce_output(owner.job, self.commits.current());
         }
         Some(outcome)

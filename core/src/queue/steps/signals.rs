@@ -241,6 +241,27 @@ impl Queue {
         Ok(Reply::Done(1))
     }
 
+    /// Wakes a job and stores the name of the call. Returns `false` if the job is not suspended.
+    pub(super) fn wake_for_late_call(
+        &mut self,
+        now: Now,
+        (id, known): (JobId, Known),
+        name: &str,
+        fx: &mut EffectsBuilder,
+    ) -> Result<bool, Refusal> {
+        let (job, state) = self.job_anywhere(&id, &known)?;
+        if state.is_final() || state == JobState::Running || job.run_at <= now.wall || job.awaited().is_none()
+        {
+            return Ok(false);
+        }
+        let mut removed = self.remove_job(&id, known).ok_or(Refusal::NoJob(id))?;
+        let options = Arc::make_mut(&mut removed.job).options.get_or_insert_default();
+        options.set_steps(Stepping::Active);
+        options.add_late_call(name);
+        self.revive(now, removed, None, Attempts::Keep, fx);
+        Ok(true)
+    }
+
     /// Gives a waiting or dead job the header which says that it has steps. It also becomes ready if one of
     /// its waits has `ended`.
     fn mark_waiting(

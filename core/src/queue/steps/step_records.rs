@@ -51,6 +51,12 @@ impl Steps {
         at
     }
 
+    /// Returns the time for a step that is saved now. In a stored order, it follows the signals so far.
+    pub(super) fn time_of_save(&self, records: &Records, now: Timestamp) -> Timestamp {
+        let signal = records.not_before.and_then(|_| self.last_signals.get(&records.owner.job).copied());
+        records.time(now).max(signal.unwrap_or(now))
+    }
+
     /// Gives the job's next signal a later time than `at`.
     pub(crate) fn order_signals_after(&mut self, id: JobId, at: Timestamp, now: Timestamp) {
         if self.last_signals.len() >= LAST_SIGNALS_MAX {
@@ -80,6 +86,15 @@ pub(crate) struct Records {
     pub(super) stored: StoredSteps,
     /// Whether the job is dead. Its steps then count for the size of the dead jobs.
     pub(crate) is_dead: bool,
+    /// The earliest time for a saved step or a new wait, if the job's worker orders them by their times.
+    pub(super) not_before: Option<Timestamp>,
+}
+
+impl Records {
+    /// Returns the time for a step that is saved now, or a wait that begins now.
+    pub(super) fn time(&self, now: Timestamp) -> Timestamp {
+        self.not_before.map_or(now, |earliest| earliest.max(now))
+    }
 }
 
 impl Queue {
@@ -110,7 +125,7 @@ impl Queue {
 
     pub(crate) fn records_of(&self, job: &Job, stored: StoredSteps) -> Records {
         let owner = StepOwner { queue: self.record.no, job: job.id, enqueued_at: job.enqueued_at };
-        Records { owner, stored, is_dead: false }
+        Records { owner, stored, is_dead: false, not_before: None }
     }
 
     /// Returns the record that is stored under exactly this name.

@@ -59,7 +59,26 @@ impl Queue {
         if let Some(stop) = self.yield_to_cancellation(now, id, fx) {
             return Err(stop);
         }
-        let mut ends: Vec<_> = waits.iter().filter_map(|wait| self.end_of(now.wall, records, wait)).collect();
+        // The waits are counted first, because a job whose cancellation was requested ends when it is
+        // suspended.
+        let (ended, deadline) = self.check_waits(now.wall, records, waits, fx);
+        match ended.is_empty() {
+            true => self.suspend(now, &id, (waits, options), deadline, fx),
+            false => self.mark_running(&id, fx),
+        }
+        Ok(ended)
+    }
+
+    /// Stores the waits, and returns those that have ended and the earliest deadline.
+    pub(super) fn check_waits(
+        &mut self,
+        now: Timestamp,
+        records: &Records,
+        waits: &[OpenWait],
+        fx: &mut EffectsBuilder,
+    ) -> (Vec<StepView>, Option<Timestamp>) {
+        let id = records.owner.job;
+        let mut ends: Vec<_> = waits.iter().filter_map(|wait| self.end_of(now, records, wait)).collect();
         ends.sort_unstable();
         let (mut ended, mut bytes) = (Vec::new(), 0);
         for end in ends {
@@ -69,17 +88,15 @@ impl Queue {
                 ended.push(step.into_view(end.name.to_owned()));
             }
         }
-        // The waits are counted first, because a job whose cancellation was requested ends when it is
-        // suspended.
-        let deadline = waits.iter().filter_map(|wait| self.begin_wait(now.wall, records, wait, fx)).min();
-        match ended.last() {
-            Some(last) => {
-                self.steps.order_signals_after(id, last.at, now.wall);
-                self.mark_running(&id, fx);
-            }
-            None => self.suspend(now, &id, (waits, options), deadline, fx),
+        // The worker will return everything up to this time, so the other waits must end later.
+        let passed = ended.last().map(|last| last.at).max(records.not_before);
+        if let Some(passed) = passed {
+            self.steps.order_signals_after(id, passed, now);
         }
-        Ok(ended)
+        let passed = records.not_before.and(passed).unwrap_or(now);
+        let deadline =
+            waits.iter().filter_map(|wait| self.begin_wait((now, passed), records, wait, fx)).min();
+        (ended, deadline)
     }
 
     fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {
@@ -88,7 +105,7 @@ impl Queue {
             Some(StepRecord { state: StepState::Suspended, at, deadline, .. }) => (at, deadline, deadline),
             Some(ended) => return Some(end(ended.at, ended.state == StepState::Signalled, None)),
             // A wait that begins now takes every signal that is stored.
-            None => (now, wait.deadline(now), None),
+            None => (records.time(now), wait.deadline(now), None),
         };
         let arrived =
             wait.signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
@@ -102,7 +119,7 @@ impl Queue {
                     Some(self.step_record(records, &names::closed_for(signal)?)?.at.max(began))
                 };
                 let closed = wait.signals.iter().map(closed_at).min().flatten();
-                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at, false, None))
+                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at.max(began), false, None))
             }
         }
     }
@@ -119,24 +136,31 @@ impl Queue {
         })
     }
 
-    /// Stores a wait unless it is known, and returns its deadline.
+    /// Stores a wait unless it is known, and returns its deadline. The times of fast steps can be ahead of the
+    /// clock, so a deadline that has not come is moved behind the time that the worker has `passed`.
     fn begin_wait(
         &mut self,
-        now: Timestamp,
+        (now, passed): (Timestamp, Timestamp),
         records: &Records,
         wait: &OpenWait,
         fx: &mut EffectsBuilder,
     ) -> Option<Timestamp> {
-        if let Some(known) = self.find_step(records, &wait.name, StepKind::Wait) {
-            return known.deadline;
-        }
-        let deadline = wait.deadline(now);
-        self.put_step(
-            records,
-            &wait.name,
-            StepRecord { deadline, ..StepRecord::new(StepState::Suspended, None, now) },
-            fx,
-        );
+        let is_passed = |deadline: &Timestamp| now < *deadline && *deadline <= passed;
+        let mut step = match self.find_step(records, &wait.name, StepKind::Wait) {
+            Some(known)
+                if known.state != StepState::Suspended || !known.deadline.as_ref().is_some_and(is_passed) =>
+            {
+                return known.deadline;
+            }
+            Some(known) => known,
+            None => StepRecord {
+                deadline: wait.deadline(now),
+                ..StepRecord::new(StepState::Suspended, None, records.time(now))
+            },
+        };
+        let deadline = step.deadline.map(|at| if is_passed(&at) { passed.plus_ms(1) } else { at });
+        step.deadline = deadline;
+        self.put_step(records, &wait.name, step, fx);
         deadline
     }
 

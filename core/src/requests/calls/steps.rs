@@ -34,19 +34,32 @@ pub struct SaveValue {
     /// Whether the job's attempts stay as they are. By default a new step resets them.
     #[serde(default)]
     pub keep_attempts: bool,
+    /// The earliest time that the step may get, in milliseconds since 1970. It gives the job the header
+    /// [`STEP_ORDER`](crate::job::STEP_ORDER).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<Timestamp>,
 }
 
 impl SaveValue {
     /// Creates the call without options.
     #[must_use]
     pub fn new(lease: LeaseRef, name: String, value: Payload) -> SaveValue {
-        SaveValue { lease, name, value, forget: None, abandon: Vec::new(), close: None, keep_attempts: false }
+        SaveValue {
+            lease,
+            name,
+            value,
+            forget: None,
+            abandon: Vec::new(),
+            close: None,
+            keep_attempts: false,
+            not_before_ms: None,
+        }
     }
 
     /// Returns whether [`without_options`](SaveValue::without_options) would lose something.
     #[must_use]
     pub fn has_options(&self) -> bool {
-        self.keep_attempts || self.close.is_some() || !self.abandon.is_empty()
+        self.keep_attempts || self.close.is_some() || !self.abandon.is_empty() || self.not_before_ms.is_some()
     }
 
     /// Returns the binary request, which has only `forget`, and which servers before 0.1.3 know too.
@@ -80,6 +93,9 @@ pub struct StepSaved {
     /// Present if the job has `keep_expiry` and that time has passed. Release it instead of beginning a step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expired: bool,
+    /// The time that the step has got, in milliseconds since 1970. Present if the request had `not_before_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
 }
 
 impl StepSaved {
@@ -90,6 +106,7 @@ impl StepSaved {
             count: 1,
             cancelled: count == SAVED_AFTER_CANCELLATION,
             expired: count == SAVED_AFTER_EXPIRY,
+            at: None,
         }
     }
 }
@@ -139,13 +156,16 @@ pub struct AwaitAny {
     /// Whether the job's attempts stay as they are. By default a suspension resets them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keep_attempts: bool,
+    /// As in [`CheckWaits`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<Timestamp>,
 }
 
 impl AwaitAny {
     /// Creates the call.
     #[must_use]
     pub fn new(lease: LeaseRef, waits: Vec<OpenWait>) -> AwaitAny {
-        AwaitAny { lease, waits, keep_attempts: false }
+        AwaitAny { lease, waits, keep_attempts: false, not_before_ms: None }
     }
 }
 
@@ -162,6 +182,83 @@ pub struct EndedWaits {
     /// The waits in the order of their ends, or only the first ones if their values are large. If there is
     /// none, the job is suspended and its lease has ended.
     pub ended: Vec<StepView>,
+}
+
+/// Begins waits of a running job, and returns those that have ended. The job keeps its lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CheckWaits {
+    /// The job's lease.
+    pub lease: LeaseRef,
+    /// 1 to 256 waits with different names.
+    pub waits: Vec<OpenWait>,
+    /// The earliest time that a new wait may get, in milliseconds since 1970. A wait that has not ended will
+    /// end after this time. It gives the job the header [`STEP_ORDER`](crate::job::STEP_ORDER).
+    pub not_before_ms: Option<Timestamp>,
+}
+
+impl CheckWaits {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(lease: LeaseRef, waits: Vec<OpenWait>, not_before_ms: Option<Timestamp>) -> CheckWaits {
+        CheckWaits { lease, waits, not_before_ms }
+    }
+}
+
+impl Arguments for CheckWaits {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// The waits that have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = EndedWaits))]
+#[non_exhaustive]
+pub struct CheckedWaits {
+    /// The waits in the order of their ends, or only the first ones if their values are large. If there is
+    /// none and the request may suspend the job, the job is suspended and its lease has ended.
+    pub ended: Vec<StepView>,
+    /// Present if the job was cancelled and has asked to be woken. Let its running steps finish, and
+    /// then release it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
+}
+
+/// Wakes a suspended job, because its handler has called a step or wait after the suspension. The job's
+/// header `windlass-late-calls` lists the names of the last such calls. Any other job is not changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReportLateCall {
+    /// The lease that the suspension has ended.
+    pub lease: LeaseRef,
+    /// The name of the step or wait.
+    pub name: String,
+}
+
+impl ReportLateCall {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(lease: LeaseRef, name: String) -> ReportLateCall {
+        ReportLateCall { lease, name }
+    }
+}
+
+impl Arguments for ReportLateCall {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// The result of a [late call](ReportLateCall).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct JobWoken {
+    /// 1 if the job was woken, or 0 if it was not suspended.
+    pub count: u64,
 }
 
 /// The job that gets a signal.

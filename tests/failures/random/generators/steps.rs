@@ -147,6 +147,11 @@ fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms, "signals": signals}));
     if world.dice.chance(0.4) {
         let waits = json!([{"name": name, "signals": signals, "timeout_ms": timeout_ms}, {"name": "other"}]);
+        let check = json!({"lease": run.text, "waits": waits, "suspend": false, "not_before_ms": 1});
+        http::send(world, &Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id]).json(&check))?;
+        // The job is running, so this changes nothing.
+        let late = json!({"lease": run.text, "name": name});
+        http::send(world, &Call::new("POST /api/v1/jobs/{id}/wake", &[&run.id]).json(&late))?;
         let call = Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id])
             .json(&json!({"lease": run.text, "waits": waits}));
         return Ok(
