@@ -99,7 +99,9 @@ export class MemoryBackend implements Backend {
         entry.output.close(name);
         return response;
       },
-      wait: async (waits, keepsAttempts) => steps.wait(waits, keepsAttempts),
+      wait: async (...args) => steps.wait(...args),
+      check: async (...args) => steps.check(...args),
+      wake: async (name) => steps.wakeForLateCall(name),
       isCancelRequested: async () => steps.isCancelRequested,
       now: async () => Date.now() + this.now,
       wakeOnCancel: async () => {

@@ -23,7 +23,7 @@ import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
-import { ON_CANCEL_HEADER } from "../worker/steps/step-backend.js";
+import { LATE_CALLS_HEADER, ON_CANCEL_HEADER, ORDER_HEADER } from "../worker/steps/step-backend.js";
 import { type Entry, MemoryBackend } from "./backend.js";
 import { decode } from "./steps.js";
 import * as allChecks from "../checks.js";
@@ -202,6 +202,8 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     ...(membership && { "windlass-workflow": membership }),
     ...(steps && { "windlass-steps": "" }),
     ...(steps && job.last_progress && { "windlass-progress": "" }),
+    ...(steps?.hasOrder && { [ORDER_HEADER]: "1" }),
+    ...(steps?.lateCalls.length && { [LATE_CALLS_HEADER]: JSON.stringify(steps.lateCalls) }),
     ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
     ...(steps?.cancelledAt && { "windlass-cancelled-at": String(steps.cancelledAt) }),
   };

@@ -55,6 +55,10 @@ export class MemorySteps {
   wokenBy: string | undefined;
   /** The header `windlass-cancelled-at`. */
   cancelledAt: number | undefined;
+  /** The header `windlass-step-order`. */
+  hasOrder = false;
+  /** The header `windlass-late-calls`. */
+  lateCalls: string[] = [];
   isCancelRequested = false;
   readonly #job: JobJson;
   readonly #clock: { now: number };
@@ -78,8 +82,14 @@ export class MemorySteps {
     return [...this.#saved, ...this.#waits].map(([name, step]) => view(name, step));
   }
 
-  save(name: string, json: string, { forget, abandon = [], keepsAttempts }: SaveOptions): { cancelled: boolean } {
+  save(
+    name: string,
+    json: string,
+    { forget, abandon = [], keepsAttempts, notBefore }: SaveOptions,
+  ): { cancelled: boolean; at: number } {
     if (this.#job.state !== "running") throw staleLease();
+    this.hasOrder ||= notBefore !== undefined;
+    if (forget) this.lateCalls = [];
     if (!keepsAttempts && (forget || !this.#saved.has(name))) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
     for (const wait of forget?.waits ?? []) {
@@ -92,11 +102,12 @@ export class MemorySteps {
       if (wait?.state !== "signalled" || wait.turn) this.#waits.delete(loser);
     }
     this.#saved.set(name, { state: "saved", json, at: this.#stamp() });
-    return { cancelled: this.isCancelRequested && this.onCancel === "wake" };
+    return { cancelled: this.isCancelRequested && this.onCancel === "wake", at: this.#writtenAt };
   }
 
-  wait(waits: WaitJson[], keepsAttempts = false): StepJson[] {
-    if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
+  check(waits: WaitJson[], notBefore?: number): { ended: StepJson[]; cancelled: boolean } {
+    if (this.#job.state !== "running") throw staleLease();
+    this.hasOrder ||= notBefore !== undefined;
     const [{ now }, at] = [this.#clock, this.#stamp()];
     const ended = waits.flatMap((request) => {
       const { name, signals } = request;
@@ -107,6 +118,12 @@ export class MemorySteps {
       this.#waits.set(name, end ?? wait);
       return end ? [view(name, end)] : [];
     });
+    return { ended, cancelled: this.isCancelRequested && this.onCancel === "wake" };
+  }
+
+  wait(waits: WaitJson[], keepsAttempts = false, notBefore?: number): StepJson[] {
+    if (this.#job.state !== "running" || this.wakeIfCancelled()) throw staleLease();
+    const { ended } = this.check(waits, notBefore);
     if (ended.length > 0) return ended;
     this.#awaited = waits.map(({ name }) => name);
     const reason = `waits for ${waits.flatMap(({ name, signals }) => signals ?? name).join(" or ")}`;
@@ -166,6 +183,12 @@ export class MemorySteps {
       return !wait || this.#endOf(wait) || wait.signals?.some((signal) => precedes(signal, arrived));
     });
     if (this.wokenBy) this.#makeReady();
+  }
+
+  wakeForLateCall(name: string): void {
+    if (this.#job.state !== "scheduled") return;
+    this.lateCalls.push(name);
+    this.#makeReady();
   }
 
   /** A running job goes on until its next save, wait or failure. */

@@ -30,6 +30,8 @@ export interface Request {
   isOnceOnly?: boolean;
   /** Whether `StoreFull` is thrown without retries, unless its cause is an outage. */
   failsIfFull?: boolean;
+  /** Whether a worker sends it although the job's lease has ended. */
+  outlivesLease?: boolean;
   /** A member of the server's response, by which it differs from a successful response of a proxy. */
   expects?: string;
 }

@@ -358,6 +358,7 @@ export class RunningJob implements JobContext {
   /** Ends the run after the server has suspended the job. */
   suspend(): void {
     const reason = new Suspended();
+    this.#steps?.lateCalls.ignoreReactions();
     this.interrupt(reason);
     this.abort(reason);
   }

@@ -87,6 +87,7 @@ const INSTRUCTIONS = {
   throttles: ({ job }) => job.throttles,
   isLastAttempt: ({ job }) => job.isLastAttempt(),
   cancel: async ({ program, job }) => void (await program.main.byId(job.id).cancel()),
+  signal: async ({ program, job }, name, value) => void (await program.main.byId(job.id).signal(name, value)),
   hold: ({ program, job: { signal } }) =>
     new Promise((resolve, reject) => {
       program.release = resolve;

@@ -113,11 +113,14 @@ export class Calls {
 
   /**
    * Returns the error if a function has returned before one of its calls. A wait does not count if it has lost a race
-   * or has only listeners.
+   * or has only listeners, and a step does not if it has lost a race and is saved.
    */
   forgottenBy(subject: string, isOwn: (operation: Operation) => boolean): string | undefined {
     const isOptional = (call: Operation): boolean =>
-      call.hasFailed || call.method === "saved" || isLoser(call) || !!(call.isWait && call.promise?.hasOnlyListeners);
+      call.hasFailed ||
+      call.method === "saved" ||
+      isLoser(call) ||
+      !!(call.isWait ? call.promise?.hasOnlyListeners : call.promise?.hasLost && this.#run.order.holds(call));
     const call = [...this.unawaited, ...[...this.pending].filter((call) => !isOptional(call))].find(isOwn);
     return (
       call &&

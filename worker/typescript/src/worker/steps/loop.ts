@@ -6,7 +6,7 @@ import { BIND_ADVICE, Turn } from "./names.js";
 import { isWithin, type Operation } from "./place.js";
 import { loopIn, type LoopPosition } from "./records.js";
 import type { StepRun } from "./run.js";
-import { encodeState, replayed, store } from "./saving.js";
+import { encodeState, savedOutcome, store } from "./saving.js";
 
 /** The record of a loop. Here `state` is still JSON. */
 type Progress = LoopPosition & { state: string };
@@ -19,7 +19,7 @@ export async function loop(run: StepRun, operation: Operation, work: TurnFunctio
   run.claim(operation, "steps");
   if (typeof work !== "function")
     run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
-  let json = (await run.work(operation, () => replayed(run, operation)))?.json;
+  let json = await run.work(operation, () => savedOutcome(run, operation));
   if (!json) {
     // This keeps the first state, and marks the start of the first turn, so that it inherits no earlier step.
     json = toJson({ turn: 0, done: false, series: {}, state: encodeState(run, name, start) });
@@ -80,6 +80,7 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   // The server counts a save with `forget` as progress, even if the lists are empty.
   const forget = { steps: [...steps], waits: [...waits].filter((wait) => !losers.includes(wait)) };
   await store(run, operation, name, toJson(after), { forget, abandon: losers.length > 0 ? losers : undefined });
+  run.lateCalls.expected.clear();
   run.names.free("steps", steps);
   run.names.free("waits", waits);
   return after;

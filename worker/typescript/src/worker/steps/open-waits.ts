@@ -1,25 +1,33 @@
 // Keeps the waits that have not returned, and decides whether one returns or the job is suspended.
 //
-// Waits return one at a time in the order of their ends, so that a race has the same winner in every run.
+// Waits return one at a time in the order of their ends, so that a race has the same winner in every run. In a job with
+// a stored order, the outcomes of steps take their places between them, and waits also end while steps run.
 
-import { hasCode, quote, stringifyExactly } from "../../common.js";
+import { clearRealTimeout, hasCode, quote, setRealTimeout, stringifyExactly } from "../../common.js";
 import { checks } from "../../development.js";
 import { lacksKey, tooOld } from "../../transport.js";
+import { currentCall } from "../call-context.js";
 import { DOUBT_MS_MAX, OtherWork, WORK_MS_MAX } from "./other-work.js";
 import type { Operation } from "./place.js";
 import type { StepRun } from "./run.js";
-import { timeoutIn, type WaitJson } from "./step-backend.js";
+import { type StepJson, timeoutIn, type WaitJson } from "./step-backend.js";
 import type { Known } from "./values.js";
 
 /** The server's limit for one request. */
 const WAITS_MAX = 256;
+/** How often a job with a stored order asks for the ends of its waits while it is not suspended. */
+const CHECK_INTERVAL_MS = 500;
 
 interface OpenWait {
   operation: Operation;
   request: WaitJson;
   end: Known | undefined;
-  /** A wait that this run has not sent may have ended before one whose end is known. */
-  isSent?: boolean;
+  /** Its end is later than this time of the server. A wait that this run has not sent may have ended at any time. */
+  openUntil: number;
+  /** When to ask for its end, by `performance.now()`. */
+  checkAt: number;
+  /** The number of saves that had begun when its end became known. */
+  savesBefore: number;
   resolve(end: Known): void;
   reject(error: unknown): void;
 }
@@ -33,6 +41,8 @@ function endsBefore(one: OpenWait, other: OpenWait): boolean {
 
 export class OpenWaits {
   readonly otherWork: OtherWork;
+  /** The request in flight that asks for ends without suspending the job. */
+  checking: Promise<void> | undefined;
   readonly #run: StepRun;
   readonly #open = new Set<OpenWait>();
   /** The waits that ended turns have left. They are kept only to run their `finally` blocks. */
@@ -40,6 +50,7 @@ export class OpenWaits {
   /** When the handler has last got a result. */
   #resumedAt = performance.now();
   #timer: NodeJS.Timeout | undefined;
+  #checkTimer: NodeJS.Timeout | undefined;
 
   constructor(run: StepRun) {
     this.#run = run;
@@ -48,8 +59,17 @@ export class OpenWaits {
 
   add(operation: Operation, request: WaitJson, end: Known | undefined): Promise<Known> {
     this.otherWork.stop();
-    this.#run.notify();
-    return new Promise((resolve, reject) => this.#open.add({ operation, request, end, resolve, reject }));
+    const { values, order, notify } = this.#run;
+    notify();
+    values.noteTime(end?.at);
+    const wait = { operation, request, end, openUntil: -Infinity, checkAt: 0, savesBefore: 0 };
+    const stored = values.waits.get(request.name);
+    // The signal would have replaced this entry. A replay of many branches thus needs no request for each of them.
+    if (order.isOn && stored?.state === "suspended" && !request.signals) {
+      wait.openUntil = Math.min(values.latestLoaded, (stored.deadline ?? Infinity) - 1);
+      wait.checkAt = performance.now() + CHECK_INTERVAL_MS;
+    }
+    return new Promise((resolve, reject) => this.#open.add({ ...wait, resolve, reject }));
   }
 
   /** Call this before a branch of the handler goes on. */
@@ -74,33 +94,111 @@ export class OpenWaits {
     this.#open.clear();
     this.otherWork.stop();
     clearTimeout(this.#timer);
+    clearRealTimeout(this.#checkTimer);
   }
 
   /** Takes the next action, if there is one. The handler has reacted to all earlier events by now. */
   advance(): void {
     clearTimeout(this.#timer);
+    clearRealTimeout(this.#checkTimer);
     const run = this.#run;
     const waits = [...this.#open].filter(({ operation }) => run.needs(operation));
-    if (waits.every(({ operation }) => run.calls.unawaited.has(operation))) return this.otherWork.stop();
+    const isAwaited = waits.some(({ operation }) => !run.calls.unawaited.has(operation));
+    if (!isAwaited) this.otherWork.stop();
+    if (this.#returnOrSuspend(isAwaited ? waits : []) || !run.order.isOn || this.checking) return;
+
+    const [open, now] = [waits.filter(({ end }) => !end), performance.now()];
+    const leftMs = open.reduce((next, { checkAt }) => Math.min(next, checkAt), Infinity) - now;
+    if (leftMs <= 0) this.#check(open.sort((a, b) => a.checkAt - b.checkAt));
+    else if (open.length > 0) this.#checkTimer = setRealTimeout(run.notify, leftMs);
+  }
+
+  /** Returns whether it has let an outcome return, or has sent a request. */
+  #returnOrSuspend(waits: OpenWait[]): boolean {
+    const { order, onCancelState, isIdle } = this.#run;
     let first: OpenWait | undefined;
     for (const wait of waits) if (wait.end && (!first || endsBefore(wait, first))) first = wait;
+    const step = order.first;
+    if (step && !(first && Number(first.end?.at) <= step.at && this.#mayReturn(first)))
+      return this.#isNext(step.at, step.savesBefore, waits) && order.releaseFirst();
+    if (!first) return waits.length > 0 && this.#suspendIfIdle(waits);
 
-    if (!first) {
-      if (!run.isIdle()) return run.explainDelay();
-      // A slower branch may still reach the wait that has woken the job.
-      const replayMs = !run.isWoken && run.values.unreached("waits") ? DOUBT_MS_MAX : 0;
-      if (this.#hasPassed(Math.max(this.otherWork.allowedMs, replayMs))) this.#send(waits);
-      return;
-    }
-    const unsent = waits.filter(({ end, isSent }) => !end && !isSent);
+    const unsent = order.isOn ? [] : waits.filter(({ end, openUntil }) => !end && openUntil === -Infinity);
     if (unsent.length > 0) {
       // After a cancellation the request ends the lease, and a running step could not be saved.
-      if (run.isIdle() || run.onCancelState !== "wake") this.#send(unsent, first);
-    } else if (this.#mayReturn(first)) {
-      this.#open.delete(first);
-      this.noteResumed();
-      first.resolve(first.end as Known);
-      run.notify();
+      if (isIdle() || onCancelState !== "wake") this.#send(unsent, first);
+      return true;
+    }
+    if (!this.#isNext(Number(first.end?.at), first.savesBefore, waits) || !this.#mayReturn(first)) return false;
+    this.#open.delete(first);
+    this.noteResumed();
+    first.resolve(first.end as Known);
+    this.#run.notify();
+    return true;
+  }
+
+  /** Returns whether no step or wait can still get a place before this time, and otherwise asks the server. */
+  #isNext(at: number, savesBefore: number, waits: OpenWait[]): boolean {
+    if (!this.#run.order.isOn) return true;
+    if (this.#run.order.isSaving(savesBefore)) return false;
+    const doubtful = waits.filter(({ end, openUntil }) => !end && openUntil < at);
+    if (doubtful.length > 0 && !this.checking) this.#check(doubtful);
+    return doubtful.length === 0;
+  }
+
+  #suspendIfIdle(waits: OpenWait[]): boolean {
+    const run = this.#run;
+    if (!run.isIdle() && !run.order.isOn) run.explainDelay();
+    if (!run.isIdle() || this.checking) return false;
+    // A slower branch may still reach the wait that has woken the job, or a call that has come too late before.
+    const replayMs = run.isWoken
+      ? 0
+      : Math.max(run.values.unreached("waits") ? DOUBT_MS_MAX : 0, run.lateCalls.allowedMs);
+    if (!this.#hasPassed(Math.max(this.otherWork.allowedMs, replayMs))) return false;
+    this.#send(waits);
+    return true;
+  }
+
+  /** Asks for the ends of waits without suspending the job. */
+  #check(all: OpenWait[]): void {
+    const [run, waits] = [this.#run, all.slice(0, WAITS_MAX)];
+    const check = async (notBefore?: number): Promise<void> => {
+      if (notBefore === undefined) return;
+      const { ended, cancelled } = await run.backend.check(
+        waits.map(({ request }) => request),
+        notBefore,
+      );
+      if (cancelled) void run.enter("cancelled");
+      this.#noteEnds(waits, ended, notBefore);
+    };
+    const fail = (error: unknown): void => {
+      run.noteError(error);
+      this.rejectAll(error);
+    };
+    // The request must not count as work of the handler, which would delay a suspension.
+    this.checking = currentCall.exit(() =>
+      run.order
+        .send(check)
+        .catch(fail)
+        .finally(() => {
+          this.checking = undefined;
+          run.notify();
+        }),
+    );
+  }
+
+  #noteEnds(waits: OpenWait[], ended: StepJson[], notBefore = 0): void {
+    const { values, order } = this.#run;
+    for (const wait of waits) {
+      // The response omits later ends if the values are large.
+      wait.openUntil = ended.at(-1)?.at ?? notBefore;
+      wait.checkAt = performance.now() + CHECK_INTERVAL_MS;
+      const step = ended.find(({ name }) => name === wait.request.name);
+      if (!step || !this.#open.has(wait)) continue;
+      wait.end = { state: step.state, json: stringifyExactly(step.value ?? null), at: step.at };
+      wait.savesBefore = order.saveCount;
+      values.noteTime(step.at);
+      values.set(step.name, { ...wait.end, at: undefined });
     }
   }
 
@@ -143,22 +241,21 @@ export class OpenWaits {
       );
     }
     const requests = waits.map(({ request }) => request);
-    await run.maySuspend(operation, async () => {
-      const ended = await run.backend.wait(requests, run.job.keepsAttempts).catch((error) => {
-        if (lacksKey(error) || (hasCode(error, "conflict") && run.values.steps.has(operation.name)))
-          run.refuse(tooOld(operation.label));
-        throw error;
-      });
+    const ask = async (notBefore?: number): Promise<boolean> => {
+      const ended = await run.backend.wait(requests, run.job.keepsAttempts, notBefore);
       if (ended.length === 0) this.#warnAtSuspension(waits);
-      for (const wait of waits) {
-        wait.isSent = true;
-        const step = ended.find(({ name }) => name === wait.request.name);
-        if (!step || !this.#open.has(wait)) continue;
-        wait.end = { state: step.state, json: stringifyExactly(step.value ?? null), at: step.at };
-        run.values.set(step.name, { ...wait.end, at: undefined });
-      }
+      this.#noteEnds(waits, ended);
       return ended.length === 0;
-    });
+    };
+    const refuseIfTooOld = (error: unknown): never => {
+      if (lacksKey(error) || (hasCode(error, "conflict") && run.values.steps.has(operation.name)))
+        run.refuse(tooOld(operation.label));
+      throw error;
+    };
+    run.lateCalls.isAsking = true;
+    await run
+      .maySuspend(operation, () => run.order.send(ask).catch(refuseIfTooOld))
+      .finally(() => run.lateCalls.noteResponse());
   }
 
   #warnAtSuspension(waits: OpenWait[]): void {

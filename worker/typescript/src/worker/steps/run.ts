@@ -10,8 +10,10 @@ import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, LeaseLost } from "../stop-reasons.js";
 import { Calls } from "./calls.js";
+import { LateCalls } from "./late-calls.js";
 import { Names } from "./names.js";
 import { OpenWaits } from "./open-waits.js";
+import { StepOrder } from "./order.js";
 import type { Operation } from "./place.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
 import { StepValues, type Table } from "./values.js";
@@ -48,6 +50,8 @@ export class StepRun {
   readonly backend: StepBackend;
   readonly values: StepValues;
   readonly waits: OpenWaits;
+  readonly lateCalls: LateCalls;
+  readonly order = new StepOrder(this);
   readonly names = new Names();
   readonly calls = new Calls(this);
   /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
@@ -68,6 +72,7 @@ export class StepRun {
     this.backend = backend;
     this.values = new StepValues(backend, job.headers);
     this.waits = new OpenWaits(this);
+    this.lateCalls = new LateCalls(this);
     this.onCancelState = job.headers[ON_CANCEL_HEADER];
   }
 
@@ -92,10 +97,18 @@ export class StepRun {
       this.notify();
     }
     if (this.#tick) return;
-    if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached("releasing"))
+    // The server may have stored an earlier outcome that this run will never learn of.
+    const isOrderLost = this.job.stopReason instanceof LeaseLost && this.order.isOn;
+    if (isOrderLost) this.order.rejectAll(this.job.stopReason);
+    if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached("releasing")) {
       this.waits.rejectAll(RUN_HAS_ENDED);
-    // A wait that is still starting its children belongs to the same race as the open ones.
-    else if (this.#holds === 0 && ![...this.calls.running].some(({ isWait }) => isWait)) this.waits.advance();
+      this.order.releaseFirst();
+    } else if (isOrderLost) {
+      this.waits.rejectAll(this.job.stopReason);
+    } else if (this.#holds === 0 && ![...this.calls.running].some(({ isWait }) => isWait)) {
+      // A wait that is still starting its children belongs to the same race as the open ones.
+      this.waits.advance();
+    }
   }
 
   /** Resolves when the condition holds after the handler has reacted to an event, or when the run has ended. */
@@ -144,11 +157,8 @@ export class StepRun {
       this.warn(
         `${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`,
       );
-    if (operation.isWait && this.job.isSuspended)
-      this.warnOnce(
-        "late wait",
-        `${operation.label} began after the suspension and cannot wake the job; put the I/O before it into a step`,
-      );
+    if (hasName) this.lateCalls.noteCall(operation);
+    this.order.noteCall(operation);
     const promise = WatchedPromise.of(
       this.#isOver(operation) ? this.#abandon(operation, true) : this.#perform(operation, isLost, perform),
     );
@@ -214,14 +224,19 @@ export class StepRun {
     try {
       return await run();
     } catch (error) {
-      if (!hasCode(error, "stale_lease")) throw error;
-      if (this.onCancelState === "wake") void this.enter("revoked");
-      else this.job.applyState("lost");
+      this.noteError(error);
       throw error;
     } finally {
       this.calls.running.delete(operation);
       this.notify();
     }
+  }
+
+  /** Call this with the error of a request, which may show that the lease has ended. */
+  noteError(error: unknown): void {
+    if (!hasCode(error, "stale_lease")) return;
+    if (this.onCancelState === "wake") void this.enter("revoked");
+    else this.job.applyState("lost");
   }
 
   holdSteps<Value>(work: Promise<Value>): Promise<Value> {
@@ -369,7 +384,7 @@ export class StepRun {
   #abandon({ inside }: Operation, isNew = false): Promise<never> {
     for (let outer = inside; outer; outer = outer.inside) outer.wasAbandoned = true;
     this.notify();
-    return this.job.unwinding?.abandon(isNew) ?? never();
+    return this.job.unwinding?.abandon(isNew).finally(this.lateCalls.ignoreReactions) ?? never();
   }
 
   /** Returns whether the handler must not get the outcome of the operation. */

@@ -116,8 +116,15 @@ export async function replayed(
   return known && turn?.isNewerThan(known) ? undefined : known;
 }
 
+/** Like `replayed`, for the record of the operation itself. It returns at its place in the stored order. */
+export async function savedOutcome(run: StepRun, operation: Operation): Promise<string | undefined> {
+  const known = await replayed(run, operation);
+  await run.order.pass(operation, known?.at);
+  return known?.json;
+}
+
 export async function savedStep(run: StepRun, operation: Operation): Promise<string | undefined> {
-  const json = (await replayed(run, operation))?.json;
+  const json = await savedOutcome(run, operation);
   // A deployment may have replaced a loop with a step of the same name.
   if (loopIn(json))
     run.refuse(`${operation.label} has the name of a loop that the job has saved; give the step another name`);
@@ -262,13 +269,15 @@ async function write(
   if (isProgress && !job.keepsAttempts) job.advance();
   // Only these values are never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
+  let at: number | undefined;
   try {
-    const { cancelled, expired } = await run.backend.save(name, json, {
-      ...options,
-      keepsAttempts: job.keepsAttempts,
-      mayRace,
-    });
-    if (cancelled || expired) void run.enter(cancelled ? "cancelled" : "expired");
+    // A request that is in flight could begin the deleted waits again.
+    if (forget) await run.waits.checking;
+    const saved = await run.order.save(operation, (notBefore) =>
+      run.backend.save(name, json, { ...options, keepsAttempts: job.keepsAttempts, mayRace, notBefore }),
+    );
+    if (saved.cancelled || saved.expired) void run.enter(saved.cancelled ? "cancelled" : "expired");
+    at = saved.at;
   } catch (error) {
     if (lacksKey(error)) {
       if (close || operation.method === "loop") run.refuse(tooOld(operation.label, close && "0.1.3"));
@@ -284,5 +293,6 @@ async function write(
   if (isProgress) job.hasEnqueued = false;
   if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
   values.set(name, { state: "saved", json });
+  if (name === operation.name) await run.order.pass(operation, at);
   return json;
 }

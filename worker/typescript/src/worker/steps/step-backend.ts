@@ -8,6 +8,11 @@ import type { Delivery } from "../protocol.js";
 /** Its value is `wake` once the handler has called `onCancel`, and `woken` in the runs after a cancellation. */
 export const ON_CANCEL_HEADER = "windlass-on-cancel";
 
+/** A job has it if its steps and waits return in the order of their stored times. */
+export const ORDER_HEADER = "windlass-step-order";
+/** A JSON list with the name of each call that has come after a suspension and woken the job. */
+export const LATE_CALLS_HEADER = "windlass-late-calls";
+
 /** The keys of a step in the HTTP API that this package reads. */
 export interface StepJson {
   name: string;
@@ -44,6 +49,8 @@ export interface SaveOptions {
   close?: string;
   keepsAttempts?: boolean;
   mayRace?: boolean;
+  /** The earliest time for the record. The response then has `at`. An older server refuses it. */
+  notBefore?: number | undefined;
 }
 
 export interface StepBackend {
@@ -51,9 +58,17 @@ export interface StepBackend {
   readonly workflows: WorkflowBackend;
   load(): Promise<StepJson[]>;
   /** `cancelled` means that the job should be released for its compensation. */
-  save(name: string, json: string, options: SaveOptions): Promise<{ cancelled?: boolean; expired?: boolean }>;
+  save(
+    name: string,
+    json: string,
+    options: SaveOptions,
+  ): Promise<{ cancelled?: boolean; expired?: boolean; at?: number }>;
   /** Returns the waits that have ended, or none if the job is suspended. An older server gets only the first. */
-  wait(waits: WaitJson[], keepsAttempts: boolean): Promise<StepJson[]>;
+  wait(waits: WaitJson[], keepsAttempts: boolean, notBefore?: number): Promise<StepJson[]>;
+  /** Like `wait`, but the job keeps its lease. The waits that have not ended will end after `notBefore`. */
+  check(waits: WaitJson[], notBefore: number): Promise<{ ended: StepJson[]; cancelled?: boolean }>;
+  /** Wakes the suspended job, because its handler has made a call with this name. */
+  wake(name: string): Promise<unknown>;
   now(): Promise<number>;
   wakeOnCancel(): Promise<void>;
   /** Returns whether the job was cancelled after `wakeOnCancel`. */
@@ -70,15 +85,17 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
-    save(name, json, { forget, abandon, close, keepsAttempts, mayRace }) {
+    save(name, json, { forget, abandon, close, keepsAttempts, mayRace, notBefore }) {
       const encode = (optional?: object): string => withMember({ lease, forget, close, ...optional }, "value", json);
-      const body = encode({ abandon, keep_attempts: keepsAttempts || undefined });
-      const olderBody = abandon || keepsAttempts ? encode() : undefined;
+      const body = encode({ abandon, keep_attempts: keepsAttempts || undefined, not_before_ms: notBefore });
+      const olderBody = (abandon || keepsAttempts) && notBefore === undefined ? encode() : undefined;
       return call({ method: "PUT", path: `${path}/${segment(name)}`, body, olderBody, expects: "count", mayRace });
     },
-    async wait(waits, keepsAttempts) {
+    async wait(waits, keepsAttempts, not_before_ms) {
       const [{ name, signals, until_ms }] = waits;
       const optional = keepsAttempts ? { keep_attempts: true } : undefined;
+      if (not_before_ms !== undefined)
+        return (await post<{ ended: StepJson[] }>("waits", "ended", { waits, not_before_ms, ...optional })).ended;
       try {
         if (waits.length > 1 || until_ms || optional)
           return (await post<{ ended: StepJson[] }>("waits", "ended", { waits }, optional)).ended;
@@ -90,6 +107,11 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
         signals,
       });
       return step.state === "suspended" ? [] : [step];
+    },
+    check: (waits, not_before_ms) => post("waits", "ended", { waits, suspend: false, not_before_ms }),
+    wake(name) {
+      const body = JSON.stringify({ lease, name });
+      return call({ method: "POST", path: `/jobs/${id}/wake`, body, expects: "count", outlivesLease: true });
     },
     now: async () => (await serverTime(call)) ?? Date.now(),
     wakeOnCancel: () => post("wake-on-cancel", "count"),

@@ -34,6 +34,10 @@ export class StepValues {
   readonly waits = new Map<string, Known>();
   /** Whether the run has begun new work, or has read a cursor from which it continues. */
   isReplayOver = false;
+  /** The highest time of the steps and waits of earlier runs, or 0 if the job has not begun. Signals do not count. */
+  latestLoaded = 0;
+  /** The same with the saves of this run, and the ends of its waits. */
+  latest = 0;
   readonly #backend: StepBackend;
   readonly #wokenBy: string | undefined;
   /** The entries of earlier runs that this run has not reached. */
@@ -57,10 +61,15 @@ export class StepValues {
       for (const { name, value, ...rest } of steps) {
         const known = { ...rest, json: stringifyExactly(value) };
         this.set(name, known);
+        if (known.state !== "signalled") this.noteTime((this.latestLoaded = Math.max(this.latestLoaded, known.at)));
         // Any other signal may have arrived before the job has reached its wait.
         if (known.state !== "signalled" || name === this.#wokenBy) this.#ahead.add(known);
       }
     }));
+  }
+
+  noteTime(at = 0): void {
+    this.latest = Math.max(this.latest, at);
   }
 
   /** Returns an entry, and notes that the handler has come this far. */

@@ -23,7 +23,8 @@ const blockedStop =
   settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 const health = new Health(sessions, post, settings.readiness);
 // A lease contains the id of its worker, which differs between the namespaces.
-const sessionOf = (lease: string): Session => sessions.find((session) => session.holds(lease)) ?? sessions[0];
+const sessionOf = (lease: string): Session =>
+  sessions.find((session) => session.holds(lease)) ?? sessions.find((session) => session.hasHeld(lease)) ?? sessions[0];
 
 const inAll = async (run: (session: Session) => Promise<void>): Promise<void> =>
   void (await Promise.all(sessions.map(run)));

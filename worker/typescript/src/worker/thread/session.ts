@@ -1,6 +1,6 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { chunksOf, hasCode, type Log, messageOf, sleep, Unreachable, WindlassError } from "../../common.js";
+import { chunksOf, deadlineIn, hasCode, type Log, messageOf, sleep, Unreachable, WindlassError } from "../../common.js";
 import {
   classify,
   type Connection,
@@ -39,6 +39,8 @@ const HEARTBEAT_TIMEOUT_MS = 3_000;
 const FETCH_TIMEOUT_MS = 10_000;
 /** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
 const REQUEST_TIMEOUT_MS = 30_000;
+/** How long such a request is repeated if no lease limits that. */
+const WITHOUT_LEASE_MS = 600_000;
 const LEAVE_TIMEOUT_MS = 2_000;
 const RACE_WAIT_MS_MIN = 1_000;
 /** How long a server counts as slow after it has responded to both a fetch and its copy. */
@@ -237,6 +239,11 @@ export class Session {
     return this.#leases.has(lease);
   }
 
+  /** A lease contains the id of its worker, so this also recognises one that has ended. */
+  hasHeld(lease: string): boolean {
+    return [...this.#identities.values()].some(({ id }) => lease.includes(id.replaceAll("-", "")));
+  }
+
   /** A lost lease is not renewed any more, so nothing should wait for its renewals. */
   #renewalsOf(lease: string): number {
     const held = this.#leases.get(lease);
@@ -335,14 +342,17 @@ export class Session {
     if (request.method !== "GET") await this.#leases.get(lease)?.output?.flush();
     let renewalsAtRefusal: number | undefined;
     const send = async (): Promise<string> => {
-      if (this.#renewalsOf(lease) === Infinity)
+      if (this.#renewalsOf(lease) === Infinity && !request.outlivesLease)
         throw new WindlassError("stale_lease", "the worker has lost the job's lease");
       return (await this.#connection.send(request, REQUEST_TIMEOUT_MS)).text;
     };
     const isProxyBlocking = (): boolean =>
       this.#renewalsOf(lease) - (renewalsAtRefusal ??= this.#renewalsOf(lease)) >= RENEWALS_MAX;
     // Giving up would run a finished step again, although the lease may outlast the outage.
-    return retry(send, { when: (error) => isTransient(error) || (isForeign(error) && !isProxyBlocking()) });
+    return retry(send, {
+      when: (error) => isTransient(error) || (isForeign(error) && !isProxyBlocking()),
+      ...(request.outlivesLease && { leftMs: deadlineIn(WITHOUT_LEASE_MS) }),
+    });
   }
 
   /** Returns whether these queues have ready jobs. A token that may not see this gets `none`. */

@@ -1,0 +1,113 @@
+// Holds back the outcomes of steps, so that every run gets them in the order of their stored times.
+//
+// `OpenWaits` decides when the first one returns, because the end of a wait may come before it.
+
+import { lacksKey, lacksRoute } from "../../transport.js";
+import { isWithin, type Operation } from "./place.js";
+import type { StepRun } from "./run.js";
+import { ORDER_HEADER } from "./step-backend.js";
+
+const ORDERED_METHODS = ["step", "tryStep", "loop"];
+
+/** A later run skips the steps inside a finished one, so they need no order. */
+const hasOrder = ({ method, inside }: Operation): boolean => !inside && ORDERED_METHODS.includes(method);
+
+export interface Outcome {
+  operation: Operation;
+  at: number;
+  /** The number of saves that had begun when it became known. */
+  savesBefore: number;
+  resolve(): void;
+  reject(error: unknown): void;
+}
+
+const laterFirst = (a: Outcome, b: Outcome): number => b.at - a.at || (a.operation.name < b.operation.name ? 1 : -1);
+
+export class StepOrder {
+  /** The number of saves of outcomes that have begun. */
+  saveCount = 0;
+  readonly #run: StepRun;
+  readonly #queue: Outcome[] = [];
+  #isSorted = true;
+  /** The numbers of the saves that are in flight, in ascending order. */
+  readonly #saving = new Set<number>();
+  #hasBranches = false;
+  #isServerTooOld = false;
+
+  constructor(run: StepRun) {
+    this.#run = run;
+  }
+
+  /** A job keeps the rule with which it has begun. This is valid once its steps are loaded. */
+  get isOn(): boolean {
+    const { job, producer, values } = this.#run;
+    const isChosen = ORDER_HEADER in job.headers || ((producer.options.defaults ?? 0) >= 2028 && !values.latestLoaded);
+    return isChosen && !this.#isServerTooOld;
+  }
+
+  get first(): Outcome | undefined {
+    if (!this.#isSorted) this.#queue.sort(laterFirst);
+    this.#isSorted = true;
+    return this.#queue.at(-1);
+  }
+
+  noteCall(operation: Operation): void {
+    if (this.#hasBranches || !hasOrder(operation)) return;
+    for (const other of this.#run.calls.pending) this.#hasBranches ||= hasOrder(other) && !isWithin(operation, other);
+  }
+
+  /** Returns whether one of the first `count` saves is in flight. It may get an earlier time than a known outcome. */
+  isSaving(count: number): boolean {
+    const [oldest = Infinity] = this.#saving;
+    return oldest <= count;
+  }
+
+  /** Sends a request with the earliest time for its records, or without one if the job has no stored order. */
+  async send<Value>(request: (notBefore?: number) => Promise<Value>, marginMs = 0): Promise<Value> {
+    try {
+      if (this.isOn) return await request(this.#run.values.latest + marginMs);
+    } catch (error) {
+      if (!lacksKey(error) && !lacksRoute(error)) throw error;
+      this.#isServerTooOld = true;
+    }
+    return request();
+  }
+
+  /** Saves a record. If it is the outcome of `operation`, `await pass(…)` must follow at once. */
+  async save<Saved extends { at?: number }>(
+    operation: Operation,
+    request: (notBefore?: number) => Promise<Saved>,
+  ): Promise<Saved> {
+    const number = ++this.saveCount;
+    if (hasOrder(operation)) this.#saving.add(number);
+    // Consecutive steps may share a millisecond. Otherwise their times would run ahead of the server's clock.
+    const saved = await this.send(request, this.#hasBranches ? 1 : 0).finally(() => this.#saving.delete(number));
+    this.#run.values.noteTime(saved.at);
+    return saved;
+  }
+
+  /** Resolves when it is the turn of a record that was saved at this time. The operation must count as running. */
+  pass(operation: Operation, at: number | undefined): Promise<void> | undefined {
+    if (at === undefined || !this.isOn || !hasOrder(operation)) return undefined;
+    this.#isSorted = false;
+    this.#run.notify();
+    const savesBefore = this.saveCount;
+    return new Promise((resolve, reject) => this.#queue.push({ operation, at, savesBefore, resolve, reject }));
+  }
+
+  holds(operation: Operation): boolean {
+    return this.#queue.some((outcome) => outcome.operation === operation);
+  }
+
+  rejectAll(error: unknown): void {
+    for (const outcome of this.#queue.splice(0)) outcome.reject(error);
+  }
+
+  /** Lets the first outcome return, and returns whether there was one. */
+  releaseFirst(): boolean {
+    if (!this.first) return false;
+    this.#queue.pop()?.resolve();
+    this.#run.notify();
+    return true;
+  }
+}
