@@ -6,7 +6,7 @@ import { type Endpoint, reloadToken } from "./endpoint.js";
 import { withoutBase64 } from "./names.js";
 import { Race } from "./race.js";
 import type { Answer, Request, Transport } from "./request.js";
-import { retry, unconfirmed } from "./retry.js";
+import { type Retries, retry, unconfirmed } from "./retry.js";
 import { defaultTransport } from "./socket-transport.js";
 
 /** The last try gets at least this long. Cutting it short would leave its effect in doubt. */
@@ -32,56 +32,64 @@ export class Connection {
   }
 
   /** Returns the decoded response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
-  async call<Body>(request: Request, giveUpMs: number): Promise<Body> {
+  call<Body>(request: Request, giveUpMs: number): Promise<Body> {
     const countdown = new Countdown(giveUpMs);
     // A node that does not respond must leave time for the others.
     const shareMs = giveUpMs / this.apis.length;
-    let isFull = false;
-    try {
-      const answer = await retry(
-        () => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN))),
-        {
-          isOnceOnly: request.isOnceOnly,
-          signal: request.signal,
-          when(error) {
-            isFull = classify(error).retry === "after_room";
-            return isTransient(error);
-          },
-          leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
-          giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
-        },
-      );
-      return answer.body;
-    } finally {
-      countdown.cancel();
-    }
+    const send = () => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN)));
+    const first = send();
+    return first.then(
+      ({ body }) => {
+        countdown.cancel();
+        return body;
+      },
+      async () => {
+        const retries = retriesOf(request, countdown, giveUpMs);
+        return (await retry(send, retries, first).finally(() => countdown.cancel())).body;
+      },
+    );
   }
 
   /** Makes one try. It sends the request again only in another form: for an older server, or with a rotated token. */
   send<Body>(request: Request, timeoutMs: number, mayReloadToken = true): Promise<Answer<Body>> {
     const { authorization } = this.endpoint.headers;
-    return new Promise<Answer<Body>>((resolve, reject) => new Race(this, request, timeoutMs, resolve, reject)).catch(
-      (error) => {
-        request.signal?.throwIfAborted();
-        const { olderBody, feature } = request;
-        const path = withoutBase64(request.path);
-        if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
-        if (lacksKey(error) && olderBody)
-          return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
-        if (feature && (lacksKey(error) || lacksRoute(error)))
-          throw new WindlassError("unsupported", tooOld(feature), error);
-        const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
-        if (!isStale || !mayReloadToken) throw error;
-        try {
-          reloadToken(this.endpoint);
-        } catch (problem) {
-          error.message += `; ${messageOf(problem)}`;
-        }
-        if (this.endpoint.headers.authorization === authorization) throw error;
-        return this.send(request, timeoutMs, false);
-      },
+    const recover = async (error: WindlassError): Promise<Answer<Body>> => {
+      request.signal?.throwIfAborted();
+      const { olderBody, feature } = request;
+      const path = withoutBase64(request.path);
+      if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
+      if (lacksKey(error) && olderBody)
+        return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
+      if (feature && (lacksKey(error) || lacksRoute(error)))
+        throw new WindlassError("unsupported", tooOld(feature), error);
+      const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
+      if (!isStale || !mayReloadToken) throw error;
+      try {
+        reloadToken(this.endpoint);
+      } catch (problem) {
+        error.message += `; ${messageOf(problem)}`;
+      }
+      if (this.endpoint.headers.authorization === authorization) throw error;
+      return this.send(request, timeoutMs, false);
+    };
+    return new Promise(
+      (resolve) => new Race(this, request, timeoutMs, resolve, (error) => resolve(recover(error as WindlassError))),
     );
   }
+}
+
+function retriesOf({ isOnceOnly, signal, failsIfFull }: Request, countdown: Countdown, giveUpMs: number): Retries {
+  let isFull = false;
+  return {
+    isOnceOnly,
+    signal,
+    when(error) {
+      isFull = classify(error).retry === "after_room";
+      return isTransient(error);
+    },
+    leftMs: () => (isFull && failsIfFull ? 0 : countdown.leftMs),
+    giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
+  };
 }
 
 /** Returns the error with which a call gives up. */

@@ -51,14 +51,14 @@ export class Race<Body> {
       () => this.#copyIfSilent(),
     );
     this.#stopListening = onAbort(request.signal, () => this.#end());
-    void this.#fly();
+    this.#fly();
   }
 
   get #mayRace(): boolean {
     return this.#request.mayRace ?? this.#request.method === "GET";
   }
 
-  async #fly(): Promise<void> {
+  #fly(): void {
     const connection = this.#connection;
     const { headers, urls } = connection.endpoint;
     const { idempotencyKey, waitMs = 0 } = this.#request;
@@ -67,17 +67,22 @@ export class Race<Body> {
     const flight: Flight = { api: connection.apis[node], headers, isCopy: this.#started++ > 0, state: "sent" };
     if (idempotencyKey) flight.headers = { ...headers, "idempotency-key": idempotencyKey };
     this.#flights.add(flight);
-    try {
-      const answer = decode<Body>(urls[node], this.#request, await connection.transport(this.#request, flight));
-      if (!this.#flights.delete(flight)) return;
-      if (flight.isCopy) connection.node = node;
-      connection.hasBeenServed = true;
-      connection.latencyMs = this.#countdown.usedMs - startMs - waitMs;
-      this.#onAnswer(answer);
-    } catch (error) {
+    const fail = (error: unknown): void => {
       if (this.#flights.delete(flight))
         this.#onError(node, error instanceof WindlassError ? error : unreachable(urls[node], error));
-    }
+    };
+    connection.transport(this.#request, flight).then((reply) => {
+      try {
+        const answer = decode<Body>(urls[node], this.#request, reply);
+        if (!this.#flights.delete(flight)) return;
+        if (flight.isCopy) connection.node = node;
+        connection.hasBeenServed = true;
+        connection.latencyMs = this.#countdown.usedMs - startMs - waitMs;
+        this.#onAnswer(answer);
+      } catch (error) {
+        fail(error);
+      }
+    }, fail);
   }
 
   #onAnswer(answer: Answer<Body>): void {
@@ -114,7 +119,7 @@ export class Race<Body> {
     }
     // Any request can move to another connection while none of its bytes has been sent.
     if (!this.#mayRace) this.#cancelFlights();
-    void this.#fly();
+    this.#fly();
   }
 
   #cancelFlights(): void {

@@ -7,7 +7,7 @@ import type { Request } from "./request.js";
 /** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
 const PAUSE_MS_MAX = 1_000;
 
-interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
+export interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
   /** The time until the deadline. By default there is none. */
   leftMs?(): number;
   /** Whether an error is retried. Defaults to `isTransient`. */
@@ -16,15 +16,16 @@ interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
   giveUp?(error: unknown, doubt: unknown): unknown;
 }
 
-/** Calls `send` until it succeeds, with growing pauses. */
+/** Calls `send` until it succeeds, with growing pauses. `sent` is the first try, if the caller has made it. */
 export async function retry<Value>(
   send: () => Promise<Value>,
   { isOnceOnly, signal, leftMs = () => Infinity, when = isTransient, giveUp }: Retries,
+  sent?: Promise<Value>,
 ): Promise<Value> {
   let doubt: unknown;
-  for (let failures = 1; ; failures++) {
+  for (let failures = 1; ; failures++, sent = undefined) {
     try {
-      return await send();
+      return await (sent ?? send());
     } catch (error) {
       signal?.throwIfAborted();
       // `StoreFull` promises that nothing was stored, which must be true of all tries.
