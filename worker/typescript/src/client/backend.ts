@@ -206,16 +206,16 @@ export class ServerBackend implements Backend {
   }
 
   /** Enqueues jobs of one queue atomically. */
-  async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
+  enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
     const encoded = jobs.map((job) => ({ id: job.id, outgoing: job.outgoing, body: bodyOf(job) }));
-    if (jobs.length > 1 || !canShareRequests)
-      return outlastOutage(this.endpoint.urls, () => this.#postJobs(encoded, this.#giveUpMs));
-    return [
-      await outlastOutage(this.endpoint.urls, () => this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0])),
-    ];
+    return outlastOutage(this.endpoint.urls, () =>
+      jobs.length > 1 || !canShareRequests
+        ? this.#postJobs(encoded, this.#giveUpMs)
+        : this.#enqueues.enqueue(jobs[0].fields.queue as string, encoded[0]),
+    );
   }
 
-  async #postJobs(jobs: JobBody[], giveUpMs: number): Promise<StoredJob[]> {
+  #postJobs(jobs: JobBody[], giveUpMs: number): Promise<StoredJob[]> {
     const [path, body] =
       jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
     const reportsDuplicate = jobs.some(({ outgoing }) => outgoing.idempotencyKey);
@@ -227,12 +227,13 @@ export class ServerBackend implements Backend {
       mayRace: jobs.every(mayRace),
       reportsDuplicate,
     };
-    const response = await this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, giveUpMs);
-    const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
-    // Taking just any JSON for a confirmation would lose the jobs.
-    if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined))
-      throw foreignResponse(request);
-    return stored;
+    return this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, giveUpMs).then((response) => {
+      const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
+      // Taking just any JSON for a confirmation would lose the jobs.
+      if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined))
+        throw foreignResponse(request);
+      return stored;
+    });
   }
 
   /** Publishes a message, and returns the number of queues that received it. */

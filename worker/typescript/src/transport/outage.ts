@@ -19,17 +19,9 @@ export class Outage {
     return leftMs <= 0 ? 0 : Math.min(giveUpMs, Math.max(leftMs, TRY_MS_MIN));
   }
 
-  /** Notes how a call ends, and passes its outcome on. */
-  async watch<Response>(call: Promise<Response>): Promise<Response> {
-    let failure: Unreachable | undefined;
-    try {
-      return await call;
-    } catch (error) {
-      if (error instanceof Unreachable) failure = error;
-      throw error;
-    } finally {
-      this.error = failure;
-      if (!failure) this.#respondedAt = performance.now();
-    }
+  /** Notes how a call has ended: with its error, or without one if it has succeeded. */
+  note(error?: unknown): void {
+    this.error = error instanceof Unreachable ? error : undefined;
+    if (!this.error) this.#respondedAt = performance.now();
   }
 }

@@ -56,24 +56,39 @@ export class Pool {
         return send(Math.min(Math.ceil(turnMs), leftMs())).finally(() => this.#turns.release());
       }
     }
-    return this.#inSlot((leftMs) => send(0, leftMs), this.#giveUpMs, signal);
+    return this.#inSlot(async (leftMs) => send(0, leftMs), this.#giveUpMs, signal);
   }
 
-  async #inSlot<Response>(
+  /** `send` must reject instead of throwing, or else its slot is lost. */
+  #inSlot<Response>(
     send: (leftMs: number) => Promise<Response>,
     giveUpMs: number,
     signal: AbortSignal | undefined,
   ): Promise<Response> {
     if (!canShareRequests) return send(giveUpMs);
-    const since = this.#calls.tryTake() ? undefined : performance.now();
-    if (since !== undefined) await this.#calls.take(signal, Infinity);
-    try {
-      const leftMs = since === undefined ? giveUpMs : this.#outage.leftMs(since, giveUpMs);
-      if (since !== undefined && leftMs === 0 && this.#outage.error) throw this.#outage.error;
-      return await this.#outage.watch(send(leftMs));
-    } finally {
+    if (this.#calls.tryTake()) return this.#releaseAfter(send(giveUpMs));
+    const since = performance.now();
+    return this.#calls.take(signal, Infinity).then(() => {
+      const leftMs = this.#outage.leftMs(since, giveUpMs);
+      if (leftMs > 0 || !this.#outage.error) return this.#releaseAfter(send(leftMs));
       this.#calls.release();
-    }
+      throw this.#outage.error;
+    });
+  }
+
+  #releaseAfter<Response>(call: Promise<Response>): Promise<Response> {
+    return call.then(
+      (response) => {
+        this.#outage.note();
+        this.#calls.release();
+        return response;
+      },
+      (error) => {
+        this.#outage.note(error);
+        this.#calls.release();
+        throw error;
+      },
+    );
   }
 }
 
