@@ -93,7 +93,12 @@ const MISSING_VALUE = /(?<![A-Za-z\d])(?:undefined|null|NaN|Invalid Date|\[objec
 interface Prepared extends EncodedJob {
   type: HandleType;
   backend: Backend;
+  /** The backends from which `backend` was chosen. */
+  backends: Namespaces;
 }
+
+/** The confirmation of a job, or of a message. */
+type Receipt = StoredJob & Partial<Published>;
 
 export class Producer {
   /** Job types, requests and handlers share these options, and applications log those objects. */
@@ -196,9 +201,9 @@ export class Producer {
     );
   }
 
-  /** Enqueues a job, or publishes a message. */
-  send(draft: Draft, tx: Transaction | undefined): Promise<JobHandle | Published> {
-    return this.#withQuery(tx, async (query) =>
+  /** Enqueues a job, or publishes a message. It may throw instead of rejecting. */
+  send(draft: Draft, tx: Transaction | undefined): Eager<JobHandle | Published> {
+    return this.#withQuery(tx, (query) =>
       andThen(this.#prepare(draft, query), (job: Prepared) => this.#sendOne(job, query)),
     );
   }
@@ -207,14 +212,17 @@ export class Producer {
    * With `tx`, `run` must not await anything needlessly before its INSERT. Otherwise a ROLLBACK of the caller could
    * overtake the INSERT, which the guard cannot see for every driver.
    */
-  #withQuery<Value>(tx: Transaction | undefined, run: (query: Query | undefined) => Promise<Value>): Promise<Value> {
+  #withQuery<Value>(tx: Transaction | undefined, run: (query: Query | undefined) => Eager<Value>): Eager<Value> {
     return tx === undefined ? run(undefined) : inTransaction(tx, this.warnOnce, run);
   }
 
-  async #sendOne(job: Prepared, query: Query | undefined): Promise<JobHandle | Published> {
-    const outcomes = await this.#deliver([job], query).catch((error): EnqueueOutcome[] => [{ error }]);
-    await this.#confirm([job], outcomes);
-    return outcomes[0].handle as JobHandle | Published;
+  #sendOne(job: Prepared, query: Query | undefined): Promise<JobHandle | Published> {
+    const confirm = (outcome: EnqueueOutcome): Eager<JobHandle | Published> =>
+      andThen(this.#confirm([job], [outcome]), () => outcome.handle as JobHandle | Published);
+    return this.#deliver([job], query).then(
+      (receipts) => confirm(this.#outcomesOf([job], receipts, query)[0]),
+      (error) => confirm({ error }),
+    );
   }
 
   /** Publishes messages in one request. Their ids make it safe to repeat. */
@@ -265,7 +273,7 @@ export class Producer {
   enqueueMany(
     requests: Iterable<JobRequest> | AsyncIterable<JobRequest>,
     tx: Transaction | undefined,
-  ): Promise<JobHandle[]> {
+  ): Eager<JobHandle[]> {
     return this.#withQuery(tx, (query) => this.#sendMany(requests, query));
   }
 
@@ -448,9 +456,10 @@ export class Producer {
       const namespace = query && this.#namespace;
       if (namespace) fields.headers = headersOfRow(fields, namespace);
       const { json: payload, type, rules } = draft;
+      const { backends } = this;
       // The server decides which namespace a row reaches.
-      const member = query ? this.members[0] : this.backends.memberFor({ fields, payload }, id);
-      return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, rules, backend }));
+      const member = query ? backends.members[0] : backends.memberFor({ fields, payload }, id);
+      return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, rules, backend, backends }));
     });
   }
 
@@ -471,13 +480,16 @@ export class Producer {
   }
 
   /** Runs `afterEnqueue` for the jobs of a request, and then throws the error of the first that was not stored. */
-  async #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Promise<void> {
-    if (this.options.afterEnqueue || this.spans)
+  #confirm(jobs: Prepared[], outcomes: EnqueueOutcome[]): Eager<void> {
+    const runHooks = async (): Promise<void> => {
       for (const [index, job] of jobs.entries()) await this.#afterEnqueue(job.outgoing, outcomes[index]);
-    for (const caller of callingJobs())
-      outcomes.forEach(({ handle }, index) => handle && noteEnqueue(caller, jobs[index].outgoing, handle));
-    const refused = outcomes.find(({ handle }) => !handle);
-    if (refused) throw refused.error;
+    };
+    return andThen(this.options.afterEnqueue || this.spans ? runHooks() : undefined, () => {
+      for (const caller of callingJobs())
+        outcomes.forEach(({ handle }, index) => handle && noteEnqueue(caller, jobs[index].outgoing, handle));
+      const refused = outcomes.find(({ handle }) => !handle);
+      if (refused) throw refused.error;
+    });
   }
 
   /**
@@ -485,25 +497,26 @@ export class Producer {
    */
   async #deliverFirst(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
     try {
-      return await this.#deliver(jobs, query);
+      return this.#outcomesOf(jobs, await this.#deliver(jobs, query), query);
     } catch (error) {
       if (jobs.length === 1 || !isTooLarge(error)) throw error;
       return this.#deliverFirst(jobs.slice(0, jobs.length >> 1), query);
     }
   }
 
-  async #deliver(jobs: Prepared[], query: Query | undefined): Promise<EnqueueOutcome[]> {
-    const { backend } = jobs[0];
-    const backends = query || this.members.length === 1 ? this.backends : new Namespaces([backend]);
-    if (query) {
-      await backend.insert(jobs, query);
-      this.#warnAboutRows(jobs);
-    }
-    if (jobs[0].outgoing.queue === undefined)
-      return [{ handle: { id: jobs[0].id, queues: query ? undefined : await backend.publish(jobs[0]) } }];
-    const entries: StoredJob[] = query ? jobs : await backend.enqueue(jobs);
+  #deliver(jobs: Prepared[], query: Query | undefined): Promise<Receipt[]> {
+    const { backend, id, outgoing } = jobs[0];
+    if (query) return this.#insert(jobs, query);
+    if (outgoing.queue === undefined) return backend.publish(jobs[0]).then((queues) => [{ id, queues }]);
+    return backend.enqueue(jobs);
+  }
+
+  #outcomesOf(jobs: Prepared[], receipts: Receipt[], query: Query | undefined): EnqueueOutcome[] {
+    const { backend, backends: all, id, outgoing } = jobs[0];
+    if (outgoing.queue === undefined) return [{ handle: { id, queues: receipts[0].queues } }];
+    const backends = query || all.members.length === 1 ? all : new Namespaces([backend]);
     return jobs.map((job, index) => {
-      const { id, duplicate_of, other_kind } = entries[index];
+      const { id, duplicate_of, other_kind } = receipts[index];
       if (other_kind !== undefined && !job.type.kinds.includes(other_kind))
         return { error: keyReused(job.outgoing, other_kind) };
       // If the server already knows an id that was generated for this call, only a response was lost.
@@ -522,7 +535,8 @@ export class Producer {
     });
   }
 
-  #warnAboutRows(jobs: Prepared[]): void {
+  async #insert(jobs: Prepared[], query: Query): Promise<Receipt[]> {
+    await jobs[0].backend.insert(jobs, query);
     // A program that only writes rows may have no server configured, and the one at the default URL would be another's.
     if (redirects.length > 0 || this.options.url !== undefined || variable("WINDLASS_URL"))
       void warnIfUnread(this.members, this.log);
@@ -531,6 +545,7 @@ export class Producer {
         'in the outbox, unique.onConflict "refuse" acts like "skip", because the key is compared after the commit',
       );
     }
+    return jobs;
   }
 
   async #afterEnqueue(job: OutgoingJob, outcome: EnqueueOutcome): Promise<void> {

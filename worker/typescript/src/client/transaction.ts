@@ -1,5 +1,6 @@
 // Keeps a row out of the outbox if its transaction has ended during the call. The row would commit on its own.
 
+import type { Eager } from "../common.js";
 import { type Query, queryOf, type Transaction } from "./outbox.js";
 
 /** The messages of PostgreSQL that the connection of a `pg` client emits. */
@@ -29,7 +30,7 @@ const callsOn = new WeakMap<Messages, Set<Call>>();
 export async function inTransaction<Value>(
   given: Transaction,
   warn: (message: string) => void,
-  run: (query: Query) => Promise<Value>,
+  run: (query: Query) => Eager<Value>,
 ): Promise<Value> {
   // A transaction of Drizzle holds that of its driver.
   const tx = Object(given)._?.session?.client ?? given;
