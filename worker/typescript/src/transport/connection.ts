@@ -6,7 +6,7 @@ import { type Endpoint, reloadToken } from "./endpoint.js";
 import { withoutBase64 } from "./names.js";
 import { Race } from "./race.js";
 import type { Answer, Request, Transport } from "./request.js";
-import { type Retries, retry, unconfirmed } from "./retry.js";
+import { retry, unconfirmed } from "./retry.js";
 import { defaultTransport } from "./socket-transport.js";
 
 /** The last try gets at least this long. Cutting it short would leave its effect in doubt. */
@@ -44,8 +44,19 @@ export class Connection {
         return body;
       },
       async () => {
-        const retries = retriesOf(request, countdown, giveUpMs);
-        return (await retry(send, retries, first).finally(() => countdown.cancel())).body;
+        let isFull = false;
+        const answer = await retry(send, {
+          first,
+          isOnceOnly: request.isOnceOnly,
+          signal: request.signal,
+          when(error) {
+            isFull = classify(error).retry === "after_room";
+            return isTransient(error);
+          },
+          leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
+          giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
+        }).finally(() => countdown.cancel());
+        return answer.body;
       },
     );
   }
@@ -76,20 +87,6 @@ export class Connection {
       (resolve) => new Race(this, request, timeoutMs, resolve, (error) => resolve(recover(error as WindlassError))),
     );
   }
-}
-
-function retriesOf({ isOnceOnly, signal, failsIfFull }: Request, countdown: Countdown, giveUpMs: number): Retries {
-  let isFull = false;
-  return {
-    isOnceOnly,
-    signal,
-    when(error) {
-      isFull = classify(error).retry === "after_room";
-      return isTransient(error);
-    },
-    leftMs: () => (isFull && failsIfFull ? 0 : countdown.leftMs),
-    giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
-  };
 }
 
 /** Returns the error with which a call gives up. */

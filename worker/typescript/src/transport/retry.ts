@@ -7,7 +7,9 @@ import type { Request } from "./request.js";
 /** The longest pause between two tries. A restarted server waits only three seconds for its workers. */
 const PAUSE_MS_MAX = 1_000;
 
-export interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
+interface Retries<Value> extends Pick<Request, "isOnceOnly" | "signal"> {
+  /** The first try, if the caller has already made it. */
+  first?: Promise<Value>;
   /** The time until the deadline. By default there is none. */
   leftMs?(): number;
   /** Whether an error is retried. Defaults to `isTransient`. */
@@ -16,16 +18,15 @@ export interface Retries extends Pick<Request, "isOnceOnly" | "signal"> {
   giveUp?(error: unknown, doubt: unknown): unknown;
 }
 
-/** Calls `send` until it succeeds, with growing pauses. `sent` is the first try, if the caller has made it. */
+/** Calls `send` until it succeeds, with growing pauses. */
 export async function retry<Value>(
   send: () => Promise<Value>,
-  { isOnceOnly, signal, leftMs = () => Infinity, when = isTransient, giveUp }: Retries,
-  sent?: Promise<Value>,
+  { first, isOnceOnly, signal, leftMs = () => Infinity, when = isTransient, giveUp }: Retries<Value>,
 ): Promise<Value> {
   let doubt: unknown;
-  for (let failures = 1; ; failures++, sent = undefined) {
+  for (let failures = 1; ; failures++, first = undefined) {
     try {
-      return await (sent ?? send());
+      return await (first ?? send());
     } catch (error) {
       signal?.throwIfAborted();
       // `StoreFull` promises that nothing was stored, which must be true of all tries.
