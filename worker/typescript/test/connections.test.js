@@ -260,6 +260,23 @@ describe("a program", { concurrency: 3 }, () => {
     assert.equal((await site.list()).length, 1);
   });
 
+  it("needs at most 12 promises and no new timer to await one enqueue after another", async (t) => {
+    const [line] = await run(
+      t,
+      await server(t),
+      `import { createHook } from "node:async_hooks";
+      const send = new Windlass({ giveUpAfter: "1m" }).define("send");
+      const counts = [];
+      createHook({ init: (_, type) => type in counts.at(-1) && counts.at(-1)[type]++ }).enable();
+      while (counts.push({ PROMISE: 0, Timeout: 0 }) <= 50) await send.enqueue(1);
+      console.log(JSON.stringify(counts.slice(0, 50)));`,
+    );
+    // The first enqueue creates the timers, and a slow one needs more of them.
+    const median = (type) => JSON.parse(line).sort((a, b) => a[type] - b[type])[25][type];
+    assert.ok(median("PROMISE") <= 12, `${median("PROMISE")} promises`);
+    assert.equal(median("Timeout"), 0);
+  });
+
   it("loses no call to an event loop that was blocked for longer than giveUpAfter", async (t) => {
     const site = await server(t);
     await run(

@@ -1,6 +1,7 @@
 // The reader of responses, the meaning of errors, silent connections, and TLS.
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
@@ -11,6 +12,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import tls from "node:tls";
 import fc from "fast-check";
 import { Unreachable } from "windlass-queue";
+import { startTimer } from "../dist/common/timer.js";
 import { classify, Connection, responseError } from "../dist/transport.js";
 import { ResponseReader } from "../dist/transport/response-reader.js";
 import { node, project, REPOSITORY } from "./support/project.js";
@@ -85,6 +87,36 @@ describe("the reader of responses", () => {
       ends.map((end) => read(Buffer.from(`HTTP/${end}`)).isReusable),
       [true, false, false, false],
     );
+  });
+});
+
+describe("a timer that follows a cancelled one", () => {
+  it("runs in the context of its own caller, and is not stopped by a second cancellation", async () => {
+    const caller = new AsyncLocalStorage();
+    const cancel = caller.run("first", () => startTimer(assert.fail, 7));
+    cancel();
+    const fired = gate();
+    caller.run("second", () => startTimer(() => fired.open(caller.getStore()), 7));
+    cancel();
+    assert.equal(await fired, "second");
+  });
+
+  it("gets its whole time", async () => {
+    startTimer(assert.fail, 200)();
+    await sleep(100);
+    const [fired, start] = [gate(), performance.now()];
+    startTimer(fired.open, 200);
+    await fired;
+    assert.ok(performance.now() - start > 190);
+  });
+
+  it("follows the fake timers of a test", (t) => {
+    startTimer(assert.fail, 7)();
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const task = t.mock.fn();
+    startTimer(task, 7);
+    t.mock.timers.tick(7);
+    assert.equal(task.mock.callCount(), 1);
   });
 });
 

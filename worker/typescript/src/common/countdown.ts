@@ -1,5 +1,7 @@
 // A time limit that a blocked event loop does not use up.
 
+import { startTimer } from "./timer.js";
+
 /** A request needs several turns of the event loop, and each slice contains at least one. */
 const SLICES_MIN = 20;
 const SLICE_MS_MAX = 250;
@@ -11,7 +13,7 @@ const SLICE_MS_MAX = 250;
 export class Countdown {
   usedMs = 0;
   leftMs: number;
-  #timer: ReturnType<typeof setTimeout>;
+  #cancel: () => void;
 
   /** `onTick` is called after each slice except the last. */
   constructor(ms: number, onEnd?: () => void, onTick?: () => void) {
@@ -21,13 +23,13 @@ export class Countdown {
       this.usedMs += sliceMs;
       this.leftMs -= sliceMs;
       if (this.leftMs <= 0) return onEnd?.();
-      this.#timer = setTimeout(tick, sliceMs);
+      this.#cancel = startTimer(tick, sliceMs);
       onTick?.();
     };
-    this.#timer = setTimeout(tick, sliceMs);
+    this.#cancel = startTimer(tick, sliceMs);
   }
 
   cancel(): void {
-    clearTimeout(this.#timer);
+    this.#cancel();
   }
 }
