@@ -13,7 +13,7 @@ MODULES = {
     "_codec": "_values.codec",
     "_flows": "_client.flows",
     "_handler_errors": "_core.handler_errors",
-    "_handlers": "_execution.handlers",
+    "_handlers": "_declarations.handlers",
     "_http": "_transport.connection",
     "_job": "_execution.job",
     "_json": "_transport.parsing",

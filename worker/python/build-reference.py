@@ -15,9 +15,9 @@ if len(sys.argv) != 2:
     sys.exit(__doc__)
 sys.path.insert(0, str(Path(__file__).parent / "src"))
 
-# This module imports its names at first use, and pdoc looks only at those that are already there.
-application = importlib.import_module("windlass_queue.django")
-vars(application).update({name: getattr(application, name) for name in application.__all__})
+# These modules import some names at first use, and pdoc looks only at those that are already there.
+for module in map(importlib.import_module, ["windlass_queue", "windlass_queue.django"]):
+    vars(module).update({name: getattr(module, name) for name in module.__all__})
 
 # Some classes, such as Django's `Task`, are generic only for type checkers. pdoc shows those annotations as written.
 warnings.filterwarnings("ignore", "Error parsing type annotation .* is not subscriptable")

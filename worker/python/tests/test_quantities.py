@@ -9,7 +9,7 @@ from datetime import timedelta
 
 import pytest
 
-from windlass_queue._execution.handlers import topic_matches, topics_overlap
+from windlass_queue._declarations.handlers import topic_matches, topics_overlap
 from windlass_queue._quantities import comma_separated, milliseconds, size_bytes, start_rate
 from windlass_queue._transport.parsing import UNREADABLE_PAYLOAD, parse_response
 from windlass_queue._transport.settings import Settings

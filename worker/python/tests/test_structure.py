@@ -1,9 +1,11 @@
-"""The package has no import cycle, and a production worker patches only what the manual lists."""
+"""The package has no import cycle, a producer loads no worker, and a worker patches only what the manual lists."""
 
 import ast
 import graphlib
 import importlib.util
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -26,6 +28,28 @@ def test_modules_have_no_import_cycle():
                 imported.update(f"{base}.{it.name}" if f"{base}.{it.name}" in graph else base for it in node.names)
     assert "windlass_queue._app" in graph["windlass_queue"]
     graphlib.TopologicalSorter(graph).prepare()
+
+
+PRODUCER = """
+import sys
+import windlass_queue
+
+jobs = windlass_queue.Windlass(sys.argv[1], timeout=60)
+jobs.job(kind="echo")(lambda text: text).enqueue("a")
+assert set(windlass_queue.__all__) <= set(dir(windlass_queue))
+assert not hasattr(windlass_queue, "Unknown")
+print(*sys.modules)
+from windlass_queue import *
+
+assert isinstance(jobs.worker(), Worker)
+"""
+
+
+def test_producer_loads_neither_the_worker_nor_the_steps_and_can_import_every_name(server):
+    modules = subprocess.check_output([sys.executable, "-c", PRODUCER, server.url], text=True, timeout=DEADLINE).split()
+    folders = {name.split(".")[1] for name in modules if name.startswith("windlass_queue.")}
+    assert "_client" in folders
+    assert not folders & {"_checks", "_execution", "_patches", "_steps", "_supervisor", "_worker"}
 
 
 @pytest.mark.parametrize("flag", ["--concurrency=1", "--no-patches", "--checks"])

@@ -38,7 +38,8 @@ The examples below continue the first example on the manual's page "Python". Tha
 and results, and "The Python worker" describes the command `windlass-worker`.
 """
 
-from typing import Final
+import importlib
+from typing import TYPE_CHECKING, Any, Final
 
 from . import _quantities
 from ._app import Windlass
@@ -66,17 +67,33 @@ from ._errors import (
     WindlassError,
     WorkflowFailed,
 )
-from ._execution.job import Job, current_job, current_jobs
-from ._execution.log_handler import AttemptLogHandler
-from ._steps import with_timeout
-from ._steps.signals import Signal
 from ._transactions.outbox import Row
 from ._transport.connection import VERSION
 from ._values.stored import TimedOut
-from ._worker.worker import Worker
 from ._workflows.handle import NodeStatus, WorkflowHandle, WorkflowStatus
 from ._workflows.nodes import Batch, BatchCounts, Node
 from ._workflows.workflow import Workflow
+
+# These names are imported at first use, so that a program that only enqueues loads neither the worker nor the steps.
+if TYPE_CHECKING:
+    from ._execution import AttemptLogHandler, Job, current_job, current_jobs
+    from ._steps import Signal, with_timeout
+    from ._worker.worker import Worker
+else:
+    _MODULE_OF = {
+        **dict.fromkeys(["AttemptLogHandler", "Job", "current_job", "current_jobs"], "._execution"),
+        **dict.fromkeys(["Signal", "with_timeout"], "._steps"),
+        "Worker": "._worker.worker",
+    }
+
+    def __getattr__(name: str) -> Any:
+        if name not in _MODULE_OF:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return globals().setdefault(name, getattr(importlib.import_module(_MODULE_OF[name], __name__), name))
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *_MODULE_OF})
+
 
 # pdoc finds the docstring of a variable only in the module that exports it.
 Duration = _quantities.Duration

@@ -8,7 +8,7 @@ import os
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import Any, ClassVar, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, ParamSpec, TypeVar, overload
 
 from typing_extensions import Unpack
 
@@ -41,7 +41,9 @@ from ._client import (
     status_of,
 )
 from ._core import (
+    DEFAULT_CONCURRENCY,
     DEFAULT_QUEUE,
+    DEFAULT_STOP_TIMEOUT,
     DEFAULTS,
     CeleryHints,
     JobOptions,
@@ -60,16 +62,26 @@ from ._core import (
     without_none,
     wrong_defaults,
 )
-from ._declarations import Declarations, Retention, Timing, prune_schedules, schedule_name
+from ._declarations import (
+    Around,
+    Declarations,
+    Handler,
+    Many,
+    Registry,
+    Retention,
+    Timing,
+    prune_schedules,
+    schedule_name,
+)
 from ._errors import ignoring
-from ._execution import Around, Handler, Many, Registry
 from ._quantities import Duration, names, seconds
 from ._transactions import Row, wait_for_inserts
 from ._transport import Secret, Settings, segment
 from ._values import ManySignature, MessageSignature, Signature, codec_for
-from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, WorkerOptions
-from ._worker.worker import Worker
 from ._workflows import Link, Workflow, WorkflowHandle
+
+if TYPE_CHECKING:
+    from ._worker.worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -696,6 +708,10 @@ class Windlass(CeleryHints):
         Timeouts include waits for the GIL, and Ctrl-C reaches the subprocesses of handlers. A handler that ignores a
         timeout or cancellation keeps its slot for 10 minutes, and then runs in addition to `concurrency`.
         """
+        # A program that only enqueues should not load the worker.
+        from ._worker.options import WorkerOptions
+        from ._worker.worker import Worker
+
         options = WorkerOptions.parse(
             queues,
             strict,

@@ -6,6 +6,7 @@ import importlib.util
 import sys
 from collections.abc import Sequence
 
+from ._core import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT
 from ._declarations import prune_schedules
 from ._errors import WindlassError
 from ._execution import wants_checks
@@ -17,7 +18,7 @@ from ._supervisor.reload import run_with_reload
 from ._supervisor.supervisor import Supervisor
 from ._supervisor.targets import TargetError, configure_logging, load
 from ._transport import VERSION
-from ._worker.options import DEFAULT_CONCURRENCY, DEFAULT_STOP_TIMEOUT, DEFAULT_STUCK_TIMEOUT, WorkerOptions
+from ._worker.options import DEFAULT_STUCK_TIMEOUT, WorkerOptions
 
 PROCESSES_MAX = 1_000
 _EXIT_USAGE = 2

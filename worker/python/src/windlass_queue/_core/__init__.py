@@ -16,8 +16,10 @@ from .leftovers import LEFTOVER_POLL, Leftovers
 from .logs import log, warn_once
 from .options import (
     CANCELLED_AT_HEADER,
+    DEFAULT_CONCURRENCY,
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
+    DEFAULT_STOP_TIMEOUT,
     DEFAULTS,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,

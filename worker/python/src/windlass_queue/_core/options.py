@@ -19,6 +19,9 @@ R_co = TypeVar("R_co", covariant=True)
 
 DEFAULT_QUEUE = "default"
 DEFAULT_EXCHANGE = "amq.topic"
+DEFAULT_CONCURRENCY = 16
+#: Below the 30 seconds after which Kubernetes kills a process.
+DEFAULT_STOP_TIMEOUT = 25
 REDELIVER_HEADER, THROTTLES_HEADER = "windlass-redeliver", "windlass-throttles"
 KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by"
 LIVE_LOG_HEADER = "windlass-live-log"

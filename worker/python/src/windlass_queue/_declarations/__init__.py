@@ -1,8 +1,9 @@
-"""Collects and stores subscriptions, schedules, limits and retention."""
+"""Collects and stores subscriptions, schedules, limits and retention, and registers handlers."""
 
 
 # The names that other folders use.
 # mypy: implicit-reexport
 
 from .declarations import Declarations, Retention, Timing, prune_schedules, refusal_of, schedule_name
+from .handlers import Around, Handler, Many, Registry, runs_alone, topic_matches
 from .stored_settings import StoredSettings

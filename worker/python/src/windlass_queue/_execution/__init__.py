@@ -4,10 +4,11 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .application import Application, Around, open_lifespan
+from .._declarations import Handler, Registry, runs_alone, topic_matches
+from .application import Application, open_lifespan
 from .conclusion import announce, decide, end_timeouts, pause_despite_stop, until_stop_is_noticed
-from .handlers import Handler, Many, Registry, runs_alone, topic_matches
 from .invocation import aexecute, execute, load_checks, wants_checks
+from .job import Job, current_job, current_jobs
 from .log_handler import AttemptLogHandler
 from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of
 from .sentry import AttemptFailed

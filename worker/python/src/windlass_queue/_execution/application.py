@@ -2,15 +2,12 @@
 
 import contextlib
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 from .._client import Client, Server
-from .._declarations import Declarations
+from .._declarations import Around, Declarations, Registry
 from .._values import signature_of
-from .handlers import Registry
-
-Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
 
 class Application(Client, Protocol):

@@ -31,6 +31,7 @@ from .._core import (
     unsent_jobs,
     without_defaults,
 )
+from .._declarations import Handler
 from .._errors import Snooze, Suspended
 from .._patches.started_work import track_unsent_jobs
 from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished, track_tasks
@@ -38,7 +39,6 @@ from .._values import Arguments
 from . import sentry
 from .application import Application
 from .conclusion import decide
-from .handlers import Handler
 from .job import Job, visible_jobs
 from .outcome import FAILURES, RELEASED, STOPPED, SUCCEEDED, SUSPENDED, Outcome, failure, outcomes_of, success
 

@@ -27,9 +27,9 @@ from .._core import (
     warn_once,
     without_none,
 )
+from .._declarations import Handler
 from .._errors import Dead, Retry, Snooze, Throttle
 from .._steps import encode_or_convert, find_unfinished
-from .handlers import Handler
 
 #: The server's limit for a result.
 _RESULT_BYTES_MAX = 1024 * 1024

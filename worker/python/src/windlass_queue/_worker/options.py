@@ -10,9 +10,6 @@ from .._execution import wants_checks
 from .._quantities import Duration, comma_separated, milliseconds, seconds
 from .probes import probe_address
 
-DEFAULT_CONCURRENCY = 16
-#: Below the 30 seconds after which Kubernetes kills a process.
-DEFAULT_STOP_TIMEOUT = 25
 DEFAULT_STUCK_TIMEOUT = 30
 CONCURRENCY_MAX = 5_000
 #: The server's default duration of a lease.

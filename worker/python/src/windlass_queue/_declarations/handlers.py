@@ -4,11 +4,14 @@ import dataclasses
 import inspect
 import itertools
 from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cached_property
 from typing import Any, NamedTuple
 
 from .._core import RunningJob, Unset, log
 from .._values import Arguments
+
+Around = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
 
 
 class Many(NamedTuple):
