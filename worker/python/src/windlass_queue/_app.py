@@ -489,6 +489,8 @@ class Windlass(CeleryHints):
         """Like `enqueue_many`, without blocking the event loop."""
         return await Submission(self, tx).asend(jobs)
 
+    _aenqueue_many = aenqueue_many
+
     def workflow(
         self, name: str | None = None, *, retention: Duration | None = None, deadline: Duration | None = None
     ) -> Workflow:

@@ -196,17 +196,20 @@ class Server(Connection):
     def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:
             return self._post(batch, self.request)
-        return [_receipt(self.store_one(batch[0].job.queue, batch[0].data))]
+        return [self.store_one(batch[0].job.queue, batch[0].data)]
 
-    def store_one(self, queue: str, data: bytes) -> Entry:
+    def store_one(self, queue: str, data: bytes) -> Receipt:
         self._check_process()
-        return self._merger.enqueue(queue, data)
+        return _receipt(self._merger.enqueue(queue, data))
 
     async def _astore(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:
             return await in_thread(self._post, batch, partial(self.request, since=time.monotonic()))
+        return [await self.astore_one(batch[0].job.queue, batch[0].data)]
+
+    async def astore_one(self, queue: str, data: bytes) -> Receipt:
         self._check_process()
-        return [_receipt(await self._merger.aenqueue(batch[0].job.queue, batch[0].data))]
+        return _receipt(await self._merger.aenqueue(queue, data))
 
     def publish_many(self, batch: Sequence[Prepared]) -> int:
         if not batch:

@@ -12,7 +12,6 @@ from typing_extensions import ParamSpec, Self, TypeVar, Unpack
 from .._core import (
     DEFAULT_QUEUE,
     CeleryHints,
-    JobOptions,
     Options,
     OutgoingJob,
     Unique,
@@ -33,7 +32,7 @@ from .._transactions import Row, framework, wait_for_inserts
 from .._values import MessageSignature, Signature
 from .client import Client
 from .handle import Handle
-from .submission import Submission, send_directly
+from .submission import Submission, Template
 
 P = ParamSpec("P")
 Item = TypeVar("Item")
@@ -44,7 +43,7 @@ Returned = TypeVar("Returned", default=Any)
 
 
 #: The options that are immutable and need no check at the time of an enqueue.
-_CONSTANT_OPTIONS = JobOptions.__optional_keys__ - {"group", "headers", "needs", "tags", "unique"}
+_CONSTANT_OPTIONS = Options.__optional_keys__ - {"headers", "needs", "run_at", "tags", "tx", "unique"}
 
 
 class Enqueueable(CeleryHints, Generic[P, R]):
@@ -89,11 +88,13 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         self._options = options
         self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
         # Report a wrong value where it was written, and not at the first enqueue.
-        body = OutgoingJob(self.kind, None, _defaults=self.app.defaults, **options).body()
+        job = self._job_with(None)
+        job.queue = self.queue
+        template = Template(job, job.body())
         is_constant = all(
             name in _CONSTANT_OPTIONS or (name, value) == ("headers", {}) for name, value in options.items()
         )
-        self._constant_body = body if is_constant else None
+        self._template = template if is_constant else None
         if options.get("unique") and not isinstance(self._signature, MessageSignature):
             for path in names(options["unique"].by):
                 if path.partition(".")[0] not in self._signature.parameters:
@@ -156,8 +157,8 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
         """
         payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
-        if self._constant_body and not unset and (id := send_directly(self.app, self._constant_body, payload)):
-            return self._handle(id, any_queue=False)
+        if self._template and (receipt := self._template.send(self.app, payload, unset)):
+            return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
         handle: Handle[R] = self.app.enqueue_many([self._job_with(payload, unset)])[0]
         return handle
 
@@ -165,11 +166,13 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
         try:
-            job = self.job(*args, **kwargs)
+            payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
         except Exception:
             await wait_for_inserts([self._options.get("tx")])
             raise
-        handle: Handle[R] = (await self.app.aenqueue_many([job]))[0]
+        if self._template and (receipt := await self._template.asend(self.app, payload, unset)):
+            return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
+        handle: Handle[R] = (await self.app.aenqueue_many([self._job_with(payload, unset)]))[0]
         return handle
 
     def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
@@ -250,10 +253,10 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         id = await in_thread(self.app.backend.find, lookup)
         return None if id is None else self._handle(id, any_queue=False)
 
-    def _handle(self, id: str, *, any_queue: bool) -> Handle[R]:
-        decode, kinds = self._signature.decode_result, (self.kind, *self.aliases)
+    def _handle(self, id: str, *, any_queue: bool, duplicate: bool = False) -> Handle[R]:
+        app, decode, kinds = self.app, self._signature.decode_result, (self.kind, *self.aliases)
         return Handle(
-            id, self.queue, False, self.app.backend, decode, kinds, _any_queue=any_queue, _strict=self.app.strict_values
+            id, self.queue, duplicate, app.backend, decode, kinds, _any_queue=any_queue, _strict=app.strict_values
         )
 
 

@@ -6,12 +6,13 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._core import (
     PAYLOAD_BYTES_MAX,
     OutgoingJob,
     RunningJob,
+    Unset,
     check_unique_paths,
     drop_forwarded_unique,
     encode_json,
@@ -20,9 +21,9 @@ from .._core import (
     log,
     queue_name,
     running,
-    time_ordered_id,
     undeclared_queue,
     warn_once,
+    with_defaults,
 )
 from .._errors import QueueFull, StoreFull, WindlassError
 from .._quantities import names
@@ -281,21 +282,51 @@ class Submission:
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
 
 
-def send_directly(app: Any, body: dict[str, Any], payload: Any) -> str | None:
-    """The fast path for one job with checked options. Returns its id, or `None` if the job needs a `Submission`."""
-    # A subclass, mock or wrapper of `enqueue_many` must see every job.
-    is_observed = app.before_enqueue or app.after_enqueue or app.enqueue_many != app._enqueue_many
-    if is_observed or type(server := app.backend) is not Server or running.get() or current_spans() or resolve(None):
-        return None
-    data = encode_json({"id": (id := time_ordered_id()), **body, "payload": payload})
-    if len(data) > PAYLOAD_BYTES_MAX:
-        return None
-    try:
-        server.store_one(body["queue"], data)
-    except (QueueFull, StoreFull) as error:
-        error.handles = [None]
-        raise
-    return id
+class Template(NamedTuple):
+    """The fast path for one job with checked options. Its methods return `None` if the job needs a `Submission`."""
+
+    #: A job with these options and no payload.
+    job: OutgoingJob[Any]
+    body: dict[str, Any]
+
+    def send(self, app: Any, payload: Any, unset: Unset) -> Receipt | None:
+        # A subclass, mock or wrapper of `enqueue_many` must see every job.
+        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, payload, unset)):
+            return None
+        server, data = prepared
+        try:
+            return self._confirm(server.store_one(self.job.queue, data))
+        except (QueueFull, StoreFull) as error:
+            error.handles = [None]
+            raise
+
+    async def asend(self, app: Any, payload: Any, unset: Unset) -> Receipt | None:
+        # With a framework, the thread that waits for this coroutine may have a transaction.
+        is_observed = app.aenqueue_many != app._aenqueue_many or type(framework.current) is not framework.Framework
+        if is_observed or not (prepared := self._prepare(app, payload, unset)):
+            return None
+        server, data = prepared
+        try:
+            return self._confirm(await server.astore_one(self.job.queue, data))
+        except (QueueFull, StoreFull) as error:
+            error.handles = [None]
+            raise
+
+    def _prepare(self, app: Client, payload: Any, unset: Unset) -> tuple[Server, bytes] | None:
+        has_hooks = app.before_enqueue or app.after_enqueue
+        if has_hooks or type(server := app.backend) is not Server or running.get() or current_spans() or resolve(None):
+            return None
+        body = {"id": self.job.choose_id(), **self.body, "payload": payload}
+        _warn_of_missing_values(self.job)
+        data = encode_json(with_defaults(body, unset) if unset else body)
+        return (server, data) if len(data) <= PAYLOAD_BYTES_MAX else None
+
+    def _confirm(self, receipt: Receipt) -> Receipt:
+        if (error := receipt.error_for(self.job)) is not None:
+            raise error
+        # The server can know a generated id only from an earlier try of this same request.
+        is_own = receipt.duplicate and self.job.id is None and self.job.idempotency_key is None
+        return Receipt(receipt.id) if is_own else receipt
 
 
 def _warn_of_missing_values(job: OutgoingJob[Any]) -> None:

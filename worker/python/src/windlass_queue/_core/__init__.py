@@ -11,7 +11,6 @@ from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
 from .headers import drop_forwarded_unique, with_namespace
 from .hints import CeleryHints
-from .ids import time_ordered_id
 from .leftovers import LEFTOVER_POLL, Leftovers
 from .logs import log, warn_once
 from .options import (
@@ -79,6 +78,7 @@ from .unset_fields import (
     encode_marked,
     has_marks,
     loads_marked,
+    with_defaults,
     without_defaults,
     without_marked,
 )
