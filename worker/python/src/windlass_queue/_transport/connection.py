@@ -116,8 +116,13 @@ class Connection:
         deadline = (time.monotonic() if since is None else max(since, self.responded_at)) + self.settings.timeout
         if deadline <= time.monotonic():
             raise Unreachable(f"the server at {self.settings.urls[self._node]} does not respond", "unreachable")
-        retries = Retries(may_repeat, deadline, len(self._nodes))
-        return retries.run(lambda: send(max(deadline - time.monotonic(), _TIMEOUT_MIN)))
+        retries = None
+        while True:
+            try:
+                return send(max(deadline - time.monotonic(), _TIMEOUT_MIN))
+            except WindlassError as error:
+                retries = retries or Retries(may_repeat, deadline, len(self._nodes))
+                time.sleep(retries.pause_after(error))
 
     def send(
         self, method: str, path: str, body: Any = None, timeout: float = 5.0, headers: Headers = None, wait: float = 0

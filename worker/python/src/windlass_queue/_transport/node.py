@@ -141,9 +141,6 @@ class Exchange:
         return True
 
     def _receive(self, timeout: float) -> bytes:
-        if data := self._received:
-            self._received = b""
-            return data
         if self._connection.gettimeout() != timeout:
             self._connection.settimeout(timeout)
         try:
@@ -156,7 +153,7 @@ class Exchange:
         """Returns the body of a successful response, or passes a download to `write`. Raises `WindlassError`."""
         response = None
         try:
-            response = Response(partial(self._receive, self._timeout), self._method)
+            response = Response(partial(self._receive, self._timeout), self._method, self._received)
             if response.status >= 300:
                 raise response_error(self.node.url, response, response.read())
             if write is None:

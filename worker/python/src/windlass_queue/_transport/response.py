@@ -26,8 +26,8 @@ class ProtocolError(OSError):
 class Response:
     """Reads the head at once, and the body on demand. `receive` returns the next bytes, or none at the end."""
 
-    def __init__(self, receive: Callable[[], bytes], method: str) -> None:
-        self._receive, self._buffer = receive, b""
+    def __init__(self, receive: Callable[[], bytes], method: str, received: bytes = b"") -> None:
+        self._receive, self._buffer = receive, received
         #: Whether the body has been read, and the connection can carry another request.
         self.is_reusable = False
         for _ in range(_INTERIM_RESPONSES_MAX):
