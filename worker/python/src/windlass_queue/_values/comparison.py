@@ -23,6 +23,7 @@ from .positions import Position
 Path = tuple[object, ...]
 
 _LISTS = (list, tuple, collections.deque)
+_SCALARS = (str, int, float, bool, type(None))
 #: The values that pydantic may convert to the annotated type without a loss.
 _CONVERTIBLE = (str, int, float, Decimal, dict, set, frozenset, *_LISTS)
 #: This version of `marshal` does not write which strings are interned or which objects are shared.
@@ -217,6 +218,8 @@ class Comparison:
             if field.exclude and name not in sent.model_fields_set and not self._strict:
                 continue
             item, other = sent.__dict__.get(name), arrived.__dict__.get(name)
+            if type(item) is type(other) and type(item) in _SCALARS and item == other:
+                continue
             try:
                 self.check(item, other, position.child(name), (*path, name))
             except ValueError:
@@ -227,7 +230,8 @@ class Comparison:
             is_dropped = name in sent.model_fields_set and name not in arrived.model_fields_set
             if is_dropped and type(item) is not type(other) and not self._is_equal(item, other):
                 raise _changed(item, other, (*path, name), "pass a value of the annotated type")
-        self.check(sent.model_extra or {}, arrived.model_extra or {}, position, path)
+        if sent.model_extra or arrived.model_extra:
+            self.check(sent.model_extra or {}, arrived.model_extra or {}, position, path)
         if self._strict and sent.__pydantic_private__ != arrived.__pydantic_private__:
             raise ValueError(at(path, "private attributes are not sent, so their values would be lost"))
 

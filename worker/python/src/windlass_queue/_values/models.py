@@ -56,7 +56,8 @@ def _adjust_model(
             if (default := plain.pop(written)) is not None:
                 omitted.setdefault(id(plain), {} if is_patch else KeyedDefaults())[written] = default
             continue
-        adjust(value, plain[written], position.child(name), strict, omitted)
+        if isinstance(plain[written], (dict, list)):
+            adjust(value, plain[written], position.child(name), strict, omitted)
         if [written] not in (paths := validation_paths(name, field)):
             # Workers in other languages go on reading the written name, if the model tolerates it.
             keeps_both = model.model_config.get("extra") in (None, "ignore")
