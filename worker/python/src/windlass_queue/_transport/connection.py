@@ -173,10 +173,6 @@ class Connection:
         self.token_changed_at, self.settings = time.monotonic(), current
         return True
 
-    def _header_lines(self, headers: Headers) -> str:
-        authorization = {"Authorization": f"Bearer {token}"} if (token := self.settings.token) else {}
-        return encode_headers(*{**self._headers, **authorization, **(headers or {})}.items())
-
     def _try(self, request: _Request) -> bytes:
         def send_copy(silent: Exchange) -> Exchange:
             self._avoid(silent.node)
@@ -201,7 +197,8 @@ class Connection:
         method, path, body, timeout, headers, wait, _ = request
         is_last_try = len(self._nodes) == 1 and timeout < 2 * _CONNECT_TIMEOUT
         connect_timeout = timeout if is_last_try else min(timeout, _CONNECT_TIMEOUT)
-        lines, first = self._header_lines(headers), self._node
+        authorization = {"Authorization": f"Bearer {token}"} if (token := self.settings.token) else {}
+        lines, first = encode_headers(*{**self._headers, **authorization, **(headers or {})}.items()), self._node
         for node in self._nodes[first:] + self._nodes[:first]:
             try:
                 return node.send(method, path, lines, body, timeout + wait, connect_timeout)

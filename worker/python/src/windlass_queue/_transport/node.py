@@ -69,12 +69,16 @@ class Node:
             connection = self._connect(connect_timeout)
             timeout = max(timeout - (time.monotonic() - started), timeout / 10)
         try:
-            exchange = Exchange(self, connection, method, timeout)
-            exchange.write(head + body if body else head)
-            return exchange
+            # A small request fits into the socket's buffer, so the previous timeout can stay. That saves a system call.
+            if len(data := head + body if body else head) > _SEND_BUFFER_BYTES:
+                connection.settimeout(timeout)
+            connection.sendall(data)
+        except (ConnectionError, ssl.SSLEOFError):
+            pass  # A proxy may refuse a large body and close the connection early. Its response can still be read.
         except BaseException:
             connection.close()
             raise
+        return Exchange(self, connection, method, timeout)
 
     def keep(self, connection: socket.socket) -> None:
         if len(self._idle) < _IDLE_CONNECTIONS_MAX:
@@ -121,16 +125,6 @@ class Exchange:
     def __init__(self, node: Node, connection: socket.socket, method: str, timeout: float) -> None:
         self.node, self._connection, self._method, self._timeout = node, connection, method, timeout
         self._received = b""
-
-    def write(self, data: bytes) -> None:
-        # A small request fits into the socket's buffer, so the previous timeout can stay. That saves a system call.
-        if len(data) > _SEND_BUFFER_BYTES:
-            self._connection.settimeout(self._timeout)
-        # A proxy may refuse a large body and close the connection early. Its response can still be read.
-        try:
-            self._connection.sendall(data)
-        except (ConnectionError, ssl.SSLEOFError):
-            return
 
     def responds_within(self, seconds: float) -> bool:
         """A broken connection counts as a response, which `read` then reports."""
