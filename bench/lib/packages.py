@@ -91,9 +91,11 @@ class RedisServer:
 class Library:
     """One row of the table: a library with its worker's settings and its server."""
 
-    def __init__(self, name, version, server, setting, producer, workers, **variables):
+    def __init__(self, name, version, server, setting, producer, workers, forms=(), **variables):
         self.name, self.version, self.server, self.setting = name, version, server, setting
         self.producer, self.workers, self.variables = producer, workers, variables
+        # The values of the producer's flag --form, which are further ways to enqueue one job.
+        self.forms = forms
         self.backlog_rates = []
 
     def start(self, command, **more):
@@ -105,10 +107,10 @@ class Library:
     def unfinished(self):
         return self.server.unfinished(self.port)
 
-    def produce(self, processes, jobs, seconds, window, callers=1):
+    def produce(self, processes, jobs, seconds, window, callers=1, flags=()):
         """Runs producers until each has sent `jobs` or run for `seconds`, and returns their reports."""
         before = self.unfinished()
-        command = [*self.producer, "--n", jobs, "--secs", seconds, "--window", window, "--conns", callers]
+        command = [*self.producer, "--n", jobs, "--secs", seconds, "--window", window, "--conns", callers, *flags]
         started = [self.start(command, stdout=subprocess.PIPE) for _ in range(processes)]
         outputs = [process.communicate()[0] for process in started]
         if any(process.returncode for process in started):
@@ -159,6 +161,16 @@ class Library:
         (start, before), (end, after) = samples[1:] if lasted else samples[:2]
         return {"n": before - after, "secs": end - start, "rate": (before - after) / (end - start)}, lasted
 
+    def measure_form(self, form: str, seconds: int, recorder: Recorder) -> None:
+        """Uses a new server, so that these jobs do not become a part of the measured backlog."""
+        self.port = free_port()
+        server = self.server.start(self.port)
+        try:
+            (sent,) = self.produce(1, 10**9, seconds, window=1, flags=["--form", form])
+            recorder.add(form, {"n": sent["n"], "secs": sent["secs"], "rate": sent["n"] / sent["secs"]})
+        finally:
+            server.stop()
+
     def measure(self, seconds, recorder):
         """Measures both rates once, on a new server."""
         self.port = free_port()
@@ -195,7 +207,7 @@ def python_libraries(binary):
 
     count = PYTHON_PROCESSES
     worker = [BIN / "windlass-worker", "windlass_app:jobs", "--processes", count]
-    yield library("Windlass", WindlassServer(binary), "defaults", [worker])
+    yield library("Windlass", WindlassServer(binary), "defaults", [worker], forms=["model", "aenqueue"])
 
     keys = [("llen", "celery"), ("hlen", "unacked")]
     worker = [BIN / "celery", "-A", "celery_app", "worker", "--without-gossip", "--without-mingle", "--without-heartbeat"]
@@ -250,6 +262,8 @@ def compare(binary, rounds, seconds, page, prepare_only, save):
                 about = {"language": language, "version": library.version, "durable": library.server.durable}
                 with recorder.turn(number, library.name, f"{library.setting}; {library.server.name}", **about):
                     library.measure(seconds, recorder)
+                    for form in library.forms:
+                        library.measure_form(form, seconds, recorder)
     text = tables.packages(recorder.rows())
     print(text)
     if page:

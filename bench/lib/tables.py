@@ -91,7 +91,25 @@ def packages(rows: Rows) -> str:
         group = rows.where(language=language)
         labels = {f"{language}, jobs/s": "peer", "setting": "setting", "durable": "durable"}
         parts.append(by_system(group, group.where(peer="Windlass"), labels, columns))
+    if rows.where(test="aenqueue").records:
+        parts.append(single_enqueues(rows))
     return "\n\n".join(parts)
+
+
+def single_enqueues(rows: Rows) -> str:
+    """Compares each way to enqueue one job with Dramatiq or BullMQ on a Redis that syncs."""
+    lines = [
+        ("TypeScript, `enqueue`", "Node", "enq1", "BullMQ"),
+        ("Python, `enqueue`", "Python", "enq1", "Dramatiq"),
+        ("Python, `enqueue` of a model", "Python", "model", "Dramatiq"),
+        ("Python, `aenqueue`", "Python", "aenqueue", "Dramatiq"),
+    ]
+    body = []
+    for heading, language, test, peer in lines:
+        own = rows.where(peer="Windlass", language=language).figure(test)
+        other = rows.where(peer=peer, durable=True).figure("enq1")
+        body.append([heading, own.text(), f"{peer}: {other.text()}", own.ratio(other)])
+    return table(["one producer, jobs/s", "Windlass", "the peer, with a Redis that syncs", "Windlass ÷ the peer"], body)
 
 
 def workflows(rows: Rows) -> str:
