@@ -21,6 +21,7 @@ mod redelivery;
 mod restart;
 mod sagas;
 mod spread;
+mod step_order;
 mod step_repairs;
 mod values;
 mod verdicts;

@@ -16,6 +16,9 @@ pub enum Defaults {
     ///
     /// - A cancellation also stops a handler that has called [`on_cancel`](crate::JobCtx::on_cancel), unless
     ///   one of its steps is running.
+    /// - A [wait](crate::JobCtx::wait_for) begins and ends while steps run, and concurrent steps and waits
+    ///   return in the same order in every run. A job keeps the rule with which it has stored its first step
+    ///   or wait. With a server that does not support this, the earlier rule applies.
     V2028,
 }
 

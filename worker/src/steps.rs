@@ -6,6 +6,8 @@ mod digest;
 mod failures;
 mod loops;
 mod open_waits;
+mod order;
+mod ordered;
 mod replay;
 mod run_state;
 mod series;
@@ -20,7 +22,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
-use windlass_core::job::{Payload, WOKEN_BY, steps_in};
+use windlass_core::job::{Payload, STEP_ORDER, WOKEN_BY, steps_in};
 use windlass_core::requests::calls::{SaveValue, StepSaved};
 use windlass_core::requests::{ErrorCode, Request, StepKind, StepState};
 use windlass_core::step::StepFailure;
@@ -32,6 +34,7 @@ pub use waits::FirstSignal;
 
 use crate::client::Client;
 use crate::context::{JobCtx, lease_of};
+use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{derived_id, now};
@@ -56,6 +59,10 @@ tokio::task_local! {
 /// [`Error::Invalid`] if one of these rules is broken, [`Error::Value`] if a stored value does not have the
 /// requested type, and the errors of [`Client::call`]. If the handler passes on an error for a broken rule,
 /// the job becomes dead.
+///
+/// With [`Defaults::V2028`], concurrent steps, loops and waits return one at a time, in the order in which
+/// the server has stored their outcomes. A `select!` or `FuturesUnordered` of them therefore has the same
+/// winner in every run. A step that loses is dropped, and its function may start again in each later run.
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
     /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker
@@ -110,15 +117,19 @@ impl JobCtx {
     {
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*loops::name_of_step(&name));
+        let _call = state.begin_call(name);
         let claim = state.claim(name, StepKind::Step)?;
         loops::forget_if_older_than_turn(state, name);
         let value = match state.finished(name) {
-            Some(value) => value,
+            Some(value) => {
+                self.replay_in_order(state, name).await;
+                value
+            }
             None => {
                 self.run_step(state, name, async {
                     let value = call(self, name, timeout, work).await?;
                     self.check_not_stopped_early()?;
-                    self.store(state, self.new_save(name, value.clone())).await.map(|()| value)
+                    self.store_in_order(state, self.new_save(name, value.clone())).await.map(|()| value)
                 })
                 .await?
             }
@@ -221,23 +232,39 @@ impl JobCtx {
         state.replay().is_over = true;
         let is_progress = save.forget.is_some() || state.saved(&save.name).is_none();
         save.keep_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
+        if save.forget.is_some() {
+            // A check that is in flight could register a deleted wait again.
+            Box::pin(state.finish_check()).await;
+        }
+        save.not_before_ms = state.order(|order| order.next_save());
         let saved = self.note_lost_lease(Box::pin(self.send_save(save.clone())).await)?;
+        match saved.at {
+            Some(at) => state.order(|order| order.latest = order.latest.map(|latest| latest.max(at))),
+            None if save.not_before_ms.is_some() => state.activity.change_waits(|open| open.order.stop()),
+            None => {}
+        }
         state.is_cancelled.fetch_or(saved.cancelled, Ordering::Release);
         self.running().stop.is_draining.fetch_or(saved.expired, Ordering::Release);
         if is_progress {
             crate::room::set_has_enqueued(Some(self), false);
         }
         save.forget.iter().for_each(|forgotten| state.forget(forgotten));
-        let value = Some(save.value);
+        let (value, at) = (Some(save.value), saved.at.unwrap_or_else(now));
         state.insert(
             &save.name,
-            Stored { state: StepState::Saved, value, at: now(), deadline: None, is_loaded: false },
+            Stored { state: StepState::Saved, value, at, deadline: None, is_loaded: false },
         );
         Ok(())
     }
 
-    async fn send_save(&self, save: SaveValue) -> Result<StepSaved, Error> {
+    async fn send_save(&self, mut save: SaveValue) -> Result<StepSaved, Error> {
         self.flush_output().await;
+        if save.not_before_ms.is_some() {
+            match self.invoke(save.clone()).await {
+                Err(error) if ordered::is_refusal(&error) => save.not_before_ms = None,
+                saved => return saved,
+            }
+        }
         if save.has_options() {
             match self.invoke(save.clone()).await {
                 // A server before 0.1.3 has none of the options, but the step must still be saved.
@@ -286,12 +313,20 @@ impl JobCtx {
             return Err(Error::Cancelled);
         }
         let load = async {
-            if steps_in(self.headers()).is_none() {
-                return Ok(Vec::new());
+            let mut records = Vec::new();
+            if steps_in(self.headers()).is_some() {
+                let client = self.own_client();
+                let job = client.job(self.id()).in_queue(self.queue().as_str());
+                records = Box::pin(self.outlast_outage(|| job.steps())).await?;
             }
-            let client = self.own_client();
-            let job = client.job(self.id()).in_queue(self.queue().as_str());
-            Box::pin(self.outlast_outage(|| job.steps())).await
+            // A job keeps the rule with which it has stored its first record.
+            if self.header(STEP_ORDER).is_some()
+                || self.running().client.hooks().defaults >= Some(Defaults::V2028)
+                    && records.iter().all(|record| record.state == StepState::Signalled)
+            {
+                state.order(|order| order.start(&records));
+            }
+            Ok(records)
         };
         state.load_once(self.header(WOKEN_BY), load).await?;
         Ok(state)
@@ -320,7 +355,10 @@ struct UnsavedStep<'a>(Option<(&'a JobCtx, &'a str)>);
 
 impl Drop for UnsavedStep<'_> {
     fn drop(&mut self) {
-        if let Some((_, step)) = self.0.filter(|(job, _)| job.running().stop.reason().is_none()) {
+        if let Some((job, step)) = self.0
+            && job.running().stop.reason().is_none()
+            && job.running().steps.state().finished(step).is_none()
+        {
             log::warning!(step, "the step was dropped before it was saved, so its effect may be repeated");
         }
     }

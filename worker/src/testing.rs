@@ -35,7 +35,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, JobState, STEPS};
+use windlass_core::job::{JobSpec, JobState, STEP_ORDER, STEPS};
 use windlass_core::limits;
 use windlass_core::wire::{self, Delivery, Token};
 
@@ -177,6 +177,9 @@ async fn run_to_end(
     loop {
         if fake.has_steps(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEPS) {
             delivery.headers.push((STEPS.to_owned(), String::new()));
+        }
+        if fake.is_ordered(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEP_ORDER) {
+            delivery.headers.push((STEP_ORDER.to_owned(), String::new()));
         }
         match run(settings, delivery.clone(), fake, slots, &mut progress).await {
             Some(FinishedAttempt { verdict: Some(verdict), job }) => {

@@ -1,19 +1,20 @@
 //! Lets the steps and waits of one run take turns. A suspension or an error would otherwise interrupt a step
 //! between its effect and its save.
 
-use std::sync::Arc;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
 use tokio::sync::watch;
 use windlass_core::requests::calls::OpenWait;
+use windlass_core::time::Timestamp;
 
 use super::open_waits::{Move, OpenWaits};
 
-/// The interval at which a wait checks whether the steps before it are still being polled.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval at which a wait checks whether it has ended, and whether the steps are still being polled.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A step counts as neglected if it has been ready to go on for this many checks.
 const NEGLECTED_CHECKS: u32 = 6;
 /// How long the error of a step waits for the steps beside it.
@@ -26,7 +27,7 @@ const ABORT_WAIT: Duration = Duration::from_millis(100);
 pub(super) struct Activity(watch::Sender<InProgress>);
 
 #[derive(Debug, Default)]
-struct InProgress {
+pub(super) struct InProgress {
     steps: Vec<Arc<RunningStep>>,
     waits: OpenWaits,
     /// Whether a request about waits is in flight.
@@ -46,10 +47,12 @@ impl InProgress {
 }
 
 /// The waker of a running step, which notices whether the step is polled after it was woken.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RunningStep {
     name: String,
-    task: AtomicWaker,
+    /// Locked during a wake. A [probe](super::order::Order::probe) would otherwise have no effect while
+    /// another thread is in the middle of one.
+    task: Mutex<Option<Waker>>,
     is_woken: AtomicBool,
     /// How often the step has been polled.
     polls: AtomicU32,
@@ -58,8 +61,26 @@ struct RunningStep {
 impl Wake for RunningStep {
     fn wake(self: Arc<Self>) {
         self.is_woken.store(true, Ordering::Release);
-        self.task.wake();
+        self.task.lock().unwrap_or_else(PoisonError::into_inner).as_ref().inspect(|task| task.wake_by_ref());
     }
+}
+
+impl RunningStep {
+    async fn run<F: Future>(self: &Arc<Self>, mut work: Pin<&mut F>) -> F::Output {
+        let waker = Waker::from(Arc::clone(self));
+        std::future::poll_fn(|context| {
+            *self.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(context.waker().clone());
+            self.is_woken.store(false, Ordering::Release);
+            self.polls.fetch_add(1, Ordering::Relaxed);
+            work.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+        .await
+    }
+}
+
+/// Gives a wait a waker like that of a step, so that it can be probed.
+pub(super) async fn run_wait<F: Future>(wait: Pin<&mut F>) -> F::Output {
+    Arc::<RunningStep>::default().run(wait).await
 }
 
 /// A guard for a step that runs, a wait that is in flight, or an error that is held back.
@@ -73,7 +94,7 @@ impl<F: Fn(&mut InProgress)> Drop for Active<'_, F> {
 
 /// Lets the other branches of a `select!` or `join!` run until they need the server. A task polls its
 /// branches in any order, so one yield is not enough.
-async fn let_other_branches_run() {
+pub(super) async fn let_other_branches_run() {
     for _ in 0..4 {
         tokio::task::yield_now().await;
     }
@@ -83,20 +104,12 @@ impl Activity {
     /// Runs a step once no wait is in flight, and holds back waits until it has ended. A step inside another
     /// one must not wait for an error, which waits for the outer step.
     pub(super) async fn run_step<T>(&self, name: &str, is_nested: bool, work: impl Future<Output = T>) -> T {
-        let (task, is_woken, polls) = Default::default();
-        let step = Arc::new(RunningStep { name: name.to_owned(), task, is_woken, polls });
+        let step = Arc::new(RunningStep { name: name.to_owned(), ..RunningStep::default() });
         let may_begin = |now: &InProgress| !now.is_waiting && (is_nested || now.errors.is_empty());
         self.begin(may_begin, |now| now.steps.push(Arc::clone(&step))).await;
         let _running =
             Active(self, |now: &mut InProgress| now.steps.retain(|other| !Arc::ptr_eq(other, &step)));
-        let (mut work, waker) = (std::pin::pin!(work), Waker::from(Arc::clone(&step)));
-        std::future::poll_fn(|context| {
-            step.task.register(context.waker());
-            step.is_woken.store(false, Ordering::Release);
-            step.polls.fetch_add(1, Ordering::Relaxed);
-            work.as_mut().poll(&mut Context::from_waker(&waker))
-        })
-        .await
+        step.run(pin!(work)).await
     }
 
     /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
@@ -114,6 +127,37 @@ impl Activity {
         self.0.send_modify(|now| change(&mut now.waits));
     }
 
+    /// Like [`Activity::change_waits`], but notifies no call that waits for a change.
+    pub(super) fn with_waits<T>(&self, access: impl FnOnce(&mut OpenWaits) -> T) -> T {
+        self.quietly(|now| access(&mut now.waits))
+    }
+
+    fn quietly<T>(&self, access: impl FnOnce(&mut InProgress) -> T) -> T {
+        let mut output = None;
+        self.0.send_if_modified(|now| {
+            output = Some(access(now));
+            false
+        });
+        output.expect("the function was called")
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<InProgress> {
+        self.0.subscribe()
+    }
+
+    /// Returns the waits and the time for a check, if one is needed. The flag is set under the lock, so that
+    /// it is seen by every call that finds one of these waits closed, or begins to suspend the job.
+    pub(super) fn begin_check(
+        &self,
+        is_due: bool,
+        is_checking: &watch::Sender<bool>,
+    ) -> Option<(Vec<OpenWait>, Timestamp)> {
+        self.quietly(|now| {
+            let check = now.waits.to_check(!now.steps.is_empty(), is_due).filter(|_| !now.is_waiting);
+            check.inspect(|_| _ = is_checking.send_replace(true))
+        })
+    }
+
     /// Waits until an open wait must act, and the other branches of the handler have come to rest. Returns
     /// the waits that it must send, with a guard like that of [`Activity::begin_wait`], or `None` if it may
     /// return.
@@ -123,7 +167,10 @@ impl Activity {
     ) -> Result<Option<(Vec<OpenWait>, impl Sized + use<'_>)>, String> {
         let mut changes = self.0.subscribe();
         loop {
-            if changes.borrow_and_update().next_move(wait).is_none() {
+            if changes.borrow_and_update().waits.has_queued_end(wait) {
+                return Ok(None);
+            }
+            if changes.borrow().next_move(wait).is_none() {
                 tokio::select! {
                     biased;
                     _ = changes.changed() => {}
@@ -185,11 +232,12 @@ impl Activity {
     /// paused.
     async fn skip_neglected_waits(&self) {
         // After one long interval, the cause could be a blocked thread.
-        for _ in 0..2 {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-        if !self.0.send_if_modified(|now| !now.is_waiting && now.waits.skip_ended()) {
-            std::future::pending::<()>().await;
+            if self.0.send_if_modified(|now| !now.is_waiting && now.waits.skip_ended()) {
+                return;
+            }
         }
     }
 

@@ -113,8 +113,10 @@ impl JobCtx {
         }
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*name_of_step(&name));
+        let _call = state.begin_call(name);
         let claim = state.claim(name, StepKind::Step)?;
         forget_if_older_than_turn(state, name);
+        self.replay_in_order(state, name).await;
         loop {
             let (mut failures, mut forgotten) = (1, None);
             match state.saved(name).map(|value| StepFailure::of(&value).filter(|it| !it.unsaved).ok_or(value))
@@ -158,7 +160,7 @@ impl JobCtx {
                 };
                 let mut save = self.new_save(name, value);
                 save.forget = forgotten;
-                self.store(state, save).await
+                self.store_in_order(state, save).await
             })
             .await?;
         }

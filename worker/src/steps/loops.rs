@@ -34,6 +34,8 @@ struct Turn {
     name: String,
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
+    /// The number of these loops.
+    depth: usize,
     used: Mutex<Forgotten>,
     /// The waits that the turn has begun, and whether each has signals with other names.
     opened: Mutex<BTreeMap<String, bool>>,
@@ -74,6 +76,11 @@ pub(super) fn suffix() -> String {
     TURN.try_with(|turn| turn.suffix.clone()).unwrap_or_default()
 }
 
+/// Returns the number of enclosing loops.
+pub(super) fn depth() -> usize {
+    TURN.try_with(|turn| turn.depth).unwrap_or(0)
+}
+
 pub(super) fn current_name() -> Option<String> {
     TURN.try_with(|turn| turn.name.clone()).ok()
 }
@@ -96,6 +103,9 @@ impl Turn {
             state.abandon(&name);
             if has_signals { &mut used.waits } else { &mut save.abandon }.push(name);
         }
+        // A step is noted again after each failure.
+        used.steps.sort_unstable();
+        used.steps.dedup();
         let (name, max) = (&save.name, limits::FORGOTTEN_STEPS_MAX);
         if used.names().count() > max {
             return Err(state.misuse(format!("a turn of loop {name:?} has more than {max} steps and waits")));
@@ -214,9 +224,11 @@ impl JobCtx {
     {
         check_outside_step(name)?;
         let (state, name) = (self.run_state().await?, &*self.own_name(name));
+        let _call = state.begin_call(name);
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
         forget_if_older_than_turn(state, name);
+        self.replay_in_order(state, name).await;
         let mut began = state.get(name, StepKind::Step).map_or(Timestamp::MAX, |record| record.at);
         let mut cursor = match state.saved(name) {
             Some(saved) => decode(name, Some(&saved))?,
@@ -224,7 +236,7 @@ impl JobCtx {
                 let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
                 // The record keeps the first state, and keeps earlier steps out of the first turn.
                 let value = encode(state, name, &first)?;
-                self.store_as_step(state, self.new_save(name, value)).await?;
+                self.store_cursor(state, self.new_save(name, value)).await?;
                 first
             }
         };
@@ -239,6 +251,7 @@ impl JobCtx {
             let scope = Arc::new(Turn {
                 name: name.to_owned(),
                 suffix: format!("{}@{name}:{}", suffix(), cursor.turn),
+                depth: depth() + 1,
                 used: Mutex::default(),
                 opened: Mutex::default(),
                 began: std::mem::replace(&mut began, Timestamp::MAX),
@@ -263,7 +276,12 @@ impl JobCtx {
             };
             let mut save = self.new_save(name, encode(state, name, &cursor)?);
             scope.free_names(state, &mut save)?;
-            self.store_as_step(state, save).await?;
+            self.store_cursor(state, save).await?;
         }
+    }
+
+    async fn store_cursor(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
+        state.activity.run_step(&save.name.clone(), false, self.store_in_order(state, save)).await?;
+        self.yield_after_last_step(state).await
     }
 }

@@ -9,6 +9,7 @@ use windlass_core::requests::StepState;
 use windlass_core::requests::calls::OpenWait;
 use windlass_core::time::Timestamp;
 
+use super::order::{Order, Stage};
 use super::run_state::Stored;
 use crate::job::now;
 
@@ -24,6 +25,8 @@ pub(super) struct OpenWaits {
     /// The waits that are about to return.
     ends: BTreeSet<End>,
     ended: BTreeMap<String, End>,
+    /// In an ordered run, this decides when an ended wait returns.
+    pub(super) order: Order,
 }
 
 /// The next action of a wait.
@@ -36,6 +39,7 @@ pub(super) enum Move {
 
 impl OpenWaits {
     pub(super) fn open(&mut self, wait: OpenWait) {
+        self.order.place(&wait.name, Stage::Open, Timestamp(0));
         self.unsent.insert(wait.name.clone());
         self.undecided.insert(wait.name.clone(), wait);
     }
@@ -43,6 +47,7 @@ impl OpenWaits {
     pub(super) fn end(&mut self, name: &str, outcome: &Stored) {
         if self.undecided.remove(name).is_some() {
             let end = (outcome.at, outcome.state == StepState::Signalled, name.to_owned());
+            self.order.place(name, if end.1 { Stage::Signalled } else { Stage::TimedOut }, outcome.at);
             self.unsent.remove(name);
             self.ends.insert(end.clone());
             self.ended.insert(name.to_owned(), end);
@@ -60,14 +65,26 @@ impl OpenWaits {
     /// Lets the other waits go on without those that have ended, because the handler does not poll the first.
     /// Returns whether there are any.
     pub(super) fn skip_ended(&mut self) -> bool {
+        if self.order.has_outcome() {
+            return false;
+        }
         self.ends.clear();
         !std::mem::take(&mut self.ended).is_empty()
+    }
+
+    pub(super) fn is_undecided(&self, name: &str) -> bool {
+        self.undecided.contains_key(name)
+    }
+
+    pub(super) fn has_queued_end(&self, name: &str) -> bool {
+        self.order.latest.is_some() && !self.is_undecided(name)
     }
 
     /// Returns `None` while another wait or a step must act first.
     pub(super) fn next_move(&self, name: &str, is_idle: bool) -> Option<Move> {
         match self.ends.first() {
             _ if !self.undecided.contains_key(name) && !self.ended.contains_key(name) => Some(Move::Return),
+            Some(_) if self.order.latest.is_some() => None,
             Some(_) if !self.unsent.is_empty() => Some(Move::Send),
             Some((.., first)) => (first == name).then_some(Move::Return),
             None => is_idle.then_some(Move::Send),
@@ -83,7 +100,22 @@ impl OpenWaits {
         first.into_iter().chain(waits.into_iter().cloned()).take(OPEN_WAITS_MAX).collect()
     }
 
-    pub(super) fn note_sent(&mut self, waits: &[OpenWait]) {
-        waits.iter().for_each(|wait| _ = self.unsent.remove(&wait.name));
+    /// Returns the waits and the time for a request that does not suspend the job, if one is needed.
+    pub(super) fn to_check(&self, has_steps: bool, is_due: bool) -> Option<(Vec<OpenWait>, Timestamp)> {
+        let latest = self.order.latest.filter(|_| !self.undecided.is_empty())?;
+        if !(has_steps && (is_due || !self.unsent.is_empty()) || self.order.needs_check()) {
+            return None;
+        }
+        let waits = self.order.open_waits().filter_map(|name| self.undecided.get(name));
+        let waits = Vec::from_iter(waits.take(OPEN_WAITS_MAX).cloned());
+        (!waits.is_empty()).then_some((waits, latest))
+    }
+
+    /// Notes that those of `waits` that are still open will end later than `checked`.
+    pub(super) fn note_sent(&mut self, waits: &[OpenWait], checked: Timestamp) {
+        for wait in waits.iter().filter(|wait| self.undecided.contains_key(&wait.name)) {
+            self.unsent.remove(&wait.name);
+            self.order.place(&wait.name, Stage::Open, checked.plus_ms(1));
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, watch};
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::limits;
@@ -88,7 +88,7 @@ pub(super) struct Stored {
     pub(super) value: Option<Payload>,
     pub(super) at: Timestamp,
     pub(super) deadline: Option<Timestamp>,
-    /// Whether an earlier run has stored it. Only then is `at` a time of the server's clock.
+    /// Whether an earlier run has stored it. Only then is `at` always a time of the server's clock.
     pub(super) is_loaded: bool,
 }
 
@@ -114,6 +114,10 @@ pub(super) struct RunState {
     names: Mutex<Names>,
     pub(super) activity: Activity,
     replay: Mutex<Replay>,
+    /// Whether the task that checks the open waits has been started.
+    pub(super) has_watcher: AtomicBool,
+    /// Whether a request of that task is in flight.
+    pub(super) is_checking: watch::Sender<bool>,
     /// Whether a compensation with names of its own is running.
     pub(super) has_own_names: AtomicBool,
     pub(super) has_on_cancel: AtomicBool,

@@ -2,9 +2,12 @@
 
 use windlass_core::requests::calls::{AwaitAny, OpenWait};
 use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
+use windlass_core::time::Timestamp;
 
 use super::DROP_WAIT;
+use super::activity::run_wait;
 use super::loops::{note_opened, note_used};
+use super::ordered::is_refusal;
 use super::run_state::{RunState, Stored};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -17,6 +20,28 @@ struct Opened<'a>(&'a RunState, &'a str);
 impl Drop for Opened<'_> {
     fn drop(&mut self) {
         self.0.activity.change_waits(|open| open.close(self.1));
+    }
+}
+
+impl RunState {
+    /// Stores the response to a request about `waits` that had the time `latest`.
+    pub(super) fn note_ends(&self, waits: &[OpenWait], ended: Vec<StepView>, latest: Option<Timestamp>) {
+        // The response may have been cut off after its last end.
+        let checked = ended.last().map(|last| last.at).or(latest).unwrap_or_default();
+        if ended.is_empty() {
+            // A notification would restart the search for a neglected step.
+            return self.activity.with_waits(|open| open.note_sent(waits, checked));
+        }
+        self.activity.change_waits(|open| {
+            for step in ended {
+                // The turn of a loop may have abandoned a wait during a check.
+                if latest.is_none() || open.is_undecided(&step.name) {
+                    let name = step.name.clone();
+                    open.end(&name, &self.insert(&name, step.into()));
+                }
+            }
+            open.note_sent(waits, checked);
+        });
     }
 }
 
@@ -46,9 +71,16 @@ impl JobCtx {
                  poll that step meanwhile; collect buffered steps before you wait"
             ))
         };
-        while let Some((waits, _in_flight)) = state.activity.next_request(name).await.map_err(neglected)? {
-            Box::pin(self.send_waits(state, waits)).await?;
-        }
+        let rest = Box::pin(async {
+            while let Some((waits, _in_flight)) =
+                state.activity.next_request(name).await.map_err(neglected)?
+            {
+                Box::pin(self.send_waits(state, waits)).await?;
+            }
+            state.become_first(name, StepKind::Wait).await;
+            Ok::<_, Error>(())
+        });
+        run_wait(std::pin::pin!(self.while_queued(name, StepKind::Wait, rest))).await?;
         state.replay().pass_wait(name);
         state.ended_wait(name).ok_or(Error::UnexpectedAnswer("wait_for"))
     }
@@ -57,13 +89,15 @@ impl JobCtx {
         self.warn_of_new_wait(state, &waits);
         continue_joint_wait(state, &mut waits);
         self.flush_output().await;
+        state.finish_check().await;
+        let latest = state.order(|order| order.latest);
         // The server ends the lease when it suspends the job, so the worker may learn of that before the
         // response arrives. A resent request then finds its lease stale.
         let stop = &self.running().stop;
         let ended = tokio::select! {
             biased;
             _ = stop.raised(Some(StopLevel::Now)) => Vec::new(),
-            answer = self.ended_among(state, &waits) => match answer {
+            answer = self.ended_among(state, &waits, latest) => match answer {
                 Err(error) if error.code() == Some(ErrorCode::StaleLease) => Vec::new(),
                 answer => answer?,
             },
@@ -73,20 +107,25 @@ impl JobCtx {
             tokio::time::sleep(DROP_WAIT).await;
             return Err(Error::Suspended);
         }
-        for step in ended {
-            let name = step.name.clone();
-            let outcome = state.insert(&name, step.into());
-            state.activity.change_waits(|open| open.end(&name, &outcome));
-        }
-        state.activity.change_waits(|open| open.note_sent(&waits));
+        state.note_ends(&waits, ended, latest);
         Ok(())
     }
 
-    async fn ended_among(&self, state: &RunState, waits: &[OpenWait]) -> Result<Vec<StepView>, Error> {
+    async fn ended_among(
+        &self,
+        state: &RunState,
+        waits: &[OpenWait],
+        latest: Option<Timestamp>,
+    ) -> Result<Vec<StepView>, Error> {
         let lease = lease_of(&self.running().delivery);
         let mut call = AwaitAny::new(lease.clone(), waits.to_vec());
         call.keep_attempts = state.keeps_attempts.get() == Some(&true);
+        call.not_before_ms = latest;
         let mut answer = self.invoke(call.clone()).await;
+        if call.not_before_ms.take().is_some() && answer.as_ref().is_err_and(is_refusal) {
+            state.activity.change_waits(|open| open.order.stop());
+            answer = self.invoke(call.clone()).await;
+        }
         // A server of version 0.1.3 refuses the option.
         if call.keep_attempts && answer.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::Invalid)) {
             call.keep_attempts = false;

@@ -85,6 +85,9 @@ impl JobCtx {
     /// occupies no slot. The handler later runs again from the top, with all its attempts. Each of several
     /// concurrent waits can wake the job, and they return in the order of their ends in every run.
     ///
+    /// With [`Defaults::V2028`](crate::Defaults::V2028), a wait also begins while steps run, and returns
+    /// within about 500 ms of its end. Otherwise it begins only when no step runs.
+    ///
     /// # Errors
     /// - [`Error::Invalid`] if it is called inside a step, or beside a step that the handler no longer polls.
     /// - [`Error::Suspended`] if the job was suspended, but the worker cannot drop the caller. That is the

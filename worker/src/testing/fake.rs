@@ -147,6 +147,10 @@ impl Fake {
         self.jobs().steps.has(id)
     }
 
+    pub(super) fn is_ordered(&self, id: JobId) -> bool {
+        self.jobs().steps.ordered.contains(&id)
+    }
+
     /// Runs a job like [`perform`](super::perform), and stores the jobs that its handler enqueues in this
     /// fake.
     ///

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
-use windlass_core::requests::calls::{Accepted, Call, EndedWaits, OpenWait, OutputPages, StepSaved};
+use windlass_core::requests::calls::{
+    Accepted, Call, CheckedWaits, EndedWaits, OpenWait, OutputPages, StepSaved,
+};
 use windlass_core::requests::{
     ApiError, ErrorCode, Forgotten, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
@@ -25,6 +27,8 @@ pub(super) struct FakeSteps {
     keys: HashSet<(JobId, String, String)>,
     /// The time of the last record. Each has a later one, so that waits end in a fixed order.
     last_at: Timestamp,
+    /// The jobs that have asked for the stored order.
+    pub(super) ordered: HashSet<JobId>,
     /// The signals that any job gets when it waits for them.
     pub(super) for_all: HashMap<String, Payload>,
     pub(super) outputs: HashMap<JobId, FakeOutput>,
@@ -52,8 +56,11 @@ impl FakeSteps {
                 let id = save.lease.id;
                 self.closed.extend(save.close.map(|series| (id, series)));
                 self.forget(id, &save.forget.unwrap_or_default());
+                self.note_order(id, save.not_before_ms);
                 self.save(id, save.name, save.value);
-                Ok(Response::of_call(StepSaved::of_count(1)))
+                let mut saved = StepSaved::of_count(1);
+                saved.at = save.not_before_ms.and(Some(self.last_at));
+                Ok(Response::of_call(saved))
             }
             Call::EmitOutput(call) => {
                 let has_steps = self.has(call.lease.id);
@@ -63,7 +70,14 @@ impl FakeSteps {
             Call::FollowJobs(call) if call.jobs.len() == 1 => Ok(Response::of_call(OutputPages {
                 jobs: vec![self.outputs.entry(call.jobs[0].id).or_default().read(&call.jobs[0])],
             })),
+            Call::CheckWaits(call) => {
+                self.note_order(call.lease.id, call.not_before_ms);
+                let mut checked = CheckedWaits::default();
+                checked.ended = self.check(call.lease.id, &call.waits);
+                Ok(Response::of_call(checked))
+            }
             Call::AwaitAny(call) => {
+                self.note_order(call.lease.id, call.not_before_ms);
                 Ok(Response::of_call(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
             }
             _ => Err(ApiError::new(
@@ -71,6 +85,11 @@ impl FakeSteps {
                 "this needs windlass_scheduler::testing::TestServer",
             )),
         }
+    }
+
+    fn note_order(&mut self, id: JobId, not_before: Option<Timestamp>) {
+        self.ordered.extend(not_before.map(|_| id));
+        self.last_at = self.last_at.max(not_before.unwrap_or_default());
     }
 
     pub(super) fn forget(&mut self, id: JobId, forgotten: &Forgotten) {
@@ -110,11 +129,27 @@ impl FakeSteps {
         Ok(Response::SignalSent(SignalSent { duplicate }))
     }
 
+    /// Ends the waits whose signals are there. A wait times out only when the job is suspended.
+    fn check(&mut self, id: JobId, waits: &[OpenWait]) -> Vec<StepView> {
+        for wait in waits {
+            if let Some(value) = self.signal_for(id, wait).filter(|_| self.get(id, &wait.name).is_none()) {
+                self.put(id, wait.name.clone(), StepState::Signalled, Some(value));
+            }
+        }
+        self.ended(id, waits)
+    }
+
+    fn ended(&self, id: JobId, waits: &[OpenWait]) -> Vec<StepView> {
+        let mut ended = Vec::from_iter(waits.iter().filter_map(|wait| self.get(id, &wait.name).cloned()));
+        ended.sort_by_key(|wait| wait.at);
+        ended
+    }
+
     /// Ends a wait, but tells the handler that its job is suspended. The handler then runs again from the
     /// top, as it does with a server, so that a test notices effects outside of steps. The waits are sorted
     /// by their deadlines.
     fn wait(&mut self, id: JobId, waits: &[OpenWait]) -> Result<Vec<StepView>, ApiError> {
-        let ended: Vec<_> = waits.iter().filter_map(|wait| self.get(id, &wait.name).cloned()).collect();
+        let ended = self.ended(id, waits);
         if !ended.is_empty() {
             return Ok(ended);
         }

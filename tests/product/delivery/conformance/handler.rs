@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_all, try_join_all};
 use serde_json::{Value, json};
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
-use windlass_worker::{BoxError, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder};
+use windlass_worker::{
+    BoxError, Defaults, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder,
+};
 
 use super::scenarios::{Instruction, Scenario, duration, text_of};
 
@@ -29,12 +31,17 @@ pub(super) struct Record {
 #[derive(Clone)]
 pub(super) struct Program {
     handler: Arc<[Instruction]>,
+    defaults: Option<Defaults>,
     record: Arc<Mutex<Record>>,
 }
 
 impl Program {
     pub(super) fn of(scenario: &Scenario) -> Program {
-        Program { handler: scenario.handler.clone().into(), record: Arc::default() }
+        Program {
+            handler: scenario.handler.clone().into(),
+            defaults: scenario.defaults(),
+            record: Arc::default(),
+        }
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
@@ -42,6 +49,7 @@ impl Program {
     }
 
     pub(super) fn add_to(&self, worker: WorkerBuilder) -> WorkerBuilder {
+        let worker = self.defaults.into_iter().fold(worker, WorkerBuilder::defaults);
         worker.state(self.clone()).handle("main", run).handle("child", run)
     }
 }
@@ -156,6 +164,10 @@ impl Scope {
             "throttles" => Ok(job.throttles().into()),
             "is_last_attempt" => Ok(job.is_last_attempt().into()),
             "cancel" => Ok(Box::pin(job.client().cancel(job.id())).await.map(|_| Value::Null)?),
+            "signal" => {
+                Box::pin(job.client().job(job.id()).signal(name, &it.arguments[1])).await?;
+                Ok(Value::Null)
+            }
             "hold" => {
                 self.program.record().is_holding = true;
                 while self.program.record().is_holding {

@@ -13,7 +13,7 @@ use windlass_core::time::millis;
 use windlass_tests::api::{Api, TIMEOUT};
 use windlass_tests::process::Server;
 use windlass_tests::wait::until;
-use windlass_worker::{Client, Defaults, JobId, JobQuery, JobState, QueueName, RunningWorker, Worker};
+use windlass_worker::{Client, ClientBuilder, JobId, JobQuery, JobState, QueueName, RunningWorker, Worker};
 
 use super::handler::Program;
 use super::scenarios::{Instruction, Scenario, duration};
@@ -156,8 +156,7 @@ impl Script<'_> {
 
 async fn play(server: &Server, scenario: &Scenario, queue: QueueName) -> Result<()> {
     let builder = Client::builder(server.native.to_string());
-    let builder = if scenario.defaults == Some(2027) { builder.defaults(Defaults::V2027) } else { builder };
-    let client = builder.connect().await?;
+    let client = scenario.defaults().into_iter().fold(builder, ClientBuilder::defaults).connect().await?;
     let id = client.enqueue(scenario.job().queue(queue.as_str())).await?.id;
     let (program, is_proxied) = (Program::of(scenario), scenario.uses("hold"));
     let mut script = Script { server, client, program, queue, id, is_proxied, proxy: None, worker: None };

@@ -1,0 +1,163 @@
+//! Sorts the outcomes of steps and waits by their stored times, so that every run gets them in one order.
+//!
+//! A save in flight and an open wait are queued at the earliest position that their outcome can still get. An
+//! outcome can therefore return as soon as it is the first entry.
+
+use std::collections::{BTreeMap, HashMap};
+use std::task::Waker;
+use std::time::Duration;
+
+use tokio::task;
+use tokio::time::Instant;
+use windlass_core::requests::{StepKind, StepState, StepView};
+use windlass_core::time::Timestamp;
+
+/// How long another task may take to poll a woken call. Within one task, a few yields are enough to tell.
+const OTHER_TASK_WAIT: Duration = Duration::from_secs(1);
+/// The longest queue that is probed for each new outcome. The total cost is quadratic in its length.
+const PROBED_AT_ONCE_MAX: usize = 256;
+
+/// How far a call has come. Entries with the same time are sorted by this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stage {
+    Open,
+    TimedOut,
+    Signalled,
+    Saving,
+    Saved,
+}
+
+impl Stage {
+    fn is_outcome(self) -> bool {
+        !matches!(self, Stage::Open | Stage::Saving)
+    }
+}
+
+type Position = (Timestamp, Stage, String);
+
+/// The future of a queued call.
+#[derive(Debug, Default)]
+struct Caller {
+    waker: Option<Waker>,
+    task: Option<task::Id>,
+    /// When it was [probed](Order::probe), unless it has been polled since.
+    probed_at: Option<Instant>,
+}
+
+impl Caller {
+    fn has_long_been_paused(&self) -> bool {
+        self.probed_at.is_some_and(|at| at.elapsed() >= OTHER_TASK_WAIT)
+    }
+}
+
+/// The queue of a run. It stays empty unless the run is ordered.
+#[derive(Debug, Default)]
+pub(super) struct Order {
+    /// The time of the newest outcome, or `None` if the run is not ordered.
+    pub(super) latest: Option<Timestamp>,
+    /// The time of the newest loaded record.
+    loaded: Option<Timestamp>,
+    /// The number of unfinished steps and loops.
+    pub(super) calls: usize,
+    /// Whether steps or loops have run concurrently.
+    pub(super) has_branches: bool,
+    /// Counts the changes of the queue.
+    pub(super) version: u64,
+    queue: BTreeMap<Position, Caller>,
+    positions: [HashMap<String, Position>; 2],
+}
+
+impl Order {
+    pub(super) fn start(&mut self, records: &[StepView]) {
+        let own = records.iter().filter(|record| record.state != StepState::Signalled);
+        self.latest = Some(own.map(|record| record.at).max().unwrap_or_default());
+        self.loaded = records.iter().map(|record| record.at).max();
+    }
+
+    /// Continues the run without an order, because the server does not support it.
+    pub(super) fn stop(&mut self) {
+        self.probe();
+        (self.latest, self.queue, self.positions) = Default::default();
+    }
+
+    /// Returns the earliest time for a save. Sequential steps may share one, so that they do not get ahead
+    /// of the clock. The loser of an earlier run's race can be saved before the winner is called, so loaded
+    /// records always come first.
+    pub(super) fn next_save(&self) -> Option<Timestamp> {
+        let next = self.latest?.plus_ms(self.has_branches.into());
+        Some(next).max(self.loaded.map(|at| at.plus_ms(1)))
+    }
+
+    /// Adds a call to the queue, or moves it.
+    pub(super) fn place(&mut self, name: &str, stage: Stage, at: Timestamp) {
+        let Some(latest) = self.latest else { return };
+        let kind = if stage < Stage::Saving { StepKind::Wait } else { StepKind::Step };
+        let (position, before) = ((at, stage, name.to_owned()), &mut self.positions[kind as usize]);
+        let caller = before.insert(name.to_owned(), position.clone()).and_then(|it| self.queue.remove(&it));
+        self.queue.insert(position, caller.unwrap_or_default());
+        if stage.is_outcome() {
+            self.latest = Some(latest.max(at));
+            if self.queue.len() <= PROBED_AT_ONCE_MAX && !self.is_first(name, kind, Instant::now()) {
+                self.probe();
+            }
+        }
+        self.wake_first();
+    }
+
+    pub(super) fn remove(&mut self, name: &str, kind: StepKind) {
+        if let Some(position) = self.positions[kind as usize].remove(name) {
+            self.queue.remove(&position);
+            self.wake_first();
+        }
+    }
+
+    fn wake_first(&mut self) {
+        self.version += 1;
+        let first = self.queue.values().find(|caller| caller.probed_at.is_none());
+        first.and_then(|caller| caller.waker.as_ref()).inspect(|waker| waker.wake_by_ref());
+    }
+
+    /// Wakes all calls to find those that the handler does not poll, for example in a paused stream. They
+    /// keep their positions, but hold back no other call until they are polled again.
+    pub(super) fn probe(&mut self) {
+        for caller in self.queue.values_mut() {
+            caller.probed_at.get_or_insert_with(Instant::now);
+            caller.waker.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    pub(super) fn note_poll(&mut self, name: &str, kind: StepKind, waker: &Waker) {
+        if let Some(caller) = self.positions[kind as usize].get(name).and_then(|it| self.queue.get_mut(it)) {
+            *caller = Caller { waker: Some(waker.clone()), task: task::try_id(), probed_at: None };
+        }
+    }
+
+    /// Returns whether all earlier calls are paused. Those of the same task must have been so `since` a time.
+    pub(super) fn is_first(&self, name: &str, kind: StepKind, since: Instant) -> bool {
+        let Some(position) = self.positions[kind as usize].get(name) else { return true };
+        let task = self.queue[position].task;
+        self.queue.range(..position).all(|(_, other)| {
+            let is_paused = other.probed_at.is_some_and(|at| at <= since);
+            is_paused && task.is_some() && other.task == task || other.has_long_been_paused()
+        })
+    }
+
+    pub(super) fn is_sequential(&self) -> bool {
+        !self.has_branches && self.queue.len() <= 1
+    }
+
+    /// Returns whether an outcome is about to return.
+    pub(super) fn has_outcome(&self) -> bool {
+        self.queue.iter().rev().any(|((_, stage, _), it)| stage.is_outcome() && !it.has_long_been_paused())
+    }
+
+    /// Returns whether an open wait may have ended before a queued outcome.
+    pub(super) fn needs_check(&self) -> bool {
+        self.queue.keys().skip_while(|it| it.1 != Stage::Open).any(|it| it.1.is_outcome())
+    }
+
+    /// Returns the open waits, beginning with those whose last check is the oldest.
+    pub(super) fn open_waits(&self) -> impl Iterator<Item = &String> {
+        self.queue.keys().filter(|it| it.1 == Stage::Open).map(|it| &it.2)
+    }
+}
