@@ -1,6 +1,7 @@
 // Waits beside running steps, the stored order, and calls that come after a suspension.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Windlass } from "windlass-queue";
@@ -100,6 +101,25 @@ describe("the stored order", () => {
       assert.equal(await handle.result(WAIT), "a");
     });
   }
+
+  it("lets a step that finishes during a stop lose against an earlier signal", async (t) => {
+    const site = await server(t);
+    const [jobs, begun, left, winners] = [site.client({ defaults: 2028 }), gate(), gate(), []];
+    const main = jobs.define("main");
+    const handler = main.handle(async (_, job) => {
+      const slow = job.step(
+        "slow",
+        () => (begun.open(), left.then(() => handle.signal("stop", "stop")).then(() => "slow")),
+      );
+      const late = once(job.stopping, "abort").then(() => [job.step("next", () => {}), left.open()][0]);
+      const race = Promise.race([slow, job.waitFor("stop")]).then((winner) => winners.push(winner));
+      await Promise.all([race, late]);
+    });
+    const handle = await main.enqueue();
+    const stop = startWorker(t, jobs, [handler], { stopTimeout: "60s" });
+    await begun.then(stop);
+    assert.deepEqual(winners, ["stop"]);
+  });
 
   it("keeps the messages of a series that arrive while the steps of a turn run", async (t) => {
     const site = await server(t);

@@ -100,7 +100,9 @@ export class StepRun {
     // The server may have stored an earlier outcome that this run will never learn of.
     const isOrderLost = this.job.stopReason instanceof LeaseLost && this.order.isOn;
     if (isOrderLost) this.order.rejectAll(this.job.stopReason);
-    if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached("releasing")) {
+    // The steps that finish before a release need the waits in order to find their places.
+    const endOfWaits = this.order.isOn ? "cancelled" : "releasing";
+    if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached(endOfWaits)) {
       this.waits.rejectAll(RUN_HAS_ENDED);
       this.order.releaseFirst();
     } else if (isOrderLost) {

@@ -17,7 +17,7 @@ import {
 import { describe, summarise } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
 import { EndedByStop } from "../stop-reasons.js";
-import type { Operation } from "./place.js";
+import { isWithin, type Operation } from "./place.js";
 import { encodeFailure, failureIn } from "./records.js";
 import { SIBLINGS_WAIT_MS, type StepRun } from "./run.js";
 import { claimStep, runStep, savedStep, valueOf, type Work } from "./saving.js";
@@ -92,7 +92,9 @@ async function awaitSiblings(run: StepRun, operation: Operation): Promise<void> 
   await run.until(() => true);
   operation.hasFailed = true;
   const { pending } = run.calls;
-  const steps = [...pending].filter(({ method }) => method === "step" || method === "tryStep");
+  // Another loop deletes its steps after each turn, so a later run would not wait for them and get another order.
+  const isReplayed = ({ turn }: Operation): boolean => !run.order.isOn || !turn || isWithin(operation, turn.loop);
+  const steps = [...pending].filter((call) => ["step", "tryStep"].includes(call.method) && isReplayed(call));
   const own = steps.indexOf(operation);
   let next = 0;
   const haveEnded = (): boolean => {
