@@ -13,13 +13,15 @@ use super::scenarios::Scenario;
 const UNSUPPORTED: [&str; 8] =
     ["hold", "run_all", "cancel", "terminate", "reset_step", "reset_wait", "snooze", "throttle"];
 
-/// The fake also runs only first attempts, and has no moment at which a job is suspended.
+/// The fake also runs only first attempts, and has no moment at which a job is suspended. It has no clock,
+/// so a wait cannot time out while its job is dead.
 fn can_play(scenario: &Scenario) -> bool {
-    let mut is_suspended = false;
+    let (mut is_suspended, mut is_dead) = (false, false);
     for incident in &scenario.script {
         match (incident.operation.as_str(), incident.name()) {
             ("run", "retrying") => return false,
-            ("run", state) => is_suspended = state == "scheduled",
+            ("run", state) => (is_suspended, is_dead) = (state == "scheduled", state == "dead"),
+            ("advance", _) if is_dead && scenario.uses("wait_for") => return false,
             ("advance", _) => {}
             _ if is_suspended => return false,
             _ => {}
