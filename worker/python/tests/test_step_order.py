@@ -80,7 +80,7 @@ def test_race_of_threads_has_the_same_winner_in_every_run(runner, app, monkeypat
     winners = []
 
     @app.job
-    def race():
+    def bid():
         job = current_job()
         offers = {"a slow": lambda: until(lambda: job.saved("b fast")) and "slow", "b fast": lambda: "fast"}
         with futures.ThreadPoolExecutor() as pool:
@@ -88,7 +88,7 @@ def test_race_of_threads_has_the_same_winner_in_every_run(runner, app, monkeypat
             winners.extend(it.result() for it in futures.wait(calls, return_when=futures.FIRST_COMPLETED).done)
         job.wait_for("resume")
 
-    pause_and_resume(runner, app, race.enqueue())
+    pause_and_resume(runner, app, bid.enqueue())
     assert winners == ["fast", "fast"]
 
 
@@ -113,6 +113,102 @@ def test_stop_signal_ends_consecutive_steps_at_the_same_step_in_every_run(runner
 
     pause_and_resume(runner, app, handle := batch.enqueue())
     assert (done, last_steps) == ([0, 1, 2, 3], [3, 3])
+
+
+async def race(**branches):
+    """Returns the name of the winner, and cancels the losers."""
+    tasks = {asyncio.ensure_future(branch): name for name, branch in branches.items()}
+    done, losers = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for loser in losers:
+        loser.cancel()
+    return tasks[done.pop()]
+
+
+@pytest.mark.parametrize("method", ["astep", "atry_step", "aloop"])
+def test_cancelled_loser_does_not_begin_again_and_causes_no_warning(runner, app, method, monkeypatch, caplog):
+    monkeypatch.setattr("windlass_queue._core.logs._warned", set())
+    charges, winners = [], []
+
+    async def charge(*_):
+        charges.append(1)
+        if len(charges) == 1:
+            handle.signal("stop")
+        await asyncio.sleep(DEADLINE)
+
+    @app.job
+    async def pay():
+        job, start = current_job(), [0] if method == "aloop" else []
+        winners.append(await race(work=getattr(job, method)("charge", charge, *start), stop=job.await_for("stop")))
+        await job.await_for("resume")
+
+    pause_and_resume(runner, app, handle := pay.enqueue())
+    assert (len(charges), {*winners}, "use try_step" in caplog.text) == (1, {"stop"}, False)
+
+
+@pytest.mark.parametrize("method", ["astep", "atry_step"])
+def test_step_does_not_begin_after_a_stored_stop_signal(runner, app, method):
+    charges = []
+
+    async def work(job):
+        await job.await_for("ok")
+        await getattr(job, method)("charge", lambda: charges.append(1))
+
+    @app.job
+    async def pay():
+        await race(stop=current_job().await_for("stop"), work=work(current_job()))
+        await current_job().await_for("resume")
+
+    handle = pay.enqueue()
+    runner.run_all(app)
+    handle.signal("ok")
+    handle.signal("stop")
+    pause_and_resume(runner, app, handle)
+    assert not charges
+
+
+def test_saved_step_of_an_unfinished_turn_returns_before_a_later_signal(runner, app):
+    seen = []
+
+    async def turn(_):
+        seen.append(await current_job().astep("page", lambda: "page"))
+        await current_job().await_for("resume")
+
+    @app.job
+    async def pages():
+        async def listen():
+            seen.append(await current_job().await_for("note"))
+
+        await asyncio.gather(listen(), current_job().aloop("pages", turn, 0))
+
+    handle = pages.enqueue()
+    runner.run_all(app)
+    handle.signal("note", "note")
+    pause_and_resume(runner, app, handle)
+    assert seen == ["page", "page", "note", "page", "note"]
+
+
+def test_unsaved_step_passes_a_stored_signal_that_the_next_turn_must_get(runner, app):
+    async def turn(number):
+        job = current_job()
+        if number:
+            got.append(await job.await_for("note"))
+            return None
+        loser = asyncio.create_task(job.await_for("note"))
+        await job.await_for("go")
+        await job.astep("work", int)
+        got.append(loser.done())
+        return 1
+
+    @app.job
+    async def turns():
+        await current_job().aloop("turns", turn, 0)
+
+    got, handle = [], turns.enqueue()
+    runner.run_all(app)
+    handle.signal("go")
+    handle.signal("note", "kept")
+    runner.run_all(app)
+    assert got == [False, "kept"]
 
 
 def test_wait_in_a_thread_ends_while_a_step_runs(runner, app):

@@ -43,6 +43,7 @@ async def step(steps: Steps, name: str, function: Callable[..., Any], args: Any,
     with steps.claim(key), steps.order.calling(key), steps.run.counting(steps.undecided), await steps.run.working(name):
         await steps.reach(key)
         if not steps.has(key) or ((failure := steps.failure(key)) and not failure.unsaved):
+            await steps.waits.wait_for_replay()
             await StepCall(steps, key, codec, partial(function, *args, **kwargs)).run()
         await steps.waits.deliver(key)
         return steps.result(key, codec)
@@ -89,22 +90,26 @@ class StepCall:
 
     @contextlib.contextmanager
     def _calling(self) -> Iterator[None]:
+        steps, began_in = self._steps, self._steps.run.version
         try:
             with (
                 self._scope.entered(),
                 ending_forks(),
-                self._steps.checks.around_work(f"the step {self._key.name!r}") as check,
+                steps.checks.around_work(f"the step {self._key.name!r}") as check,
             ):
                 yield
         except BaseException as error:
             self._scope.is_over = True
             # A job that is stopped keeps its partial output until it runs again.
-            if self._scope.has_emitted and not (job := self._steps.job).stop.is_set():
+            if self._scope.has_emitted and not (job := steps.job).stop.is_set():
                 job.send_output(encode_json({"discard": self._key.name}))
             if not isinstance(error, Exception):
+                # It has lost a race. Later runs get the winner first, and cancel this step before it begins.
+                if steps.table.is_ordered and steps.waits.last_outcome[0] > began_in:
+                    steps.unsaved.discard(self._key.name)
                 raise
             # The next call of the function passes its inner steps again.
-            self._steps.free(self._scope.used)
+            steps.free(self._scope.used)
             if self._on_error is None:
                 raise
             self._value, self._failure = None, self._on_error(error)

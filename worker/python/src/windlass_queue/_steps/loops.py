@@ -57,6 +57,9 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
 
 async def _run_turn(steps: Steps, name: str, scope: Scope, function: Callable[[Any], Any], state: Any) -> Any:
     with await steps.run.working(name):
+        # A turn that follows a save of this run has queued behind the loaded outcomes already.
+        if scope.began_at < math.inf:
+            await steps.waits.wait_for_replay(is_turn=True)
         steps.check_not_cancelled(name)
     # Loops may run side by side in plain threads, which have no context to pass on.
     counted = steps.run.counting(steps.turns if running.get() else {})

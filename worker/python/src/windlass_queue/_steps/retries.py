@@ -55,6 +55,7 @@ async def try_step(
                 if failure and failure.wait:
                     await _back_off(steps, failure.wait, failure.due or _now_ms() + backoff_after(failure.failures))
                 with await run.working(name):
+                    await steps.waits.wait_for_replay()
                     try:
                         await StepCall(steps, key, codec, call, record_of).run()
                     except Exception as error:

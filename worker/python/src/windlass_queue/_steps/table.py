@@ -56,6 +56,9 @@ class StepTable:
         self.is_ordered = prefers_order or STEP_ORDER_HEADER in job.headers
         #: The highest time of the known entries, except for the signals that no wait of this run has asked for.
         self.latest: float = 0
+        #: The times of the loaded steps and ends that this run has not reached, and the highest of all loaded ones.
+        self.unreached_ends: dict[Key, float] = {}
+        self.last_loaded_end: float = 0
         #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
@@ -82,10 +85,13 @@ class StepTable:
                 if entry["state"] != "signalled":
                     self.is_ordered &= STEP_ORDER_HEADER in job.headers
                     self.note_time(entry["at"])
+                if entry["state"] in _ENDS:
+                    self.unreached_ends[key] = entry["at"]
                 # Any other signal may have arrived before the job has reached its wait.
                 if entry["state"] != "signalled" or key.name == job.headers.get(WOKEN_BY_HEADER):
                     self._unvisited[key] = entry["at"], entry["state"] == "suspended"
             self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
+            self.last_loaded_end = max(self.unreached_ends.values(), default=0)
             self.is_loaded = True
 
     def note_time(self, at: float) -> None:
@@ -93,6 +99,7 @@ class StepTable:
             self.latest = max(self.latest, at)
 
     def visit(self, key: Key) -> None:
+        self.unreached_ends.pop(key, None)
         place = self._unvisited.pop(key, None)
         if key.space == "steps":
             self._awaited.clear()

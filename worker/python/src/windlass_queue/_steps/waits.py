@@ -42,11 +42,13 @@ _POLL_TIME = 0.5
 _WORK_TIME, _WORK_TIME_AFTER_RACE = 2.0, 60.0
 #: How long a task that has queued at a lock delays the suspension of an ordered run, in seconds.
 _LOCK_TIME = 30.0
+#: The key under which an unsaved step or turn queues before it begins. Its `deadline` is its place in the order.
+_UNSAVED = Key("steps", "")
 
 
 @dataclasses.dataclass(eq=False)
 class _Wait:
-    """A wait, or a saved step that has not returned."""
+    """A wait, a saved step that has not returned, or an unsaved one that has not begun."""
 
     key: Key
     #: The wait as the HTTP API takes it.
@@ -91,6 +93,8 @@ class Waits:
         #: The branches that the queue has returned to, and whether the last one was the owner of its scope.
         self._served: weakref.WeakSet[Branch] = weakref.WeakSet()
         self._has_served_owner = True
+        #: Whether the handler may still be reacting to an outcome of an earlier run.
+        self._is_reacting = False
         #: The calls that are loading the job's steps. One of them may be the winner of a race.
         self.loading: Calls = {}
         #: The branches that have called a step or wait.
@@ -121,6 +125,22 @@ class Waits:
         if self._keeps_order() and (scope := self._run.root.current()).step is None:
             await self._pass_queue(_Wait(key, {}, scope, current_branch(), self._run.version))
 
+    async def wait_for_replay(self, is_turn: bool = False) -> None:
+        """Holds back an unsaved step or turn until the handler has reacted to the loaded outcomes, and may cancel it."""
+        run, table, scope, branch = self._run, self._table, self._run.root.current(), current_branch()
+        if not (table.last_loaded_end and self._keeps_order()) or scope.step:
+            return
+        # The calls that were made together with this one may not have reached the queue yet.
+        if table.unreached_ends and has_event_loop():
+            await _settle(_START_ITERATIONS if branch is scope.owner else _SETTLE_ITERATIONS)
+        elif table.unreached_ends and branch is not scope.owner:
+            await pause(_POOL_SETTLE_TIME)
+        # Any unreached record may belong to the turn, and must then return before the later outcomes.
+        unreached = table.unreached_ends.copy().values() if is_turn else ()
+        place = math.nextafter(min(unreached), -math.inf) if unreached else table.last_loaded_end
+        await self._pass_queue(_Wait(_UNSAVED, {}, scope, branch, run.version, place))
+        run.is_active()  # This raises if the run has ended in the meantime.
+
     async def _pass_queue(self, wait: _Wait) -> None:
         with self._run:
             self._order.saving.pop(wait.key, None)
@@ -129,8 +149,10 @@ class Waits:
         try:
             while not await self._advance(wait):
                 pass
-            self._served.add(wait.branch)
-            self._has_served_owner = wait.branch is wait.scope.owner
+            if wait.key != _UNSAVED:
+                self._served.add(wait.branch)
+                self._has_served_owner = wait.branch is wait.scope.owner
+                self._is_reacting |= self._table.is_older(wait.key, math.inf)
         finally:
             with self._run:
                 self._queue.remove(wait)
@@ -149,8 +171,11 @@ class Waits:
                 wait.wake()
 
     def _rank(self, wait: _Wait) -> tuple[Any, ...]:
-        end = self._table.end_of(wait.key)
+        end = self._end_of(wait)
         return (self._steps_pass and not wait.is_step, *end) if end else (2, wait.deadline)
+
+    def _end_of(self, wait: _Wait) -> tuple[float, float, str] | None:
+        return (wait.deadline, math.inf, "") if wait.key == _UNSAVED else self._table.end_of(wait.key)
 
     def _sort(self) -> None:
         self._changes += 1
@@ -160,7 +185,7 @@ class Waits:
 
     def _open_waits(self) -> list[_Wait]:
         with self._run.lock:
-            return list(itertools.takewhile(lambda it: not self._table.end_of(it.key), reversed(self._queue)))[::-1]
+            return list(itertools.takewhile(lambda it: not self._end_of(it), reversed(self._queue)))[::-1]
 
     def _keeps_order(self) -> bool:
         """The order no longer matters once no further step can begin."""
@@ -171,7 +196,7 @@ class Waits:
         """Waits for one event, or sends one request. Returns whether the wait may return."""
         run = self._run
         with run.lock:
-            version, changes, end = run.version, self._changes, self._table.end_of(wait.key)
+            version, changes, end = run.version, self._changes, self._end_of(wait)
             if wait.is_step and not (end and self._keeps_order()):
                 return True
             may_act = (wait.is_step or run.is_active()) and not self.loading
@@ -183,6 +208,10 @@ class Waits:
             await wait_for_future(wait.woken)
         elif not may_act:
             await run.until(lambda: run.version != version)
+        elif wait.key == _UNSAVED:
+            if self._is_reacting and await self._is_next(wait, -math.inf, changes):
+                self._is_reacting = False
+            return not self._is_reacting
         elif is_held:
             await self._poll(version)
         elif end and self._table.is_ordered:
@@ -193,7 +222,7 @@ class Waits:
                 if run.version != version:
                     return False
                 # A wait that this run has not sent may have ended before this one.
-                others = [it for it in self._queue[1:] if not (has_ended and it.asked_at > -math.inf)]
+                others = [it for it in self._queue[1:] if not (it.is_step or (has_ended and it.asked_at > -math.inf))]
                 if has_ended and all(self._table.end_of(it.key) for it in reversed(others)):
                     return True
                 run.is_asking = True
