@@ -352,6 +352,28 @@ def test_lone_wait_and_steps_without_waits_send_no_further_request(server, proxy
     assert all("not_before_ms" in body and "suspend" not in body for _, body in requests)
 
 
+def test_replay_sends_no_request_for_each_suspended_branch(server, proxy, monkeypatch):
+    monkeypatch.setattr("windlass_queue._steps.waits._POLL_TIME", DEADLINE)
+    app, ended = Windlass(proxy.url, defaults=2028, timeout=DEADLINE), []
+
+    async def branch(number):
+        await current_job().astep(f"ask-{number}", int)
+        ended.append(await current_job().await_for(f"answer-{number}", timeout="1h"))
+
+    @app.job
+    async def survey():
+        await asyncio.gather(*map(branch, range(20)))
+
+    with running_worker(app):
+        handle = survey.enqueue()
+        until(lambda: server.job(handle)["state"] == "scheduled")
+        proxy.requests.clear()
+        handle.signal("answer-0")
+        until(lambda: ended and server.job(handle)["state"] == "scheduled")
+    # The signal is newer than the other records, so one request has to show that no wait has ended before it.
+    assert sum("suspend" in body for _, body in step_requests(proxy, handle)) <= 1
+
+
 @pytest.mark.parametrize("first_request", ["save", "check", "suspension"])
 def test_older_server_is_asked_once_in_a_run(server, proxy, first_request):
     app, refused = Windlass(proxy.url, defaults=2028, timeout=DEADLINE), []

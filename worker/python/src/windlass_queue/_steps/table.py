@@ -56,6 +56,8 @@ class StepTable:
         self.is_ordered = prefers_order or STEP_ORDER_HEADER in job.headers
         #: The highest time of the known entries, except for the signals that no wait of this run has asked for.
         self.latest: float = 0
+        #: Its value at the start of the run.
+        self.latest_loaded: float = 0
         #: The times of the loaded steps and ends that this run has not reached, and the highest of all loaded ones.
         self.unreached_ends: dict[Key, float] = {}
         self.last_loaded_end: float = 0
@@ -92,7 +94,7 @@ class StepTable:
                     self._unvisited[key] = entry["at"], entry["state"] == "suspended"
             self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
             self.last_loaded_end = max(self.unreached_ends.values(), default=0)
-            self.is_loaded = True
+            self.latest_loaded, self.is_loaded = self.latest, True
 
     def note_time(self, at: float) -> None:
         with self._lock:

@@ -110,8 +110,12 @@ class Waits:
         """Returns the entry of the wait once it has ended. It is cancelled when the turn `scope` returns."""
         run, key = self._run, Key("waits", body["name"])
         deadline = body.get("until_ms", time.time() * 1000 + body.get("timeout_ms", math.inf))
-        deadline = self._table.get(key).get("deadline") or deadline
+        deadline = (stored := self._table.get(key)).get("deadline") or deadline
         wait = _Wait(key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner))
+        # Its signal would have replaced this entry, so a replay of many branches needs no request for each of them.
+        if self._table.is_ordered and stored.get("state") == "suspended" and "signals" not in body:
+            wait.open_until = min(self._table.latest_loaded, (stored.get("deadline") or math.inf) - 1)
+            wait.asked_at = time.monotonic()
         if wait.branch is not scope.owner and all(it.is_step for it in reversed(self._queue)):
             self._older_tasks = tasks_of(self._job)
         if end := self._table.end_of(key):
