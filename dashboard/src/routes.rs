@@ -1,10 +1,9 @@
 //! Defines the table of all routes. The router, the API reference and the tests all read this table, so none
 //! of them can miss a route.
 
-use actix_web::http::Method;
-use actix_web::middleware::{Compress, from_fn};
-use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
+mod registration;
 
+pub(crate) use registration::{register, unknown};
 use windlass_core::access::{Need, Operation};
 use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_core::requests::{
@@ -26,12 +25,10 @@ use crate::api::tokens::NewAccessToken;
 use crate::api::{
     insights, messages, queues, reports, settings, steps, streams, test_clock, wait_many, workflows,
 };
-use crate::gateway::routing;
 use crate::openapi::{
     NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
 };
-use crate::problem::Problem;
-use crate::{Gateway, api, assets, browser_security, forms, handler, live, openapi, pages, sign_in};
+use crate::{api, assets, forms, handler, live, openapi, pages, sign_in};
 
 /// HTTP method of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -584,52 +581,4 @@ pub(crate) fn served(has_test_clock: bool) -> impl Iterator<Item = &'static Rout
 /// Whether `path` is the path of a route that exists only with a test clock.
 pub(crate) fn needs_test_clock(path: &str) -> bool {
     TEST_ROUTES.iter().any(|route| route.path == path)
-}
-
-/// Registers all routes behind the routing by namespace and the security checks.
-pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
-    // Compression runs before the security headers are added to the response.
-    let mut scope = web::scope("")
-        .wrap(Compress::default())
-        .wrap(from_fn(browser_security::guard))
-        .wrap(from_fn(routing::route));
-    let mut done: Vec<&str> = Vec::new();
-    // No namespace may be mounted yet, so `authorize` checks for a test clock at each request.
-    let routes = served(true);
-    for first in routes.clone() {
-        if done.contains(&first.path) {
-            continue;
-        }
-        done.push(first.path);
-        let mut resource = web::resource(first.path);
-        let mut allow: Vec<&str> = Vec::new();
-        for route in routes.clone().filter(|route| route.path == first.path) {
-            let to = (route.to)();
-            resource = resource.route(match route.verb {
-                RouteMethod::Get => to.guard(when::Any(when::Get()).or(when::Head())),
-                RouteMethod::Post => to.method(Method::POST),
-                RouteMethod::Put => to.method(Method::PUT),
-                RouteMethod::Delete => to.method(Method::DELETE),
-                RouteMethod::Patch => to.method(Method::PATCH),
-            });
-            allow.extend(route.verb.names());
-        }
-        let path = first.path;
-        let resource = resource.wrap(from_fn(move |req, next| sign_in::authorize(req, next, path)));
-        let allow = allow.join(", ");
-        scope = scope.service(resource.default_service(web::to(move || {
-            let answer = Problem::method_not_allowed(&allow).error_response();
-            async move { answer }
-        })));
-    }
-    cfg.app_data(web::Data::new(gateway))
-        .service(scope.default_service(web::to(|req: HttpRequest| async move { unknown(&req).await })));
-}
-
-/// Responds to an unknown path with 404: an HTML page for browsers, and a JSON error for other clients.
-pub(crate) async fn unknown(req: &HttpRequest) -> HttpResponse {
-    let dashboard = sign_in::for_unknown_url(req).await;
-    let path = format!("{}{}", dashboard.inner.base, req.path());
-    let detail = format!("there is nothing at {path}; /docs/api lists the routes");
-    pages::failure(&dashboard, req, Problem::not_found(detail).with_reason("unknown_route"))
 }
