@@ -27,7 +27,7 @@ pub const WOKEN_BY: &str = "windlass-woken-by";
 /// The header of a job whose worker returns steps and waits in the order of their stored times. Later runs
 /// must do the same.
 pub const STEP_ORDER: &str = "windlass-step-order";
-/// The header with the names of the calls that have come after a suspension and woken the job, as a JSON list.
+/// The header with a JSON list of the calls that have come after a suspension and woken the job.
 pub(crate) const LATE_CALLS: &str = "windlass-late-calls";
 /// The maximum length of that list. Older names are dropped.
 const LATE_CALLS_MAX: usize = 16;

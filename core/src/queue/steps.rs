@@ -233,7 +233,7 @@ impl Queue {
         })
     }
 
-    /// The next turn of a loop uses the same names, and would wait for these calls at each of its suspensions.
+    /// The next turn of a loop uses the same names, and would wait for these calls at each suspension.
     fn forget_late_calls(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
         if self.lease_of(id).is_some_and(|lease| lease.job.server_header(LATE_CALLS).is_some()) {
             self.change_running(id, fx, |job| {

@@ -136,8 +136,8 @@ impl Queue {
         })
     }
 
-    /// Stores a wait unless it is known, and returns its deadline. The times of fast steps can be ahead of the
-    /// clock, so a deadline that has not come is moved behind the time that the worker has `passed`.
+    /// Stores a wait unless it is known, and returns its deadline. The times of fast steps can be ahead of
+    /// the clock, so a deadline that has not come is moved behind the time that the worker has `passed`.
     fn begin_wait(
         &mut self,
         (now, passed): (Timestamp, Timestamp),

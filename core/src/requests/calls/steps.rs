@@ -93,7 +93,7 @@ pub struct StepSaved {
     /// Present if the job has `keep_expiry` and that time has passed. Release it instead of beginning a step.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub expired: bool,
-    /// The time that the step has got, in milliseconds since 1970. Present if the request had `not_before_ms`.
+    /// The time of the step, in milliseconds since 1970. Present if the request had `not_before_ms`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<Timestamp>,
 }
