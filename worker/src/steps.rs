@@ -161,6 +161,7 @@ impl JobCtx {
         // A stopping worker might have to interrupt the step.
         self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
+            state.let_loaded_outcomes_return().await;
             self.check_lease()?;
             state.check_room(name, 0)?;
             let mut unsaved = UnsavedStep(Some((self, name)));

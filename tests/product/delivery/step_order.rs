@@ -109,6 +109,27 @@ async fn sleep_wins_against_a_step_that_never_ends() -> Outcome {
     run_jobs::<()>(&client(&server).await, "race", 1).await.map(drop)
 }
 
+#[tokio::test]
+async fn step_that_has_lost_a_race_does_not_begin_again_in_later_runs() -> Outcome {
+    async fn race(job: JobCtx, State(calls): State<Arc<AtomicUsize>>) -> Result<String, BoxError> {
+        let work = || {
+            calls.fetch_add(1, Ordering::Relaxed);
+            std::future::pending::<Result<(), Error>>()
+        };
+        tokio::select! {
+            biased;
+            outcome = job.step("work", work) => outcome?,
+            outcome = job.sleep("limit", SHORT) => outcome?,
+        }
+        check_in_later_runs(&job, String::new()).await
+    }
+    let (server, calls) = (server(), Arc::new(AtomicUsize::new(0)));
+    let _worker = start(ordered(&server).state(Arc::clone(&calls)).handle("race", race));
+    run_jobs::<String>(&client(&server).await, "race", 1).await?;
+    assert_eq!(calls.load(Ordering::Relaxed), 1);
+    Ok(())
+}
+
 /// The stream is not polled while its consumer runs a step.
 async fn store_as_completed(number: u64, job: JobCtx) -> Result<String, BoxError> {
     let job = &job;

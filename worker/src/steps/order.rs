@@ -151,6 +151,17 @@ impl Order {
         self.queue.iter().rev().any(|((_, stage, _), it)| stage.is_outcome() && !it.has_long_been_paused())
     }
 
+    /// Returns whether the job has records of earlier runs.
+    pub(super) fn is_replay(&self) -> bool {
+        self.latest.is_some() && self.loaded.is_some()
+    }
+
+    /// Returns whether an outcome of an earlier run is about to return.
+    pub(super) fn has_loaded_outcome(&self) -> bool {
+        let mut loaded = self.queue.iter().take_while(|((at, ..), _)| Some(*at) <= self.loaded);
+        loaded.any(|((_, stage, _), caller)| stage.is_outcome() && caller.probed_at.is_none())
+    }
+
     /// Returns whether an open wait may have ended before a queued outcome.
     pub(super) fn needs_check(&self) -> bool {
         self.queue.keys().skip_while(|it| it.1 != Stage::Open).any(|it| it.1.is_outcome())

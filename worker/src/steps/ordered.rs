@@ -77,6 +77,18 @@ impl RunState {
         }
     }
 
+    /// Holds back a new step until the stored outcomes beside it have returned. It may have lost a race
+    /// against one of them, and would otherwise begin again in every run.
+    pub(super) async fn let_loaded_outcomes_return(&self) {
+        while !is_inside_step() && self.order(|order| order.is_replay()) {
+            let_other_branches_run().await;
+            if !self.order(|order| order.has_loaded_outcome()) {
+                return;
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
+
     /// Waits until no check is in flight.
     pub(super) async fn finish_check(&self) {
         // This cannot fail, because `self` owns the sender.
