@@ -86,6 +86,21 @@ describe("the stored order", () => {
       assert.equal(await handle.result(WAIT), 3);
     });
 
+    it(`lets a failure pass the steps of another loop, which later runs skip, in the ${helper}`, async (t) => {
+      const [{ runAll }, begun, caught] = [await start(t), gate(), gate()];
+      const handle = await main.enqueue();
+      const handler = main.handle(async (_, job) => {
+        const pay = job.tryStep("pay", () => begun.then(() => Promise.reject(new Error("declined"))));
+        const page = () => (begun.open(), Promise.race([caught, sleep(20_000, "held", { ref: false })]));
+        let outcome;
+        const turn = async () => void (outcome = await job.step("page", page));
+        await Promise.all([pay.catch(() => caught.open("passed")), job.loop("pages", turn, 0)]);
+        return outcome;
+      });
+      await runAll([handler]);
+      assert.equal(await handle.result(WAIT), "passed");
+    });
+
     it(`lets a replay return before the saved loser of a race in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
       const handle = await main.enqueue();
