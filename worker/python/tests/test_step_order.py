@@ -370,8 +370,42 @@ def test_replay_sends_no_request_for_each_suspended_branch(server, proxy, monkey
         proxy.requests.clear()
         handle.signal("answer-0")
         until(lambda: ended and server.job(handle)["state"] == "scheduled")
-    # The signal is newer than the other records, so one request has to show that no wait has ended before it.
-    assert sum("suspend" in body for _, body in step_requests(proxy, handle)) <= 1
+    # One request is for the first wait, and one shows that no wait has ended before the signal.
+    assert sum("suspend" in body for _, body in step_requests(proxy, handle)) <= 2
+
+
+def test_signal_during_a_replay_follows_the_loaded_steps_although_the_clock_stands_still(runner, app):
+    traces = []
+
+    @app.job(max_attempts=1)
+    async def listen():
+        job = current_job()
+        traces.append(trace := [])
+
+        async def note():
+            trace.append(await job.await_for("note"))
+
+        async def work():
+            await job.astep("first", int)
+            trace.append("first")
+            if len(traces) == 3:
+                handle.signal("note", "note")
+
+        # The wait is registered before the save, and its cancellation prevents a request after the save.
+        if len(traces) < 3:
+            await race(note=note(), timer=job.asleep("timer", "1h"))
+            await job.astep("first", int)
+            raise RuntimeError("crashed")
+        await asyncio.gather(note(), work())
+        await job.await_for("resume")
+
+    handle = listen.enqueue()
+    runner.run_all(app)
+    runner.advance("2h")
+    runner.run_all(app, raise_errors=False)
+    handle.retry()
+    pause_and_resume(runner, app, handle)
+    assert traces[2:] == [["first", "note"]] * 2
 
 
 @pytest.mark.parametrize("first_request", ["save", "check", "suspension"])

@@ -95,6 +95,8 @@ class Waits:
         self._has_served_owner = True
         #: Whether the handler may still be reacting to an outcome of an earlier run.
         self._is_reacting = False
+        #: Whether a request about waits has made all further signals later than the loaded records.
+        self._has_asked = False
         #: The calls that are loading the job's steps. One of them may be the winner of a race.
         self.loading: Calls = {}
         #: The branches that have called a step or wait.
@@ -113,7 +115,7 @@ class Waits:
         deadline = (stored := self._table.get(key)).get("deadline") or deadline
         wait = _Wait(key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner))
         # Its signal would have replaced this entry, so a replay of many branches needs no request for each of them.
-        if self._table.is_ordered and stored.get("state") == "suspended" and "signals" not in body:
+        if self._has_asked and stored.get("state") == "suspended" and "signals" not in body:
             wait.open_until = min(self._table.latest_loaded, (stored.get("deadline") or math.inf) - 1)
             wait.asked_at = time.monotonic()
         if wait.branch is not scope.owner and all(it.is_step for it in reversed(self._queue)):
@@ -370,6 +372,7 @@ class Waits:
         # The response may be cut off after any end.
         open_until = max((it["at"] for it in ended), default=not_before_ms)
         with self._run.lock:
+            self._has_asked = self._table.is_ordered
             for wait in waits:
                 wait.asked_at, wait.open_until = time.monotonic(), max(wait.open_until, open_until)
             for entry in ended:
