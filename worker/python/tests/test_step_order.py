@@ -8,7 +8,7 @@ from concurrent import futures
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import TIMED_OUT, Windlass, current_job
+from windlass_queue import TIMED_OUT, StepFailed, Windlass, current_job
 
 
 @pytest.fixture
@@ -434,3 +434,31 @@ def test_older_server_is_asked_once_in_a_run(server, proxy, first_request):
         assert len(refused) == 1
         handle.signal("paid")
         assert handle.result(DEADLINE) == "shipped"
+
+
+def test_failure_passes_the_steps_of_another_loop_which_later_runs_skip(runner, app):
+    @app.job
+    async def order():
+        job, begun, caught = current_job(), asyncio.Event(), asyncio.Event()
+
+        async def decline():
+            await begun.wait()
+            raise ValueError("declined")
+
+        async def pay():
+            with pytest.raises(StepFailed):
+                await job.atry_step("pay", decline)
+            caught.set()
+
+        async def page():
+            begun.set()
+            await asyncio.wait_for(caught.wait(), 20)
+
+        async def turn(_):
+            await job.astep("page", page)
+
+        await asyncio.gather(pay(), job.aloop("pages", turn, 0))
+
+    handle = order.enqueue()
+    runner.run_all(app)
+    assert handle.status().state == "succeeded"

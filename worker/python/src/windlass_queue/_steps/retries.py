@@ -11,6 +11,7 @@ from .._quantities import Duration, milliseconds
 from .._values import check_function, result_codec
 from .calls import ERROR_CHARACTERS_MAX, StepCall, with_timeout
 from .engine import Steps, WaitInStep
+from .run import Calls
 from .table import Key
 
 #: Doubling stops here. A longer delay that the handler has asked for is kept.
@@ -81,11 +82,15 @@ async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
 async def _wait_for_siblings(steps: Steps, place: int) -> None:
     """Holds back a failure until the steps beside it have ended, so that the handler knows what to undo."""
     await pause(0)  # In a replay, the steps that were gathered with this one have not begun yet.
-    now = steps.run.version
+    now, own_turns = steps.run.version, f"{steps.scope().turns}@"
+
+    def first_of(calls: Calls) -> int:
+        # Another loop deletes its steps after each turn, so a later run would not wait for them and get another order.
+        is_ordered = steps.table.is_ordered
+        return next((it for it, turns in calls.items() if not is_ordered or own_turns.startswith(f"{turns}@")), now)
+
     # Failures arrive in the order of the calls, so that every run catches the same one.
-    await steps.run.until(
-        lambda: next(iter(steps.undecided), now) >= now and next(iter(steps.tried)) == place, _SIBLINGS_WAIT
-    )
+    await steps.run.until(lambda: first_of(steps.undecided) >= now and first_of(steps.tried) == place, _SIBLINGS_WAIT)
     steps.run.check_alive()
 
 

@@ -30,8 +30,8 @@ _UNWIND_TIME = 5.0
 
 #: The server has ended the lease, the worker returns the job, or the function of `on_cancel` has returned.
 Cause = Literal["suspended", "released", "compensated"]
-#: The numbers of the calls of one kind that are in progress, in ascending order.
-Calls = dict[int, None]
+#: The calls of one kind that are in progress: their numbers in ascending order, each with its enclosing turns.
+Calls = dict[int, str]
 
 
 class Ending(NamedTuple):
@@ -86,7 +86,7 @@ class Run:
     @contextlib.contextmanager
     def counting(self, calls: Calls) -> Iterator[int]:
         with self:
-            calls[number := self.version] = None
+            calls[number := self.version] = self.root.current().turns
         try:
             yield number
         finally:
