@@ -214,7 +214,7 @@ impl Queue {
         }
         // Nor may it move the step, because the worker may have used the time in the first response.
         let kept = unchanged_since.filter(|at| records.not_before.is_some_and(|earliest| earliest <= *at));
-        let at = kept.unwrap_or(self.steps.time_of_save(records, now.wall));
+        let at = kept.unwrap_or_else(|| self.steps.time_of_save(records, now.wall));
         if let Some(series) = &options.close {
             fx.writes.push(Feature::ClosedSeries.marker());
             self.put_step(records, &names::closed(series), StepRecord::new(StepState::Saved, None, at), fx);

@@ -30,8 +30,8 @@ fn save_gets_the_earliest_allowed_time_and_keeps_it_when_it_is_resent() {
     assert_eq!(save(&site, &run, "second", now + 1), now + 1);
     // A later turn of a loop may save the same value under the same name.
     assert_eq!(save(&site, &run, "second", now + 2), now + 10);
-    // The second signal within a millisecond gets a later time.
-    assert!(!run.signal("one", &json!(1)) && !run.signal("two", &json!(2)));
+    // A signal in the same millisecond as a save gets a later time, and the next save follows it.
+    run.signal("one", &json!(1));
     assert_eq!(save(&site, &run, "third", 0), now + 11);
 }
 

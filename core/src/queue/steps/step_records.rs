@@ -51,10 +51,16 @@ impl Steps {
         at
     }
 
-    /// Returns the time for a step that is saved now. In a stored order, it follows the signals so far.
-    pub(super) fn time_of_save(&self, records: &Records, now: Timestamp) -> Timestamp {
-        let signal = records.not_before.and_then(|_| self.last_signals.get(&records.owner.job).copied());
-        records.time(now).max(signal.unwrap_or(now))
+    /// Returns the time for a step that is saved now. In a stored order, it lies between the earlier and the
+    /// later signals.
+    pub(super) fn time_of_save(&mut self, records: &Records, now: Timestamp) -> Timestamp {
+        if records.not_before.is_none() {
+            return now;
+        }
+        let id = records.owner.job;
+        let at = records.time(now).max(self.last_signals.get(&id).copied().unwrap_or(now));
+        self.order_signals_after(id, at, now);
+        at
     }
 
     /// Gives the job's next signal a later time than `at`.

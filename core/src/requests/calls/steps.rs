@@ -252,7 +252,7 @@ impl Arguments for ReportLateCall {
     }
 }
 
-/// The result of a [late call](ReportLateCall).
+/// Whether a late call has woken its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
