@@ -19,7 +19,10 @@ pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
     let mut done: Vec<&str> = Vec::new();
     // No namespace may be mounted yet, so `authorize` checks for a test clock at each request.
     let routes = served(true);
-    for first in routes.clone() {
+    // actix tries the paths in turn, and each one with a variable costs a match of a regular expression.
+    // Fixed paths such as that of a fetch would otherwise pay for dozens of these.
+    let (fixed, variable): (Vec<_>, Vec<_>) = routes.clone().partition(|route| !route.path.contains('{'));
+    for first in fixed.into_iter().chain(variable) {
         if done.contains(&first.path) {
             continue;
         }
