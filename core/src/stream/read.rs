@@ -163,7 +163,12 @@ struct Scan<'a> {
     scanned_bytes: usize,
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
+    fn new(selection: &'a Selection, size: PageSize, next: u64) -> Scan<'a> {
+        let page = Page { entries: Vec::new(), next };
+        Scan { selection, size, page, page_bytes: 0, scanned: 0, scanned_bytes: 0 }
+    }
+
     /// Adds the selected messages of a chunk to the page. Returns whether the scan goes on.
     fn visit(&mut self, key: ChunkKey, value: Bytes) -> Result<bool, ReadError> {
         let damaged = |why: String| {
@@ -221,6 +226,31 @@ pub fn read_page(
     read_cached_page((store, &Mutex::default()), stream, offsets, wanted)
 }
 
+/// Like [`read_page`], if `cache` has all of `offsets` in chunks of at most `bytes_max` in total. It then
+/// needs no I/O and little time, so the caller does not have to change to another thread.
+#[must_use]
+pub fn read_cached_tail(
+    (cache, bytes_max): (&Mutex<ChunkCache>, usize),
+    stream: StreamNo,
+    offsets: Range<u64>,
+    (selection, size): (&Selection, PageSize),
+) -> Option<Page> {
+    let (mut chunks, mut next, mut bytes) = (Vec::new(), offsets.start, 0);
+    while next < offsets.end {
+        let (key, chunk) = cache.lock().unwrap_or_else(PoisonError::into_inner).get(stream, next)?;
+        (next, bytes) = (key.last + 1, bytes + chunk.len());
+        chunks.push((bytes <= bytes_max).then_some((key, chunk))?);
+    }
+    let mut scan = Scan::new(selection, size, offsets.start);
+    for (key, chunk) in chunks {
+        // The full read reports the damage.
+        if !scan.visit(key, chunk).ok()? {
+            break;
+        }
+    }
+    Some(scan.page)
+}
+
 /// Like [`read_page`], but takes the chunks from `cache` if it has them, and otherwise adds them.
 ///
 /// # Errors
@@ -232,8 +262,7 @@ pub fn read_cached_page(
     (selection, size): (&Selection, PageSize),
 ) -> Result<Page, ReadError> {
     let cache = || cache.lock().unwrap_or_else(PoisonError::into_inner);
-    let page = Page { entries: Vec::new(), next: offsets.start };
-    let mut scan = Scan { selection, size, page, page_bytes: 0, scanned: 0, scanned_bytes: 0 };
+    let mut scan = Scan::new(selection, size, offsets.start);
     let mut goes_on = Ok(true);
     while goes_on == Ok(true) && scan.page.next < offsets.end {
         let Some((key, chunk)) = cache().get(stream, scan.page.next) else { break };

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::Mutex;
 
 use windlass_core::id::JobId;
 use windlass_core::job::{Chunk, JobSpec, Payload};
@@ -14,7 +15,7 @@ use windlass_core::routing::MessageFilter;
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store, Write};
 use windlass_core::stream::{
-    self, Appended, Appends, Bounds, Entry, Logs, PageSize, Selection, StreamNo, keys,
+    self, Appended, Appends, Bounds, ChunkCache, Entry, Logs, PageSize, Selection, StreamNo, keys,
 };
 use windlass_core::time::Timestamp;
 
@@ -211,10 +212,15 @@ impl World {
         let selection = Selection::new(&[topic.to_owned()], MessageFilter::default());
         let size =
             PageSize { messages: self.rng.pick(&[1, 3, 100]), bytes: self.rng.pick(&[1, 100, 10_000]) };
-        let (mut next, mut found) = (start, Vec::new());
+        let (mut next, mut found, cache) = (start, Vec::new(), Mutex::new(ChunkCache::new(4_096)));
         while next < end.offset {
-            let page = stream::read_page(&self.store, STREAM, next..end.offset, (&selection, size))
-                .map_err(fault)?;
+            let (offsets, wanted) = (next..end.offset, (&selection, size));
+            let page = match stream::read_cached_tail((&cache, 1_024), STREAM, offsets.clone(), wanted) {
+                Some(page) => page,
+                None => {
+                    stream::read_cached_page((&self.store, &cache), STREAM, offsets, wanted).map_err(fault)?
+                }
+            };
             ensure(page.next > next, READ_COMPLETE, || format!("a reader is stuck at {next}"))?;
             found.extend(page.entries);
             next = page.next;

@@ -8,7 +8,9 @@ use tokio::time::Instant;
 use windlass_core::limits::STREAM_READERS_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::store::{ReadError, Store};
-use windlass_core::stream::{Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page};
+use windlass_core::stream::{
+    Entry, Page, PageSize, Selection, StreamNo, offset_at, read_cached_page, read_cached_tail,
+};
 use windlass_core::time::Timestamp;
 
 use super::memory::{FREE_PAGE, Lane, MemoryWait, PageMemory};
@@ -17,6 +19,9 @@ use crate::routing::Router;
 
 /// How long a reader waits for a selected message before it is told how far it has read.
 const PROGRESS_WAIT: Duration = Duration::from_millis(500);
+
+/// The most stored bytes that a read decodes on its caller's thread, which may be that of the namespace.
+const TAIL_BYTES_MAX: usize = 32 * 1024;
 
 /// What a reader wants next.
 #[derive(Debug, Clone)]
@@ -171,6 +176,13 @@ impl Router {
             let cache = Arc::clone(&self.inner.streams.cache);
             async move {
                 let _place = self.inner.streams.scan_lines.pass((stream, cursor.lane)).await;
+                // Readers that follow a stream want the same few messages, which the first of them loads.
+                // Passing each read to the pool and back would cost more than the read itself.
+                if let Some(page) =
+                    read_cached_tail((&cache, TAIL_BYTES_MAX), stream, offsets.clone(), (&selection, size))
+                {
+                    return Ok(page);
+                }
                 self.scan(move |store| read_cached_page((store, &cache), stream, offsets, (&selection, size)))
                     .await
             }
