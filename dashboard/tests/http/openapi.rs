@@ -92,6 +92,7 @@ fn workflow_body_of(operation: &str) -> Value {
         "batch_add" | "batch_add_at" => json!([{"kind": "a", "queue": "a"}, {"kind": "b"}]),
         "step_save" => json!({"lease": LEASE, "value": [1]}),
         "waits" => json!({"lease": LEASE, "waits": [{"name": "w"}]}),
+        "wake" => json!({"lease": LEASE, "name": "ask"}),
         "emit" => json!({"lease": LEASE, "events": [{"value": "a"}]}),
         "emit_many" => json!({"jobs": [{"id": ID, "lease": LEASE, "events": [{"log": "a"}]}]}),
         "follow" => json!({"jobs": [{"id": ID}]}),
