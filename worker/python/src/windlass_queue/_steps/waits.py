@@ -348,6 +348,9 @@ class Waits:
             finally:
                 with run:
                     run.is_asking = False
+                    # All branches must get `Suspended` before the first of them ends the handler.
+                    for wait in self._queue:
+                        wait.wake()
 
     def _check(self) -> None:
         """Registers the open waits and learns their ends, without suspending the job."""
