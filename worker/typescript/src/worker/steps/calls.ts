@@ -105,6 +105,12 @@ export class Calls {
     );
   }
 
+  /** Returns whether another call is pending, apart from the loops and steps that contain this one. */
+  hasOthers(operation: Operation): boolean {
+    for (const other of this.pending) if (other !== operation && !isWithin(operation, other)) return true;
+    return false;
+  }
+
   /** Returns the loops and calls of `tryStep` that have lost a race, and the calls inside them. */
   lostWork(): Set<Operation> {
     const lost = [...this.pending].filter(({ method, promise }) => LOSING_METHODS.includes(method) && promise?.hasLost);

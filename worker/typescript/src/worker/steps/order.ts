@@ -73,7 +73,7 @@ export class StepOrder {
     return request();
   }
 
-  /** Saves a record. If it is the outcome of `operation`, `await pass(…)` must follow at once. */
+  /** Saves a record. If it is an outcome beside other calls, `await pass(…)` must follow at once. */
   async save<Saved extends { at?: number }>(
     operation: Operation,
     request: (notBefore?: number) => Promise<Saved>,

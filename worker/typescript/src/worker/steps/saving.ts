@@ -293,6 +293,6 @@ async function write(
   if (isProgress) job.hasEnqueued = false;
   if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
   values.set(name, { state: "saved", json });
-  if (name === operation.name) await run.order.pass(operation, at);
+  if (name === operation.name && run.calls.hasOthers(operation)) await run.order.pass(operation, at);
   return json;
 }
