@@ -81,7 +81,18 @@ from ._values import ManySignature, MessageSignature, Signature, codec_for
 from ._workflows import Link, Workflow, WorkflowHandle
 
 if TYPE_CHECKING:
-    from ._worker.worker import Worker
+    from ._worker import worker as _worker
+else:
+
+    class _WorkerModule:
+        """Imports the worker on first use, so that `typing.get_type_hints` finds it and a producer does not load it."""
+
+        def __getattr__(self, name: str) -> Any:
+            from ._worker import worker
+
+            return getattr(worker, name)
+
+    _worker = _WorkerModule()
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -698,7 +709,7 @@ class Windlass(CeleryHints):
         checks: bool | None = None,
         patches: bool = True,
         probe: str | None = None,
-    ) -> Worker:
+    ) -> _worker.Worker:
         """Returns a `Worker` that runs inside the application: `async with jobs.worker(): ...`.
 
         The arguments are the flags of `windlass-worker`; see the manual's page "The Python worker". No supervisor
@@ -712,7 +723,6 @@ class Windlass(CeleryHints):
         """
         # A program that only enqueues should not load the worker.
         from ._worker.options import WorkerOptions
-        from ._worker.worker import Worker
 
         options = WorkerOptions.parse(
             queues,
@@ -728,7 +738,7 @@ class Windlass(CeleryHints):
             patches,
             probe,
         )
-        return Worker([self], options)
+        return _worker.Worker([self], options)
 
     def apply(self, *, prune: bool = False) -> list[str]:
         """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each.
