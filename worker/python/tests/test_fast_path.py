@@ -11,7 +11,7 @@ import pytest
 from proxy import CUT
 from support import DEADLINE
 
-from windlass_queue import QueueFull, Windlass, WindlassError
+from windlass_queue import Enqueueable, QueueFull, Windlass, WindlassError
 
 #: The most calls of the package's own functions for one job. Those of Python and pydantic depend on their versions.
 CALLS_MAX = {"plain": 61, "key": 93, "model": 100, "aenqueue": 75}
@@ -92,3 +92,23 @@ def test_wrapper_of_enqueue_many_sees_every_job(jobs, monkeypatch, method, enque
     enqueue(job_type)
     enqueue(job_type.using(idempotency_key="a"))
     assert [job.idempotency_key for job in seen] == [None, "a"]
+
+
+def test_kind_and_defaults_that_are_assigned_after_the_declaration_count(proxy, enqueue):
+    job_type = Windlass(proxy.url, timeout=DEADLINE).job(change).using(group="acme")
+    job_type.app.defaults = 2028
+    enqueue(job_type)
+    job_type.app.defaults, job_type.kind = None, "renamed"
+    enqueue(job_type)
+    first, second = proxy.bodies("/jobs")
+    assert first["headers"].keys() - second["headers"].keys() == {"windlass-redeliver"}
+    assert second["kind"] == "renamed"
+
+
+@pytest.mark.parametrize("on_class", [False, True])
+def test_aenqueue_sends_what_a_replaced_job_method_returns(proxy, monkeypatch, on_class):
+    job_type = Windlass(proxy.url, timeout=DEADLINE).job(change)
+    other = job_type.using(group="acme").job(Patch())
+    monkeypatch.setattr(Enqueueable if on_class else job_type, "job", lambda *_: other)
+    asyncio.run(job_type.aenqueue(Patch()))
+    assert [body["group"] for body in proxy.bodies("/jobs")] == ["acme"]

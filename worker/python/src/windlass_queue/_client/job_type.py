@@ -157,7 +157,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
         """
         payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
-        if self._template and (receipt := self._template.send(self.app, payload, unset)):
+        if self._template and (receipt := self._template.send(self.app, self.kind, payload, unset)):
             return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
         handle: Handle[R] = self.app.enqueue_many([self._job_with(payload, unset)])[0]
         return handle
@@ -165,14 +165,21 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     @must_be_awaited
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
+        # A subclass, mock or wrapper of `job` may return any job, for which the template would be wrong.
+        template = self._template if getattr(self.job, "__func__", None) is _ORIGINAL_JOB else None
         try:
-            payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+            if template:
+                payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+            else:
+                job = self.job(*args, **kwargs)
         except Exception:
             await wait_for_inserts([self._options.get("tx")])
             raise
-        if self._template and (receipt := await self._template.asend(self.app, payload, unset)):
-            return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
-        handle: Handle[R] = (await self.app.aenqueue_many([self._job_with(payload, unset)]))[0]
+        if template:
+            if receipt := await template.asend(self.app, self.kind, payload, unset):
+                return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
+            job = self._job_with(payload, unset)
+        handle: Handle[R] = (await self.app.aenqueue_many([job]))[0]
         return handle
 
     def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
@@ -258,6 +265,9 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return Handle(
             id, self.queue, duplicate, app.backend, decode, kinds, _any_queue=any_queue, _strict=app.strict_values
         )
+
+
+_ORIGINAL_JOB = vars(Enqueueable)["job"]
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):

@@ -289,9 +289,9 @@ class Template(NamedTuple):
     job: OutgoingJob[Any]
     body: dict[str, Any]
 
-    def send(self, app: Any, payload: Any, unset: Unset) -> Receipt | None:
+    def send(self, app: Any, kind: str, payload: Any, unset: Unset) -> Receipt | None:
         # A subclass, mock or wrapper of `enqueue_many` must see every job.
-        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, payload, unset)):
+        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, kind, payload, unset)):
             return None
         server, data = prepared
         try:
@@ -300,10 +300,10 @@ class Template(NamedTuple):
             error.handles = [None]
             raise
 
-    async def asend(self, app: Any, payload: Any, unset: Unset) -> Receipt | None:
+    async def asend(self, app: Any, kind: str, payload: Any, unset: Unset) -> Receipt | None:
         # With a framework, the thread that waits for this coroutine may have a transaction.
         is_observed = app.aenqueue_many != app._aenqueue_many or type(framework.current) is not framework.Framework
-        if is_observed or not (prepared := self._prepare(app, payload, unset)):
+        if is_observed or not (prepared := self._prepare(app, kind, payload, unset)):
             return None
         server, data = prepared
         try:
@@ -312,7 +312,10 @@ class Template(NamedTuple):
             error.handles = [None]
             raise
 
-    def _prepare(self, app: Client, payload: Any, unset: Unset) -> tuple[Server, bytes] | None:
+    def _prepare(self, app: Client, kind: str, payload: Any, unset: Unset) -> tuple[Server, bytes] | None:
+        # An application can assign these attributes after it has declared the job type.
+        if kind != self.job.kind or app.defaults != self.job._defaults:
+            return None
         has_hooks = app.before_enqueue or app.after_enqueue
         if has_hooks or type(server := app.backend) is not Server or running.get() or current_spans() or resolve(None):
             return None
