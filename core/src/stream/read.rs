@@ -192,10 +192,6 @@ impl<'a> Scan<'a> {
                 if self.page_bytes > self.size.bytes && !self.page.entries.is_empty() {
                     return Ok(false);
                 }
-                if key.count > 1 {
-                    // A few bytes would otherwise keep the whole chunk in memory.
-                    entry.job.payload.data = Bytes::copy_from_slice(&entry.job.payload.data);
-                }
                 self.page.entries.push(entry);
             }
             self.page.next = offset + 1;
