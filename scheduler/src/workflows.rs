@@ -23,13 +23,13 @@ use windlass_core::requests::{
 };
 use windlass_core::routing::QueueSettings;
 use windlass_core::step::NOT_RUNNING;
-use windlass_core::step::{StepAction, StepCommand};
+use windlass_core::step::StepAction;
 use windlass_core::store::{ReadError, Room, Store};
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, read};
 
 use crate::mutex::lock;
-use crate::queue::{Permit, QueueRegistry, next_request, stale_lease, store_full, unreadable};
+use crate::queue::{Permit, QueueRegistry, next_request, stale_lease, step_command, store_full, unreadable};
 use crate::routing::Router;
 use crate::routing::workflow_inbox::WorkflowInbox;
 
@@ -355,11 +355,6 @@ impl Workflows {
             let _ = tokio::time::timeout_at(deadline, watch.stopped()).await;
         }
     }
-}
-
-/// Creates a command about a step, or returns `Invalid`.
-pub(crate) fn step_command(name: String, action: StepAction) -> Result<Box<StepCommand>, ApiError> {
-    StepCommand::new(name, action).map(Box::new).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))
 }
 
 /// Sums up jobs by queue. A queue without a job is listed too.

@@ -110,7 +110,7 @@ impl<'a> Gathering<'a> {
     /// Adds the facts for which actors or the store must be asked.
     async fn search(&mut self) -> Result<(), ApiError> {
         self.add_hold().await?;
-        let mut queues = self.parts.visible_queues(self.grant);
+        let mut queues = self.parts.registry.visible_to(self.grant);
         queues.retain(|queue| {
             queue.figures().ready.load(Ordering::Relaxed) > 0 || queue.limited_length().is_some()
         });

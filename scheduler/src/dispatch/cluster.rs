@@ -143,7 +143,7 @@ impl DispatcherParts {
     pub(super) fn total(&self, grant: &Grant) -> TotalsSample {
         let now = self.clock.now();
         let mut total = TotalsSample::at(now.mono);
-        for queue in self.visible_queues(grant) {
+        for queue in self.registry.visible_to(grant) {
             total.add(&TotalsSample::of(queue.figures(), now.mono));
         }
         total

@@ -17,11 +17,10 @@ use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
-use super::jobs::Wanted;
 use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
 use super::{DispatcherParts, accept_jobs, wrong_response};
 use crate::amqp::return_dead_letters;
-use crate::queue::{Act, next_request};
+use crate::queue::{Act, Wanted, next_request};
 
 type Reply = Result<Response, ApiError>;
 
@@ -226,18 +225,21 @@ impl DispatcherParts {
                 self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, (cursor, limit)).await
             }
             Request::SaveStep { lease, name, value } => {
-                self.under_lease(&lease, name, StepAction::Save(lease.token, value)).await
+                self.registry.under_lease(&lease, name, StepAction::Save(lease.token, value)).await
             }
             Request::SaveAndForget { lease, name, value, forgotten } => {
-                self.under_lease(&lease, name, StepAction::SaveAndForget(lease.token, value, *forgotten))
+                self.registry
+                    .under_lease(&lease, name, StepAction::SaveAndForget(lease.token, value, *forgotten))
                     .await
             }
             Request::AwaitSignal { lease, name, timeout_ms } => {
-                self.under_lease(&lease, name, StepAction::Wait { token: lease.token, timeout_ms }).await
+                self.registry
+                    .under_lease(&lease, name, StepAction::Wait { token: lease.token, timeout_ms })
+                    .await
             }
             Request::AwaitFirst { lease, name, signals, timeout_ms } => {
                 let action = StepAction::WaitForFirst { token: lease.token, timeout_ms, signals };
-                self.under_lease(&lease, name, action).await
+                self.registry.under_lease(&lease, name, action).await
             }
             Request::WakeOnCancel { lease } => self.wake_on_cancel(&lease).await,
             Request::SignalJob { id, queue, name, value, replace } => {
@@ -281,7 +283,7 @@ impl DispatcherParts {
                 let returning = return_dead_letters(&self.router, &caller.grant, &from, wanted, is_stopping);
                 returning.await.map(Response::of_call)
             }
-            Call::SaveValue(call) => self.save_value(call).await.map(Response::of_call),
+            Call::SaveValue(call) => self.registry.save_value(call).await.map(Response::of_call),
             Call::ExplainDelay(ExplainDelay { lease, reason, .. }) => {
                 self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
                 Ok(Response::of_call(Accepted::default()))
@@ -296,14 +298,14 @@ impl DispatcherParts {
                 .map(|()| Response::of_call(Accepted::default())),
             Call::LimitWorker(call) => self.limit_workers(call).await.map(Response::of_call),
             Call::GetDemand(call) => self.demand(caller, &call.queues).await.map(Response::of_call),
-            Call::AwaitAny(call) => self.await_any(call).await.map(Response::of_call),
-            Call::CheckWaits(call) => self.check_waits(call).await.map(Response::of_call),
-            Call::ReportLateCall(call) => self.report_late_call(call).await.map(Response::of_call),
+            Call::AwaitAny(call) => self.registry.await_any(call).await.map(Response::of_call),
+            Call::CheckWaits(call) => self.registry.check_waits(call).await.map(Response::of_call),
+            Call::ReportLateCall(call) => self.registry.report_late_call(call).await.map(Response::of_call),
             Call::SendSignal(call) => self.send_signal(&caller.grant, call).await.map(Response::of_call),
             Call::ResetFailures(call) => {
                 self.reset_failures(&caller.grant, call).await.map(Response::of_call)
             }
-            Call::EmitOutput(call) => self.emit(call).await.map(Response::of_call),
+            Call::EmitOutput(call) => self.registry.emit(call).await.map(Response::of_call),
             Call::FollowJobs(call) => self.follow_jobs(&caller.grant, call).await.map(Response::of_call),
             Call::GetAlerts(_) => Ok(Response::of_call(self.alert_status(&caller.grant).await)),
             Call::SilenceAlert(call) => {

@@ -1,13 +1,9 @@
-//! Handles the requests about one job. If the request does not name the queue, all queues that the caller may
-//! see are searched for the id. The copies of a message share one id, so a change is refused if several jobs
-//! are found.
+//! Handles the requests about one job, and explains why a job is not running.
 
 mod follow;
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::{GROUP, JobState, needs_in};
 use windlass_core::limits;
@@ -17,15 +13,10 @@ use windlass_core::step::suspended_at;
 use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
-use crate::queue::{Op, QueueHandle, next_request, stopping};
+use crate::queue::{Op, Purpose, QueueHandle, Wanted, next_request, stopping};
 
 /// How long a wait goes on after its timeout if the job has ended, but that is not yet durable.
 const COMMIT_WAIT: Duration = Duration::from_secs(2);
-
-/// The number of queues that are searched concurrently.
-const SEARCH_CONCURRENCY: usize = 512;
-/// The maximum number of queues to name in the error for a job id that exists in several queues.
-const NAMED_MAX: usize = 8;
 
 /// A guard that cancels the wait for a job when the request is dropped or times out.
 struct CancelWait {
@@ -40,26 +31,9 @@ impl Drop for CancelWait {
     }
 }
 
-/// Identifies the requested job.
-#[derive(Clone, Copy)]
-pub(super) struct Wanted<'a> {
-    pub(super) id: JobId,
-    /// The queue, if the request names one.
-    pub(super) queue: Option<&'a QueueName>,
-    /// The caller's rights. Only queues that the caller may see are searched for the job.
-    pub(super) grant: &'a Grant,
-}
-
-/// Whether a request reads or changes the job.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Read,
-    Change,
-}
-
 impl DispatcherParts {
     pub(super) async fn get_job(&self, wanted: Wanted<'_>) -> Result<Box<JobView>, ApiError> {
-        let (queue, mut view) = self.find_job(wanted, Purpose::Read).await?;
+        let (queue, mut view) = self.registry.find_job(wanted, Purpose::Read).await?;
         self.name_workers(std::slice::from_mut(&mut *view)).await;
         if let Some(why) = self.why_suspended(wanted.grant, &view).await {
             view.reason = why;
@@ -163,50 +137,13 @@ impl DispatcherParts {
         queue.read(read).await.unwrap_or(false)
     }
 
-    /// Finds the job and its queue.
-    pub(super) async fn find_job(
-        &self,
-        wanted: Wanted<'_>,
-        purpose: Purpose,
-    ) -> Result<(QueueHandle, Box<JobView>), ApiError> {
-        let Wanted { id, queue: named, grant } = wanted;
-        let mut queues = self.registry.all();
-        queues.retain(|queue| grant.covers(queue.name()) && named.is_none_or(|name| name == queue.name()));
-        let (mut found, mut failed) = (Vec::new(), None);
-        for some in queues.chunks(SEARCH_CONCURRENCY) {
-            let answers = join_all(some.iter().map(|queue| queue.job(id))).await;
-            for (queue, answer) in some.iter().zip(answers) {
-                match answer {
-                    Ok(Some(view)) => found.push((queue.clone(), view)),
-                    Ok(None) => {}
-                    // If the request changes the job, fail when any queue is too busy to respond. That queue
-                    // may hold the copy of the job that the caller means.
-                    Err(error) if purpose == Purpose::Change && error.code == ErrorCode::Busy => {
-                        return Err(error);
-                    }
-                    Err(error) => failed = Some(error),
-                }
-            }
-        }
-        if found.iter().any(|(_, view)| view.has_details()) {
-            // At least one queue has the full job, so ignore the queues that retain only the job's id for
-            // duplicate detection.
-            found.retain(|(_, view)| view.has_details());
-        }
-        if found.is_empty() {
-            return Err(failed.unwrap_or_else(|| no_job(id)));
-        }
-        let index = choose_job(id, &found, purpose)?;
-        Ok(found.swap_remove(index))
-    }
-
     /// Sends a command about the job to the queue that has it.
     pub(super) async fn act(
         &self,
         wanted: Wanted<'_>,
         command: Command,
     ) -> Result<Option<Box<JobView>>, ApiError> {
-        let (queue, _) = self.find_job(wanted, Purpose::Change).await?;
+        let (queue, _) = self.registry.find_job(wanted, Purpose::Change).await?;
         let mut view = queue.ask_job(command).await?;
         if let Some(view) = &mut view {
             self.name_workers(std::slice::from_mut(&mut **view)).await;
@@ -221,7 +158,7 @@ impl DispatcherParts {
     ) -> Result<Box<JobView>, ApiError> {
         check_timeout(timeout_ms)?;
         let turn = self.registry.wait_lookups.acquire().await;
-        let (id, (queue, _)) = (wanted.id, self.find_job(wanted, Purpose::Read).await?);
+        let (id, (queue, _)) = (wanted.id, self.registry.find_job(wanted, Purpose::Read).await?);
         drop(turn);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
@@ -269,30 +206,6 @@ impl DispatcherParts {
     }
 }
 
-/// Chooses one of the jobs that have this id, and returns its index. A read request succeeds if there is only
-/// one job, or only one that has not ended. A request that changes the job succeeds only if there is exactly
-/// one, because the caller may mean a dead copy while another copy is still waiting.
-fn choose_job(id: JobId, found: &[(QueueHandle, Box<JobView>)], purpose: Purpose) -> Result<usize, ApiError> {
-    let mut unfinished = (0..found.len()).filter(|index| !found[*index].1.state.is_final());
-    match (found.len(), unfinished.next(), unfinished.next()) {
-        (1, ..) => Ok(0),
-        (_, Some(only), None) if purpose == Purpose::Read => Ok(only),
-        _ => {
-            let names = found.iter().take(NAMED_MAX).map(|(queue, _)| queue.name().as_str());
-            let more = match found.len().saturating_sub(NAMED_MAX) {
-                0 => String::new(),
-                more => format!(" and {more} more"),
-            };
-            let text = format!(
-                "several queues have a job {id}: {}{more}; choose one with --queue, \
-                 or with ?queue= over HTTP",
-                names.collect::<Vec<_>>().join(", ")
-            );
-            Err(ApiError::new(ErrorCode::Conflict, text))
-        }
-    }
-}
-
 /// Checks the timeout of a request that waits for a job or a workflow.
 pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
     if timeout_ms <= limits::WAIT_MS_MAX {
@@ -301,11 +214,6 @@ pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
     let text =
         format!("the timeout must be at most {} ms; to wait longer, repeat the request", limits::WAIT_MS_MAX);
     Err(ApiError::new(ErrorCode::Invalid, text))
-}
-
-pub(super) fn no_job(id: JobId) -> ApiError {
-    let text = format!("there is no job {id}: it never existed, was deleted, or ended too long ago");
-    ApiError::new(ErrorCode::NotFound, text)
 }
 
 /// Formats the length of a rate limit's window and the time until the next start.

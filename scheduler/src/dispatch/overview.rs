@@ -40,7 +40,7 @@ impl DispatcherParts {
     /// Lists the queues that the caller may see, sorted by name. A queue is included if it has been used or
     /// declared, or if a worker subscribes to it.
     pub(super) async fn list_queues(&self, grant: &Grant) -> Result<Vec<QueueView>, ApiError> {
-        self.views_of(self.visible_queues(grant)).await
+        self.views_of(self.registry.visible_to(grant)).await
     }
 
     /// Describes these queues, and leaves out those that [`list_queues`](Self::list_queues) would not list.
@@ -63,12 +63,6 @@ impl DispatcherParts {
             views.push(view);
         }
         Ok(views)
-    }
-
-    pub(super) fn visible_queues(&self, grant: &Grant) -> Vec<QueueHandle> {
-        let mut queues = self.registry.all();
-        queues.retain(|queue| grant.covers(queue.name()));
-        queues
     }
 
     /// Lists the workers of the queues that the caller may see, with their running jobs in those queues.
@@ -97,7 +91,7 @@ impl DispatcherParts {
         let mut workers = join_all(listed.map(complete)).await;
         workers.extend(self.faktory.list_workers(grant));
         workers.retain_mut(|worker| serves(grant, worker));
-        workers.iter_mut().for_each(|worker| self.show_limit(worker));
+        workers.iter_mut().for_each(|worker| self.registry.worker_limits().show_in(worker));
         workers.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
         Ok(workers)
     }

@@ -4,30 +4,21 @@ mod reasons;
 mod resets;
 
 use windlass_core::access::Grant;
-use windlass_core::id::InvalidName;
 use windlass_core::job::{ON_CANCEL, steps_in};
 use windlass_core::limits;
-use windlass_core::queue::{Command, Reply};
-use windlass_core::requests::calls::{
-    Accepted, AwaitAny, CheckWaits, CheckedWaits, EmitOutput, EndedWaits, JobWoken, Recipient,
-    ReportLateCall, SaveValue, SendSignal, StepSaved,
-};
+use windlass_core::queue::Command;
+use windlass_core::requests::calls::{Recipient, SendSignal};
 use windlass_core::requests::{
     ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView,
 };
-use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
+use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::{Workflow, child_name, end_signal_name};
 
-use super::jobs::{Purpose, Wanted};
 use super::workflows::page_size;
 use super::{DispatcherParts, wrong_response};
-use crate::queue::{Op, QueueHandle, stale_lease, unreadable};
-use crate::workflows::{Workflows, step_command};
-
-fn invalid(error: InvalidName) -> ApiError {
-    ApiError::new(ErrorCode::Invalid, error.0)
-}
+use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable};
+use crate::workflows::Workflows;
 
 impl DispatcherParts {
     pub(super) async fn list_steps(
@@ -36,7 +27,7 @@ impl DispatcherParts {
         (cursor, limit): (Option<String>, Option<u32>),
     ) -> Result<Response, ApiError> {
         let limit = page_size(limit, limits::PAGE_MAX)?;
-        let (queue, job) = self.find_job(wanted, Purpose::Read).await?;
+        let (queue, job) = self.registry.find_job(wanted, Purpose::Read).await?;
         if steps_in(&job.headers).is_none() {
             return Ok(Response::Steps(StepPage::default()));
         }
@@ -48,85 +39,18 @@ impl DispatcherParts {
         page.await.map(Response::Steps).map_err(unreadable)
     }
 
-    /// Executes an action of a running job on one of its steps.
-    pub(super) async fn under_lease(
-        &self,
-        lease: &LeaseRef,
-        name: String,
-        action: StepAction,
-    ) -> Result<Response, ApiError> {
-        let is_wait = matches!(action, StepAction::Wait { .. } | StepAction::WaitForFirst { .. });
-        let step = step_command(name, action)?;
-        match is_wait {
-            true => self.ask_leased(lease, step).await.map(Response::Step),
-            false => self.ask_leased(lease, step).await.map(|count| Response::Done { count }),
-        }
-    }
-
-    async fn ask_leased<T>(&self, lease: &LeaseRef, step: Box<StepCommand>) -> Result<T, ApiError>
-    where
-        T: TryFrom<Reply, Error = ApiError>,
-    {
-        let queue = self.registry.find(&lease.queue).ok_or_else(|| stale_lease(lease.id))?;
-        queue.request(|reply| Command::Step { reply, id: lease.id, known: None, step }).await
-    }
-
-    pub(super) async fn emit(&self, call: EmitOutput) -> Result<Accepted, ApiError> {
-        let (lease, step) = (call.lease.clone(), StepCommand::emit(call).map_err(invalid)?);
-        self.ask_leased::<u64>(&lease, Box::new(step)).await.map(|_| Accepted::default())
-    }
-
-    pub(super) async fn save_value(&self, call: SaveValue) -> Result<StepSaved, ApiError> {
-        let (token, value) = (call.lease.token, call.value);
-        let action = match call.forget {
-            Some(forgotten) => StepAction::SaveAndForget(token, value, forgotten),
-            None => StepAction::Save(token, value),
-        };
-        let mut step = step_command(call.name, action)?;
-        step.set_options(StepOptions {
-            keep_attempts: call.keep_attempts,
-            abandon: call.abandon,
-            close: call.close,
-            ..StepOptions::default()
-        })
-        .map_err(invalid)?;
-        step.set_not_before(call.not_before_ms);
-        self.ask_leased(&call.lease, step).await
-    }
-
-    pub(super) async fn await_any(&self, call: AwaitAny) -> Result<EndedWaits, ApiError> {
-        let mut step = StepCommand::wait_for_any(call.lease.token, call.waits).map_err(invalid)?;
-        let options = StepOptions { keep_attempts: call.keep_attempts, ..StepOptions::default() };
-        step.set_options(options).map_err(invalid)?;
-        step.set_not_before(call.not_before_ms);
-        Ok(EndedWaits { ended: self.ask_leased(&call.lease, Box::new(step)).await? })
-    }
-
-    pub(super) async fn check_waits(&self, call: CheckWaits) -> Result<CheckedWaits, ApiError> {
-        let mut step = StepCommand::check_waits(call.lease.token, call.waits).map_err(invalid)?;
-        step.set_not_before(call.not_before_ms);
-        self.ask_leased(&call.lease, Box::new(step)).await
-    }
-
-    pub(super) async fn report_late_call(&self, call: ReportLateCall) -> Result<JobWoken, ApiError> {
-        let step = StepCommand::late_call(call.name).map_err(invalid)?;
-        let mut woken = JobWoken::default();
-        woken.count = self.ask_leased(&call.lease, Box::new(step)).await?;
-        Ok(woken)
-    }
-
     /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier
     /// children have ended.
     pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Response, ApiError> {
         let (id, token) = (lease.id, lease.token);
         let step = step_command(ON_CANCEL.to_owned(), StepAction::WakeOnCancel(token))?;
-        let woken: Option<Box<JobView>> = self.ask_leased(lease, step).await?;
+        let woken: Option<Box<JobView>> = self.registry.ask_leased(lease, step).await?;
         let mut last = None;
         while let Some(woken) = &woken
             && let Some(children) = Workflows::of(&self.router).ending_children(woken).await?
         {
             let wait = StepAction::Wait { token, timeout_ms: None };
-            match self.under_lease(lease, end_signal_name(children), wait).await? {
+            match self.registry.under_lease(lease, end_signal_name(children), wait).await? {
                 Response::Step(step) if step.state == StepState::Suspended => return Err(stale_lease(id)),
                 // Somebody has sent this signal by hand to end the wait.
                 _ if last.replace(children) == Some(children) => break,
@@ -160,8 +84,8 @@ impl DispatcherParts {
         let is_single = matches!(action, StepAction::Signal { .. });
         let correction = if let StepAction::Replace(value) = &action { Some(value.clone()) } else { None };
         let mut step = step_command(name.clone(), action)?;
-        step.set_options(options).map_err(invalid)?;
-        let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
+        step.set_options(options).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
+        let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
         if is_single && self.children_of(&job, &name).await.is_some() {
             let text =
                 format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);

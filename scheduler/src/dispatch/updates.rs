@@ -6,10 +6,9 @@ use windlass_core::job::JobSpec;
 use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode, JobUpdate, Response};
 
-use super::jobs::Wanted;
 use super::{DispatcherParts, wrong_response};
 use crate::faktory;
-use crate::queue::{Act, next_request};
+use crate::queue::{Act, Wanted, next_request};
 
 fn invalid(error: impl ToString) -> ApiError {
     ApiError::new(ErrorCode::Invalid, error.to_string())

@@ -30,7 +30,7 @@ impl DispatcherParts {
 
     pub(super) fn usage(&self, grant: &Grant) -> Usage {
         let mut usage = self.total_usage();
-        let queues = self.visible_queues(grant).into_iter().filter(|queue| !queue.is_vacant());
+        let queues = self.registry.visible_to(grant).into_iter().filter(|queue| !queue.is_vacant());
         usage.queues = queues.map(|queue| (queue.name().clone(), queue.stored_bytes())).collect();
         usage.streams =
             self.router.describe_streams(grant).map(|stream| (stream.name, stream.bytes)).collect();

@@ -1,7 +1,7 @@
 //! Waits for many jobs with one request. Each queue gets one message for the jobs that it has in memory, so
 //! that a request for a thousand jobs does not fill the queue's mailbox.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use windlass_core::requests::{ApiError, ErrorCode, JobView, Response};
 use windlass_dashboard::EndedJob;
 
 use super::DispatcherParts;
-use super::jobs::{Purpose, Wanted, check_timeout, no_job};
-use crate::queue::{Op, QueueHandle, next_request};
+use super::jobs::check_timeout;
+use crate::queue::{Op, QueueHandle, Wanted, next_request, no_job};
 
 /// No further job is added to a response of this size, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -135,10 +135,10 @@ impl DispatcherParts {
         let bytes = Arc::<AtomicUsize>::default();
         let collector = Collector { outcomes, bytes: Arc::clone(&bytes) };
         let mut by_queue = BTreeMap::new();
-        let only_queues = self.only_queues(grant, &jobs).await;
+        let only_queues = self.registry.only_queues(grant, &jobs).await;
         for (index, (id, name)) in jobs.iter().enumerate() {
             let queue = name.as_ref().or_else(|| only_queues.get(id)?.as_ref());
-            match self.queue_of_job(Wanted { id: *id, queue, grant }).await {
+            match self.registry.queue_of_job(Wanted { id: *id, queue, grant }).await {
                 Ok(queue) => by_queue.entry(queue.no()).or_insert((queue, Vec::new())).1.push((index, *id)),
                 Err(error) => collector.add(index, Err(error)),
             }
@@ -159,45 +159,6 @@ impl DispatcherParts {
             }
         }
         Ok(ended)
-    }
-
-    /// Returns the only queue that can have each job whose queue is not named, or `None` if several can.
-    /// Unlike a search for each job, this takes one message for each queue and reads nothing from the store.
-    async fn only_queues(
-        &self,
-        grant: &Grant,
-        jobs: &[(JobId, Option<QueueName>)],
-    ) -> BTreeMap<JobId, Option<QueueName>> {
-        let ids: Arc<BTreeSet<_>> =
-            Arc::new(jobs.iter().filter(|job| job.1.is_none()).map(|job| job.0).collect());
-        let mut found = BTreeMap::new();
-        let queues = if ids.is_empty() { Vec::new() } else { self.registry.all() };
-        for queue in queues.iter().filter(|queue| grant.covers(queue.name())) {
-            let ids = Arc::clone(&ids);
-            let possible = queue.read(move |queue, _| -> Vec<JobId> {
-                ids.iter().copied().filter(|id| queue.holds(id) || queue.may_store(id)).collect()
-            });
-            // The search for each job copes with a queue that is busy or has just been deleted.
-            let Ok(possible) = possible.await else { return BTreeMap::new() };
-            for id in possible {
-                found.entry(id).and_modify(|only| *only = None).or_insert_with(|| Some(queue.name().clone()));
-            }
-        }
-        found
-    }
-
-    pub(super) async fn queue_of_job(&self, wanted: Wanted<'_>) -> Result<QueueHandle, ApiError> {
-        match wanted.queue {
-            Some(name) => self
-                .registry
-                .find(name)
-                .filter(|_| wanted.grant.covers(name))
-                .ok_or_else(|| no_job(wanted.id)),
-            None => {
-                let _turn = self.registry.wait_lookups.acquire().await;
-                Ok(self.find_job(wanted, Purpose::Read).await?.0)
-            }
-        }
     }
 }
 

@@ -66,21 +66,13 @@ impl DispatcherParts {
         Ok(chosen)
     }
 
-    pub(super) fn show_limit(&self, worker: &mut WorkerView) {
-        let Some(limit) = self.registry.worker_limits().of(&worker.id) else { return };
-        worker.free_slots = worker.free_slots.min(limit.saturating_sub(worker.running_count));
-        if worker.status == "connected" {
-            worker.status = if limit == 0 { "quiet".to_owned() } else { format!("limited to {limit}") };
-        }
-    }
-
     /// Explains why the jobs of a queue wait, if it has workers but none of them takes jobs.
     pub(super) async fn why_workers_rest(&self, queue: &QueueName) -> Option<String> {
         let mut workers = Vec::from_iter(self.hub.list().await.ok()?.into_iter().map(|listed| listed.view));
         let consumers = self.registry.consumers().table().list(self.clock.now().mono);
         workers.extend(consumers.into_iter().map(|it| it.view).chain(self.faktory.list_workers(&Grant::ALL)));
         workers.retain(|it| it.status != "away" && it.queues.iter().any(|(name, _)| name == queue));
-        workers.iter_mut().for_each(|worker| self.show_limit(worker));
+        workers.iter_mut().for_each(|worker| self.registry.worker_limits().show_in(worker));
         let all_rest = workers.iter().all(|it| matches!(&*it.status, "quiet" | "blocked"));
         (all_rest && !workers.is_empty())
             .then(|| format!("the workers of queue {queue} are quiet or blocked"))
@@ -88,7 +80,7 @@ impl DispatcherParts {
 
     pub(super) async fn demand(&self, caller: &Caller, names: &[QueueName]) -> Result<Demand, ApiError> {
         check_queues(caller, Operation::GetDemand, names)?;
-        let (mut queues, mut sum) = (self.visible_queues(&caller.grant), Demand::default());
+        let (mut queues, mut sum) = (self.registry.visible_to(&caller.grant), Demand::default());
         let patterns: Vec<QueuePattern> =
             names.iter().filter_map(|name| name.as_str().parse().ok()).collect();
         let is_named =

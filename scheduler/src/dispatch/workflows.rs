@@ -16,9 +16,10 @@ use windlass_core::store::Room;
 use windlass_core::workflow::{Workflow, WorkflowStart, read};
 
 use super::DispatcherParts;
-use super::jobs::{Wanted, check_timeout};
+use super::jobs::check_timeout;
 use crate::access::rights::check_queues;
-use crate::workflows::{Workflows, no_workflow, step_command};
+use crate::queue::{Wanted, step_command};
+use crate::workflows::{Workflows, no_workflow};
 
 /// The default number of workflows in a page.
 const PAGE_DEFAULT: u32 = 50;

@@ -12,6 +12,7 @@ use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
+use windlass_core::access::Grant;
 use windlass_core::horizon::Horizon;
 use windlass_core::id::QueueName;
 use windlass_core::job::{BadRecord, JobSpec};
@@ -246,6 +247,13 @@ impl QueueRegistry {
     #[must_use]
     pub fn all(&self) -> Vec<QueueHandle> {
         self.directory.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    /// Returns the queues that the caller may see, sorted by name.
+    pub(crate) fn visible_to(&self, grant: &Grant) -> Vec<QueueHandle> {
+        let mut queues = self.all();
+        queues.retain(|queue| grant.covers(queue.name()));
+        queues
     }
 
     pub(crate) fn writer(&self) -> &StoreWriter {

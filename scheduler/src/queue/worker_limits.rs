@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use tokio::sync::{Mutex, watch};
 use windlass_core::id::WorkerId;
+use windlass_core::requests::WorkerView;
 
 #[derive(Default)]
 pub(crate) struct WorkerLimits {
@@ -31,6 +32,15 @@ impl WorkerLimits {
     /// Returns how many more jobs a worker may get. `held` counts those that it has.
     pub(crate) fn room(&self, worker: &WorkerId, held: impl FnOnce() -> usize) -> u32 {
         self.of(worker).map_or(u32::MAX, |limit| limit.saturating_sub(held().try_into().unwrap_or(u32::MAX)))
+    }
+
+    /// Lowers the free slots in a worker's view to its limit, and names the limit in its status.
+    pub(crate) fn show_in(&self, worker: &mut WorkerView) {
+        let Some(limit) = self.of(&worker.id) else { return };
+        worker.free_slots = worker.free_slots.min(limit.saturating_sub(worker.running_count));
+        if worker.status == "connected" {
+            worker.status = if limit == 0 { "quiet".to_owned() } else { format!("limited to {limit}") };
+        }
     }
 
     /// Resolves when the worker's limit is no longer `known`.

@@ -14,9 +14,9 @@ use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 use windlass_core::step::StepAction;
 use windlass_core::workflow::{Chore, Workflow, WorkflowCommand, read};
 
-use super::{Workflows, step_command};
+use super::Workflows;
 use crate::mutex::lock;
-use crate::queue::{Act, Op, next_request, retry_while_busy};
+use crate::queue::{Act, Op, next_request, retry_while_busy, step_command};
 
 /// The maximum number of chores that are running or waiting. Others are dropped, and come back later.
 const STARTED_MAX: usize = 20_000;

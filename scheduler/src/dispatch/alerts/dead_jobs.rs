@@ -30,7 +30,7 @@ impl Gathering<'_> {
         let known = &parts.history.alerts.deaths;
         let count_of = |queue: &QueueHandle| queue.figures().dead_now.load(Ordering::Relaxed);
         lock(known).retain(|name, _| parts.registry.find(name).is_some_and(|it| count_of(&it) > 0));
-        for queue in parts.visible_queues(self.grant).into_iter().filter(|it| count_of(it) > 0) {
+        for queue in parts.registry.visible_to(self.grant).into_iter().filter(|it| count_of(it) > 0) {
             let name = queue.name();
             // Such a queue forwards its dead jobs.
             if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {

@@ -59,7 +59,7 @@ impl Gathering<'_> {
     }
 
     pub(super) async fn add_running(&mut self) {
-        let (mut queues, now) = (self.parts.visible_queues(self.grant), self.parts.clock.now());
+        let (mut queues, now) = (self.parts.registry.visible_to(self.grant), self.parts.clock.now());
         queues.retain(|queue| queue.may_have_running_jobs(now));
         let reads =
             queues.iter().map(|queue| timeout(READ_TIMEOUT, queue.read(|it, _| longest_running(it, 1))));

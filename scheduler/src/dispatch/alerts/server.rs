@@ -63,7 +63,7 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
             alerts.extend(of_server(setting, [format!("the last request to {setting} has failed: {error}")]));
         }
     }
-    for queue in parts.visible_queues(grant) {
+    for queue in parts.registry.visible_to(grant) {
         let stopped = queue
             .figures()
             .stopped

@@ -11,9 +11,9 @@ use windlass_core::output::stored::OutputTip;
 use windlass_core::requests::calls::{FollowJobs, FollowedJob, OutputPage, OutputPages};
 use windlass_core::requests::{ApiError, ErrorCode};
 
-use super::{Wanted, check_timeout};
+use super::check_timeout;
 use crate::dispatch::DispatcherParts;
-use crate::queue::{Followed, stopping, unreadable};
+use crate::queue::{Followed, Wanted, stopping, unreadable};
 
 /// The default timeout of a request, in milliseconds. It is shorter than those of common proxies.
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
@@ -109,8 +109,10 @@ impl DispatcherParts {
     }
 
     async fn follower(&self, grant: &Grant, mut position: FollowedJob) -> Follower {
-        let queue =
-            self.queue_of_job(Wanted { id: position.id, queue: position.queue.as_ref(), grant }).await;
+        let queue = self
+            .registry
+            .queue_of_job(Wanted { id: position.id, queue: position.queue.as_ref(), grant })
+            .await;
         let job = queue.map(|queue| {
             position.queue = Some(queue.name().clone());
             queue.follow(position.id, &self.writer, &self.registry.wait_lookups)

@@ -14,9 +14,8 @@ use windlass_core::workflow::{Workflow, read};
 
 use crate::access::rights::denied;
 use crate::dispatch::DispatcherParts;
-use crate::dispatch::jobs::{Purpose, Wanted};
-use crate::queue::unreadable;
-use crate::workflows::{Workflows, step_command};
+use crate::queue::{Purpose, Wanted, step_command, unreadable};
+use crate::workflows::Workflows;
 
 /// The number of dead jobs whose steps are read at a time.
 const RESETS_AT_ONCE: usize = 16;
@@ -91,7 +90,7 @@ impl DispatcherParts {
         kind: StepKind,
     ) -> Result<Response, ApiError> {
         let step = step_command(name.clone(), StepAction::Reset(kind))?;
-        let (queue, job) = self.find_job(wanted, Purpose::Change).await?;
+        let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
         // The next run would find its finished children, which signal it only once.
         let children = match kind {
             _ if !job.state.can_be_corrected() => Vec::new(),
