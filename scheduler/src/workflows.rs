@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState, Membership, Payload};
+use windlass_core::job::{JobSpec, JobState, Membership, Payload, steps_in};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
@@ -26,7 +26,7 @@ use windlass_core::step::NOT_RUNNING;
 use windlass_core::step::StepAction;
 use windlass_core::store::{ReadError, Room, Store};
 use windlass_core::time::Timestamp;
-use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, read};
+use windlass_core::workflow::{self, Census, Workflow, WorkflowCommand, WorkflowStart, child_name, read};
 
 use crate::mutex::lock;
 use crate::queue::{Permit, QueueRegistry, next_request, stale_lease, step_command, store_full, unreadable};
@@ -87,6 +87,12 @@ impl Workflows {
     /// Returns the workflow with this id, unless it has been deleted.
     pub(crate) async fn get(&self, id: WorkflowId) -> Result<Option<Workflow>, ApiError> {
         self.read(move |store| read::by_id(store, id)).await
+    }
+
+    /// Returns the workflow that a job has started for one of its waits.
+    pub(crate) async fn children_of(&self, job: &JobView, step: &str) -> Option<Workflow> {
+        steps_in(&job.headers)?;
+        self.find(&child_name(&job.queue, job.id, job.enqueued_at, step)).await.ok()
     }
 
     /// Sends a command to the coordinator, and waits until its round is durable.

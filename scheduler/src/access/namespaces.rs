@@ -1,6 +1,6 @@
 //! Decides in which namespace a client may log in, and what it may learn about the others.
 
-use windlass_core::access::{AccessTokenText, Caller, Principal, Role};
+use windlass_core::access::{AccessTokenText, Caller, Operation, Principal, Role};
 use windlass_core::namespace::{NamespaceName, choose, no_namespace};
 use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
 use windlass_core::text;
@@ -58,6 +58,55 @@ impl Access {
     /// Returns whether the management of the installation is hidden from the caller.
     pub(crate) fn is_confined(&self, caller: &Caller) -> bool {
         self.scope().reserves_management && !self.is_cluster_wide(caller)
+    }
+
+    /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.
+    pub(crate) fn check_reach(&self, caller: &Caller, operation: Operation) -> Result<(), ApiError> {
+        let name = self.scope().name();
+        let is_allowed = match operation {
+            Operation::DrainNode | Operation::SetMaintenance => {
+                self.scope().manages_cluster() || self.is_cluster_wide(caller)
+            }
+            // The store of `default` holds the catalog and the audit log of the installation.
+            Operation::StartBackup => !name.is_default() || !self.is_confined(caller),
+            Operation::ListNamespaces
+            | Operation::CreateNamespace
+            | Operation::ChangeNamespace
+            | Operation::DeleteNamespace
+            | Operation::StartRestore
+            | Operation::WriteRestore
+            | Operation::EndRestore
+            | Operation::CreateClusterToken
+            | Operation::ListClusterTokens => self.sees_namespaces(caller),
+            _ => true,
+        };
+        if is_allowed {
+            return Ok(());
+        }
+        let other = if self.scope().reserves_management {
+            ""
+        } else {
+            "an admin token of the namespace default, or "
+        };
+        let text = format!(
+            "{} affects all namespaces, but this token is valid only in {name}; use {other}a token that was \
+             created with --all-namespaces",
+            operation.name()
+        );
+        Err(ApiError::new(ErrorCode::Denied, text))
+    }
+
+    /// Keeps a team in `default` from hiding the alerts about the whole server, which that namespace has.
+    pub(crate) fn check_silence(&self, caller: &Caller, key: &str) -> Result<(), ApiError> {
+        let mut parts = key.split(':');
+        let is_of_server =
+            parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"));
+        if is_of_server && self.scope().name().is_default() && self.is_confined(caller) {
+            let text =
+                "this alert is about the whole server; use a token that was created with --all-namespaces";
+            return Err(ApiError::new(ErrorCode::Denied, text));
+        }
+        Ok(())
     }
 
     /// Lists the tokens that the caller may manage.

@@ -82,7 +82,7 @@ async fn gather(parts: &DispatcherParts, grant: &Grant) -> Facts {
         gathering.facts.tokens = parts.access.list();
     }
     gathering.facts.space =
-        (parts.writer.room() == Room::Ample).then(|| (parts.total_usage(), parts.stream_bytes()));
+        (parts.writer.room() == Room::Ample).then(|| (parts.total_usage(), parts.router.stream_bytes()));
     gathering.facts.schedules = parts.schedules.runs.facts(|run| super::schedule_runs::may_see(grant, run));
     gathering.add_unrouted();
     let is_complete = matches!(timeout(SEARCH_TIMEOUT, gathering.search()).await, Ok(Ok(())));

@@ -68,7 +68,7 @@ impl DispatcherParts {
             )),
             other => denied(other),
         })?;
-        self.check_reach(caller, operation)?;
+        self.access.check_reach(caller, operation)?;
         // Reads go on, because Prometheus and the dashboard must show an outage of the database.
         if !Role::Viewer.allows(operation.need()) {
             self.access.check_current(caller)?;

@@ -309,7 +309,7 @@ impl DispatcherParts {
             Call::FollowJobs(call) => self.follow_jobs(&caller.grant, call).await.map(Response::of_call),
             Call::GetAlerts(_) => Ok(Response::of_call(self.alert_status(&caller.grant).await)),
             Call::SilenceAlert(call) => {
-                self.check_silence(caller, &call.key)?;
+                self.access.check_silence(caller, &call.key)?;
                 let now = self.clock.now().wall;
                 self.history
                     .alerts

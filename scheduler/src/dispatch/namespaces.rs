@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
-use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::access::{Caller, Grant};
 use windlass_core::job::JobState;
 use windlass_core::namespace::{
     CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
@@ -82,55 +82,6 @@ impl DispatcherParts {
         let is_closing =
             scope.catalog.get().of_shard(scope.record.shard).is_some_and(|record| record.is_closing);
         self.writer.quota().set_closing(is_closing);
-    }
-
-    /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.
-    pub(super) fn check_reach(&self, caller: &Caller, operation: Operation) -> Result<(), ApiError> {
-        let name = self.access.scope().name();
-        let is_allowed = match operation {
-            Operation::DrainNode | Operation::SetMaintenance => {
-                self.access.scope().manages_cluster() || self.access.is_cluster_wide(caller)
-            }
-            // The store of `default` holds the catalog and the audit log of the installation.
-            Operation::StartBackup => !name.is_default() || !self.access.is_confined(caller),
-            Operation::ListNamespaces
-            | Operation::CreateNamespace
-            | Operation::ChangeNamespace
-            | Operation::DeleteNamespace
-            | Operation::StartRestore
-            | Operation::WriteRestore
-            | Operation::EndRestore
-            | Operation::CreateClusterToken
-            | Operation::ListClusterTokens => self.access.sees_namespaces(caller),
-            _ => true,
-        };
-        if is_allowed {
-            return Ok(());
-        }
-        let other = if self.access.scope().reserves_management {
-            ""
-        } else {
-            "an admin token of the namespace default, or "
-        };
-        let text = format!(
-            "{} affects all namespaces, but this token is valid only in {name}; use {other}a token that was \
-             created with --all-namespaces",
-            operation.name()
-        );
-        Err(ApiError::new(ErrorCode::Denied, text))
-    }
-
-    /// Keeps a team in `default` from hiding the alerts about the whole server, which that namespace has.
-    pub(super) fn check_silence(&self, caller: &Caller, key: &str) -> Result<(), ApiError> {
-        let mut parts = key.split(':');
-        let is_of_server =
-            parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"));
-        if is_of_server && self.access.scope().name().is_default() && self.access.is_confined(caller) {
-            let text =
-                "this alert is about the whole server; use a token that was created with --all-namespaces";
-            return Err(ApiError::new(ErrorCode::Denied, text));
-        }
-        Ok(())
     }
 
     /// Returns a page of the audit log. That of `default` also records the management of the installation.

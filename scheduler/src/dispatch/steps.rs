@@ -13,12 +13,11 @@ use windlass_core::requests::{
 };
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
-use windlass_core::workflow::{Workflow, child_name, end_signal_name};
+use windlass_core::workflow::end_signal_name;
 
 use super::workflows::page_size;
 use super::{DispatcherParts, wrong_response};
 use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable};
-use crate::workflows::Workflows;
 
 impl DispatcherParts {
     pub(super) async fn list_steps(
@@ -47,7 +46,7 @@ impl DispatcherParts {
         let woken: Option<Box<JobView>> = self.registry.ask_leased(lease, step).await?;
         let mut last = None;
         while let Some(woken) = &woken
-            && let Some(children) = Workflows::of(&self.router).ending_children(woken).await?
+            && let Some(children) = self.workflows().ending_children(woken).await?
         {
             let wait = StepAction::Wait { token, timeout_ms: None };
             match self.registry.under_lease(lease, end_signal_name(children), wait).await? {
@@ -86,7 +85,7 @@ impl DispatcherParts {
         let mut step = step_command(name.clone(), action)?;
         step.set_options(options).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
-        if is_single && self.children_of(&job, &name).await.is_some() {
+        if is_single && self.workflows().children_of(&job, &name).await.is_some() {
             let text =
                 format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
             return Err(ApiError::new(ErrorCode::Conflict, text));
@@ -145,11 +144,5 @@ impl DispatcherParts {
             cursor = next;
         }
         Ok(picked)
-    }
-
-    /// Returns the workflow that a job has started for one of its waits.
-    pub(super) async fn children_of(&self, job: &JobView, step: &str) -> Option<Workflow> {
-        steps_in(&job.headers)?;
-        Workflows::of(&self.router).find(&child_name(&job.queue, job.id, job.enqueued_at, step)).await.ok()
     }
 }

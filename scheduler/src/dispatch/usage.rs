@@ -11,11 +11,7 @@ use super::DispatcherParts;
 impl DispatcherParts {
     /// Measures the streams for the quota. Queues and workflows report their own changes.
     pub(crate) fn measure_streams(&self) {
-        self.writer.quota().set_streams(self.stream_bytes());
-    }
-
-    pub(super) fn stream_bytes(&self) -> u64 {
-        self.router.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum()
+        self.writer.quota().set_streams(self.router.stream_bytes());
     }
 
     /// Returns the sizes, the quota and the free space, without the sizes of single queues and streams. The

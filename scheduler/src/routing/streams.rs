@@ -177,6 +177,11 @@ impl Router {
         self.state().table.stream(name).map(|record| record.no).ok_or_else(|| no_stream(name))
     }
 
+    /// Returns the size of all streams, in bytes.
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.describe_streams(&Grant::ALL).map(|stream| stream.bytes).sum()
+    }
+
     /// Returns the number of messages in all streams.
     pub(crate) fn retained_messages(&self) -> u64 {
         let streams: Vec<_> = self.with_table(|table| table.streams().map(|(_, record)| record.no).collect());

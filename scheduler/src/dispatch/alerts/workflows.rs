@@ -76,7 +76,7 @@ impl Gathering<'_> {
     async fn blocked_by(&self, queue: &QueueHandle, id: JobId) -> Option<BlockedWorkflow> {
         let blocker = queue.job(id).await.ok()??;
         let (workflow, is_blocker_dead) = match blocker.awaited(self.parts.clock.now().wall) {
-            Some(step) => (self.parts.children_of(&blocker, step).await?, false),
+            Some(step) => (self.parts.workflows().children_of(&blocker, step).await?, false),
             None => {
                 let workflow =
                     self.parts.workflows().get(Membership::of(&blocker.headers)?.workflow).await.ok()??;
@@ -110,7 +110,7 @@ impl Gathering<'_> {
             queue.group(&name).filter(|group| group.limits.in_order).and(queue.first_of_group(&name))
         };
         let first = queue.job(queue.read(first).await.ok()??).await.ok()??;
-        self.parts.children_of(&first, first.awaited(self.parts.clock.now().wall)?).await
+        self.parts.workflows().children_of(&first, first.awaited(self.parts.clock.now().wall)?).await
     }
 
     /// Returns some of the jobs of a workflow's running nodes.

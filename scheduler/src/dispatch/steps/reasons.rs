@@ -8,7 +8,6 @@ use windlass_core::step::{StepFailure, StepOwner, suspended_at};
 use windlass_core::workflow::END_SIGNAL_PREFIX;
 
 use crate::dispatch::DispatcherParts;
-use crate::workflows::Workflows;
 
 /// The maximum number of waits in a job's reason. Its list of steps has all of them.
 const EXPLAINED_WAITS_MAX: usize = 10;
@@ -44,10 +43,11 @@ impl DispatcherParts {
 
     async fn explain_wait(&self, grant: &Grant, job: &JobView, step: &str, signals: &[String]) -> String {
         let children = match step.strip_prefix(END_SIGNAL_PREFIX) {
-            Some(id) => Workflows::of(&self.router).find(id).await.ok(),
+            Some(id) => self.workflows().find(id).await.ok(),
             None => None,
         };
-        let children = if children.is_some() { children } else { self.children_of(job, step).await };
+        let children =
+            if children.is_some() { children } else { self.workflows().children_of(job, step).await };
         let Some(children) = children.filter(|found| found.is_visible_to(grant)) else {
             if let Some(reason) = self.why_backing_off(job, step).await {
                 return reason;

@@ -15,7 +15,6 @@ use windlass_core::workflow::{Workflow, read};
 use crate::access::rights::denied;
 use crate::dispatch::DispatcherParts;
 use crate::queue::{Purpose, Wanted, step_command, unreadable};
-use crate::workflows::Workflows;
 
 /// The number of dead jobs whose steps are read at a time.
 const RESETS_AT_ONCE: usize = 16;
@@ -94,13 +93,13 @@ impl DispatcherParts {
         // The next run would find its finished children, which signal it only once.
         let children = match kind {
             _ if !job.state.can_be_corrected() => Vec::new(),
-            StepKind::Wait => Vec::from_iter(self.children_of(&job, &name).await),
+            StepKind::Wait => Vec::from_iter(self.workflows().children_of(&job, &name).await),
             _ => self.children_in_loop(&job, name.clone()).await?,
         };
         if !children.iter().all(|children| children.is_visible_to(wanted.grant)) {
             return Err(denied("the access token does not cover the queues of the job's children"));
         }
-        let workflows = Workflows::of(&self.router);
+        let workflows = self.workflows();
         let reset =
             |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
         for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
