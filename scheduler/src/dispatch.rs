@@ -232,16 +232,11 @@ impl DispatcherParts {
     /// Returns the [`obstacles`](DispatcherParts::obstacles) unless jobs are still delivered.
     fn obstacles_to_delivery(&self) -> Vec<String> {
         let mut reasons = self.obstacles();
-        if matches!(self.writer.room(), Room::Low | Room::Exhausted) && !self.has_failed() {
+        if matches!(self.writer.room(), Room::Low | Room::Exhausted) && !has_failed(&self.writer) {
             let refusal = self.writer.trouble();
             reasons.retain(|reason| Some(reason) != refusal.as_ref());
         }
         reasons
-    }
-
-    /// Whether the store has stopped writing for good.
-    fn has_failed(&self) -> bool {
-        self.writer.store().trouble().is_some() && self.writer.store().space() == Space::Ample
     }
 
     fn obstacles(&self) -> Vec<String> {
@@ -251,7 +246,7 @@ impl DispatcherParts {
         }
         reasons.extend(self.writer.trouble());
         // If the store has failed, all queues have stopped too. Do not report them separately.
-        if self.has_failed() {
+        if has_failed(&self.writer) {
             return reasons;
         }
         // The message does not name the queue, because the readiness check needs no authentication.
@@ -309,6 +304,11 @@ impl DispatcherParts {
             None => no_queue(name),
         })
     }
+}
+
+/// Whether the store has stopped writing for good.
+fn has_failed(writer: &StoreWriter) -> bool {
+    writer.store().trouble().is_some() && writer.store().space() == Space::Ample
 }
 
 fn wrong_response() -> ApiError {

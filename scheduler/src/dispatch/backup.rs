@@ -73,8 +73,4 @@ impl DispatcherParts {
         }
         Ok(Response::BackupPart(part))
     }
-
-    pub(super) fn end_backup(&self, id: u64) -> Response {
-        Response::Done { count: self.writer.backups().end(id).into() }
-    }
 }

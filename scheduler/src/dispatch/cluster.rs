@@ -9,7 +9,8 @@ use windlass_core::requests::{
 };
 
 use super::history::TotalsSample;
-use super::{Dispatcher, DispatcherParts};
+use super::{Dispatcher, DispatcherParts, namespaces};
+use crate::access::Access;
 use crate::cluster::{self, NodeLoad, ShardOwner};
 
 impl Dispatcher {
@@ -98,10 +99,6 @@ impl DispatcherParts {
         self.seats.drain(node, hold_ms).await.map(|()| Response::Done { count: 1 })
     }
 
-    pub(super) fn nodes_in_maintenance(&self) -> Vec<String> {
-        self.access.scope().places.as_ref().map(|places| places.maintenance()).unwrap_or_default()
-    }
-
     pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<Response, ApiError> {
         if self.seats.is_alone() {
             return Err(cluster::no_other_node());
@@ -155,7 +152,7 @@ impl DispatcherParts {
         let sum = |state: JobState| queues.iter().filter_map(|queue| queue.counts.get(&state)).sum();
         let (ready, running) = (sum(JobState::Ready), sum(JobState::Running));
         let (number, rate) = (u32::try_from(queues.len()).unwrap_or(u32::MAX), self.rate(grant));
-        let others = if shards.len() > 1 { self.namespaces().await? } else { Vec::new() };
+        let others = if shards.len() > 1 { namespaces::list(&self.access).await? } else { Vec::new() };
         let view = |ShardOwner { shard, epoch, owner, since, moves_total }: ShardOwner| {
             let empty = ShardView { shard, epoch, owner, since, moves_total, ..ShardView::default() };
             if shard == self.access.scope().record.shard {
@@ -172,4 +169,8 @@ impl DispatcherParts {
     pub(super) fn rate(&self, grant: &Grant) -> f64 {
         self.history.rates(grant, &self.total(grant)).succeeded
     }
+}
+
+pub(super) fn nodes_in_maintenance(access: &Access) -> Vec<String> {
+    access.scope().places.as_ref().map(|places| places.maintenance()).unwrap_or_default()
 }

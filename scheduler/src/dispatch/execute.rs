@@ -8,8 +8,8 @@ use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending, LeaseNote};
 use windlass_core::requests::calls::{Accepted, Call, ExplainDelay, ServerTime};
 use windlass_core::requests::{
-    AccessTokenSpec, ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request,
-    Response, ScheduleView, SettingsChange, WorkflowOptions,
+    ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request, Response,
+    ScheduleView, SettingsChange, WorkflowOptions,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
@@ -17,8 +17,13 @@ use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
-use super::settings::{events_of, groups_of, length_of, limits_of, retention_of};
-use super::{DispatcherParts, accept_jobs, wrong_response};
+use super::settings::{
+    change_settings, events_of, groups_of, length_of, limits_of, retention_of, settings_of,
+};
+use super::{
+    DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, settings, streams,
+    wrong_response,
+};
 use crate::amqp::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
 
@@ -63,7 +68,7 @@ impl DispatcherParts {
             }
             Request::SetRetention { queue, finished_max } => self.set_retention(&queue, finished_max).await,
             Request::ChangeRetention { queue, change } => {
-                retention_of(&self.change_settings(&queue, *change).await?).await
+                retention_of(&change_settings(&self.registry, &queue, *change).await?).await
             }
             Request::CountDeletion { queue, deletion } => {
                 self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)
@@ -71,29 +76,30 @@ impl DispatcherParts {
             Request::GetRetention { queue } => retention_of(&self.queue(&queue)?).await,
             Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
             Request::SetQueueLimits { queue, limits } => {
-                limits_of(&self.change_settings(&queue, limits).await?).await
+                limits_of(&change_settings(&self.registry, &queue, limits).await?).await
             }
             Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
             Request::SetQueueLength { queue, limits } => {
-                length_of(&self.change_settings(&queue, limits).await?).await
+                length_of(&change_settings(&self.registry, &queue, limits).await?).await
             }
             Request::PurgeQueue { queue, all } => self.purge_queue(caller, queue, all).await,
             Request::GetQueueEvents { queue } => events_of(&self.queue(&queue)?).await,
             Request::SetQueueEvents { queue, events } => {
-                events_of(&self.change_settings(&queue, events).await?).await
+                events_of(&change_settings(&self.registry, &queue, events).await?).await
             }
             Request::ListGroups { queue } => groups_of(&self.queue(&queue)?).await,
             Request::SetGroupLimits { queue, groups, limits } => {
-                self.set_group_limits(&queue, groups, limits).await
+                settings::set_group_limits(&self.registry, &queue, groups, limits).await
             }
             Request::SetKindLimits { queue, kind, limits } => {
-                self.set_kind_limits(&queue, kind, limits).await
+                settings::set_kind_limits(&self.registry, &queue, kind, limits).await
             }
-            Request::SetGroupBy { queue, path } => self.set_group_by(&queue, path).await,
-            Request::GetQueueSettings { queue } => self.settings_of(&self.queue(&queue)?).await,
+            Request::SetGroupBy { queue, path } => settings::set_group_by(&self.registry, &queue, path).await,
+            Request::GetQueueSettings { queue } => settings_of(&self.router, &self.queue(&queue)?).await,
             Request::ChangeQueueSettings { queue, change } => {
-                self.settings_of(&self.change_settings(&queue, SettingsChange::from_json(&change)?).await?)
-                    .await
+                let queue =
+                    change_settings(&self.registry, &queue, SettingsChange::from_json(&change)?).await?;
+                settings_of(&self.router, &queue).await
             }
             Request::GetQueueDefaults => Ok(Response::QueueDefaults(Box::new(self.registry.defaults()))),
             Request::ChangeQueueDefaults { change } => {
@@ -104,7 +110,7 @@ impl DispatcherParts {
             Request::Publish(message) => self.publish(*message).await,
             Request::PublishMany(messages) => self.publish_many(*messages).await,
             Request::PutStream { stream, change } => self.put_stream(caller, stream, *change).await,
-            Request::ListStreams => Ok(self.list_streams(grant)),
+            Request::ListStreams => Ok(streams::list(&self.router, grant)),
             Request::GetStream { stream } => {
                 self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream)
             }
@@ -136,11 +142,17 @@ impl DispatcherParts {
             Request::AddTopics(topics) => self.change_routing(caller, Change::AddTopics(topics)).await,
             Request::BindQueue(binding) => self.change_routing(caller, Change::BindQueue(binding)).await,
             Request::UnbindQueue(binding) => self.change_routing(caller, Change::UnbindQueue(binding)).await,
-            Request::ListExchanges => Ok(self.list_exchanges(grant)),
+            Request::ListExchanges => {
+                Ok(Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant))))
+            }
             Request::PutExchange { exchange, kind } => self.put_exchange(caller, exchange, kind).await,
             Request::DeleteExchange { exchange } => self.delete_exchange(caller, exchange).await,
-            Request::RouteMessage { exchange, routing_key } => self.route(grant, exchange, &routing_key),
-            Request::GetQueueRouting { queue } => Ok(self.queue_routing(grant, &queue)),
+            Request::RouteMessage { exchange, routing_key } => {
+                messages::route(&self.router, grant, exchange, &routing_key)
+            }
+            Request::GetQueueRouting { queue } => Ok(Response::QueueRouting(Box::new(
+                self.router.with_table(|table| table.describe_queue(grant, &queue)),
+            ))),
             Request::ListSchedules => self.list_schedules(grant).await,
             Request::PutSchedule(spec) => self.put_schedule(spec).await,
             Request::GetSchedule { .. }
@@ -150,7 +162,9 @@ impl DispatcherParts {
             | Request::TriggerScheduleFor { .. }
             | Request::ListFirings { .. }
             | Request::DeleteSchedule { .. } => self.schedules.call(request).await,
-            Request::CreateToken(spec) => self.create_token(spec).await,
+            Request::CreateToken(spec) => {
+                self.access.create(spec).await.map(Box::new).map(Response::TokenMade)
+            }
             Request::ListTokens => Ok(Response::Tokens(self.access.list_for(caller))),
             Request::RevokeToken { token } => {
                 Ok(Response::Tokens(vec![self.access.revoke_for(caller, &token).await?]))
@@ -160,7 +174,7 @@ impl DispatcherParts {
             }
             Request::StartBackup => self.start_backup(caller).await,
             Request::ReadBackup { id, offset } => self.read_backup(id, offset).await,
-            Request::EndBackup { id } => Ok(self.end_backup(id)),
+            Request::EndBackup { id } => Ok(done(self.writer.backups().end(id).into())),
             Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
             Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
             Request::ListOutboxes => Ok(Response::Outboxes(self.router.outboxes().list())),
@@ -168,14 +182,18 @@ impl DispatcherParts {
             Request::GetCluster => self.cluster_view(caller).await.map(Response::Cluster),
             Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
             Request::SetMaintenance { node, is_on } => self.set_maintenance(&node, is_on).await,
-            Request::ListMaintenance => Ok(Response::Names(self.nodes_in_maintenance())),
-            Request::StartRestore(spec) => self.start_restore(*spec).await,
-            Request::WriteRestore { id, records } => self.write_restore(id, records).await,
-            Request::EndRestore { id, records } => self.end_restore(id, records).await,
-            Request::ListNamespaces => self.namespaces().await.map(Response::Namespaces),
-            Request::CreateNamespace { name, change } => self.create_namespace(name, *change).await,
-            Request::ChangeNamespace { name, change } => self.change_namespace(name, *change).await,
-            Request::DeleteNamespace { name, force } => self.delete_namespace(name, force).await,
+            Request::ListMaintenance => Ok(Response::Names(cluster::nodes_in_maintenance(&self.access))),
+            Request::StartRestore(spec) => restore::start(&self.access, *spec).await,
+            Request::WriteRestore { id, records } => restore::write(&self.access, id, records).await,
+            Request::EndRestore { id, records } => restore::end(&self.access, id, records).await,
+            Request::ListNamespaces => namespaces::list(&self.access).await.map(Response::Namespaces),
+            Request::CreateNamespace { name, change } => {
+                namespaces::create(&self.access, name, *change).await
+            }
+            Request::ChangeNamespace { name, change } => {
+                namespaces::change(&self.access, name, *change).await
+            }
+            Request::DeleteNamespace { name, force } => namespaces::delete(&self.access, name, force).await,
             Request::CreateClusterToken(spec) => {
                 self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)
             }
@@ -325,7 +343,9 @@ impl DispatcherParts {
                 .map(Response::of_call),
             Call::TestAlerts(_) => super::alerts::sender::send_test(self).await.map(Response::of_call),
             Call::ListRuns(call) => self.list_runs(&caller.grant, call.name).await.map(Response::of_call),
-            Call::ListLastRuns(_) => Ok(Response::of_call(self.last_runs(&caller.grant))),
+            Call::ListLastRuns(_) => {
+                Ok(Response::of_call(schedule_runs::last_runs(&self.schedules, &caller.grant)))
+            }
             Call::AcceptClock(call) => self.accept_clock(call.dry_run).await.map(Response::of_call),
             Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
             Call::Unknown(call) => Err(call.error),
@@ -346,10 +366,6 @@ impl DispatcherParts {
             return Err(ApiError::new(ErrorCode::NotFound, text));
         }
         self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
-    }
-
-    async fn create_token(&self, spec: AccessTokenSpec) -> Reply {
-        self.access.create(spec).await.map(Box::new).map(Response::TokenMade)
     }
 
     async fn put_schedule(&self, spec: ScheduleSpec) -> Reply {

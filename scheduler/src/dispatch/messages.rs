@@ -19,6 +19,7 @@ use crate::access::rights::refused;
 use crate::amqp::import;
 use crate::amqp::policy_changes::affected_by;
 use crate::queue::no_queue;
+use crate::routing::Router;
 
 impl DispatcherParts {
     pub(super) async fn publish(&self, mut message: Publish) -> Result<Response, ApiError> {
@@ -30,26 +31,6 @@ impl DispatcherParts {
         accept_jobs(&mut messages.jobs, &self.clock)
             .map_err(|error| ApiError { message: error.message.replace("jobs", "messages"), ..error })?;
         self.router.publish_many(messages).await.map(Response::PublishedMany)
-    }
-
-    pub(super) fn list_exchanges(&self, grant: &Grant) -> Response {
-        Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant)))
-    }
-
-    /// Lists the bindings that a message with this routing key would match.
-    pub(super) fn route(
-        &self,
-        grant: &Grant,
-        exchange: Option<String>,
-        routing_key: &str,
-    ) -> Result<Response, ApiError> {
-        let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
-        let bindings = self.router.with_table(|table| table.explain_route(grant, exchange, routing_key))?;
-        Ok(Response::Bindings(bindings))
-    }
-
-    pub(super) fn queue_routing(&self, grant: &Grant, queue: &QueueName) -> Response {
-        Response::QueueRouting(Box::new(self.router.with_table(|table| table.describe_queue(grant, queue))))
     }
 
     pub(super) async fn put_exchange(
@@ -116,29 +97,11 @@ impl DispatcherParts {
             let table = table.then(|| self.router.with_table(Topology::clone));
             for affected in table.iter().flat_map(|table| affected_by(table, object)) {
                 // The dry run reports an object that cannot follow.
-                self.declare_one(caller, &affected).await?;
+                declare_one(&self.router, caller, &affected).await?;
             }
-            outcomes.push(self.declare_one(caller, object).await?);
+            outcomes.push(declare_one(&self.router, caller, object).await?);
         }
         Ok(Response::Declared(outcomes))
-    }
-
-    async fn declare_one(&self, caller: &Caller, object: &Declaration) -> Result<Declared, ApiError> {
-        let changed = match self.router.with_table(|table| import::change_of(table, object)) {
-            Ok(change) => self.router.change(caller, None, change).await,
-            Err(why) => Err(ApiError::new(ErrorCode::Invalid, why).into()),
-        };
-        Ok(match changed {
-            Ok(changed) => changed.effect,
-            // A failure of the server says nothing about this object, and the client can repeat the
-            // request.
-            Err(RoutingError::Failed(error))
-                if !matches!(error.code, ErrorCode::Invalid | ErrorCode::TooLarge) =>
-            {
-                return Err(error);
-            }
-            Err(error) => Declared::Refused(error.to_string()),
-        })
     }
 
     /// Applies a change to the routing table. The router itself checks the permissions that depend on the
@@ -159,6 +122,36 @@ impl DispatcherParts {
         }
         Ok(Response::Done { count: changed.count })
     }
+}
+
+/// Lists the bindings that a message with this routing key would match.
+pub(super) fn route(
+    router: &Router,
+    grant: &Grant,
+    exchange: Option<String>,
+    routing_key: &str,
+) -> Result<Response, ApiError> {
+    let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
+    let bindings = router.with_table(|table| table.explain_route(grant, exchange, routing_key))?;
+    Ok(Response::Bindings(bindings))
+}
+
+async fn declare_one(router: &Router, caller: &Caller, object: &Declaration) -> Result<Declared, ApiError> {
+    let changed = match router.with_table(|table| import::change_of(table, object)) {
+        Ok(change) => router.change(caller, None, change).await,
+        Err(why) => Err(ApiError::new(ErrorCode::Invalid, why).into()),
+    };
+    Ok(match changed {
+        Ok(changed) => changed.effect,
+        // A failure of the server says nothing about this object, and the client can repeat the
+        // request.
+        Err(RoutingError::Failed(error))
+            if !matches!(error.code, ErrorCode::Invalid | ErrorCode::TooLarge) =>
+        {
+            return Err(error);
+        }
+        Err(error) => Declared::Refused(error.to_string()),
+    })
 }
 
 /// Describes a queue or stream after a change, for the audit log. `lag` is that of the queue before it.

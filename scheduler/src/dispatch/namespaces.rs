@@ -17,6 +17,7 @@ use windlass_core::requests::{
 use windlass_core::workflow::read::has_unfinished;
 
 use super::{Dispatcher, DispatcherParts, wrong_response};
+use crate::access::Access;
 use crate::queue::stopping;
 use crate::workflows::Workflows;
 
@@ -99,113 +100,112 @@ impl DispatcherParts {
         }
         Ok(page)
     }
+}
 
-    /// Returns `default`, and then the other namespaces by name.
-    pub(super) async fn namespaces(&self) -> Result<Vec<NamespaceView>, ApiError> {
-        let scope = self.access.scope();
-        let (places, catalog) = (scope.places()?, scope.catalog.get());
-        let described: Vec<_> = catalog.namespaces().map(|record| places.describe(record)).collect();
-        let mut views = join_all(described).await;
-        // Clients take the first view with a name, which must not be that of an unfinished deletion.
-        views.sort_by_key(|view| (!view.name.is_default(), view.name.clone(), view.state));
-        Ok(views)
-    }
+/// Returns `default`, and then the other namespaces by name.
+pub(super) async fn list(access: &Access) -> Result<Vec<NamespaceView>, ApiError> {
+    let scope = access.scope();
+    let (places, catalog) = (scope.places()?, scope.catalog.get());
+    let described: Vec<_> = catalog.namespaces().map(|record| places.describe(record)).collect();
+    let mut views = join_all(described).await;
+    // Clients take the first view with a name, which must not be that of an unfinished deletion.
+    views.sort_by_key(|view| (!view.name.is_default(), view.name.clone(), view.state));
+    Ok(views)
+}
 
-    pub(super) async fn create_namespace(&self, name: NamespaceName, change: NamespaceChange) -> Reply {
-        let scope = self.access.scope();
-        let (editor, places) = (scope.editor()?, scope.places()?);
-        places.check(&change)?;
-        let (wanted, id) = (name.clone(), NamespaceId(self.access.random().to_be_bytes()));
-        editor
-            .edit(move |catalog| Ok(vec![CatalogWrite::Namespace(catalog.create(&wanted, id, &change)?)]))
-            .await?;
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            let catalog = scope.catalog.get();
-            let view = places.describe(catalog.named(&name).ok_or_else(|| no_namespace(&name))?).await;
-            if view.owner.is_some() || view.error.is_some() || Instant::now() >= deadline {
-                return Ok(Response::Namespace(Box::new(view)));
-            }
-            sleep(SETTLE_POLL).await;
+pub(super) async fn create(access: &Access, name: NamespaceName, change: NamespaceChange) -> Reply {
+    let scope = access.scope();
+    let (editor, places) = (scope.editor()?, scope.places()?);
+    places.check(&change)?;
+    let (wanted, id) = (name.clone(), NamespaceId(access.random().to_be_bytes()));
+    editor
+        .edit(move |catalog| Ok(vec![CatalogWrite::Namespace(catalog.create(&wanted, id, &change)?)]))
+        .await?;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    loop {
+        let catalog = scope.catalog.get();
+        let view = places.describe(catalog.named(&name).ok_or_else(|| no_namespace(&name))?).await;
+        if view.owner.is_some() || view.error.is_some() || Instant::now() >= deadline {
+            return Ok(Response::Namespace(Box::new(view)));
         }
+        sleep(SETTLE_POLL).await;
     }
+}
 
-    pub(super) async fn change_namespace(&self, name: NamespaceName, change: NamespaceChange) -> Reply {
-        let scope = self.access.scope();
-        let (editor, places) = (scope.editor()?, scope.places()?);
-        places.check(&change)?;
-        let wanted = name.clone();
-        let edit = editor.edit(move |catalog| {
-            let record = catalog.change(&wanted, &change)?;
-            // Even an unchanged record of `default` would prevent a downgrade.
-            let is_changed = catalog.of_shard(record.shard) != Some(&record);
-            Ok(Vec::from_iter(is_changed.then_some(CatalogWrite::Namespace(record))))
-        });
-        let catalog = edit.await?;
-        let record = catalog.named(&name).ok_or_else(|| no_namespace(&name))?;
-        Ok(Response::Namespace(Box::new(places.describe(record).await)))
+pub(super) async fn change(access: &Access, name: NamespaceName, change: NamespaceChange) -> Reply {
+    let scope = access.scope();
+    let (editor, places) = (scope.editor()?, scope.places()?);
+    places.check(&change)?;
+    let wanted = name.clone();
+    let edit = editor.edit(move |catalog| {
+        let record = catalog.change(&wanted, &change)?;
+        // Even an unchanged record of `default` would prevent a downgrade.
+        let is_changed = catalog.of_shard(record.shard) != Some(&record);
+        Ok(Vec::from_iter(is_changed.then_some(CatalogWrite::Namespace(record))))
+    });
+    let catalog = edit.await?;
+    let record = catalog.named(&name).ok_or_else(|| no_namespace(&name))?;
+    Ok(Response::Namespace(Box::new(places.describe(record).await)))
+}
+
+pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) -> Reply {
+    let scope = access.scope();
+    let (editor, catalog) = (scope.editor()?, scope.catalog.get());
+    let NamespaceRecord { shard, id, .. } = catalog.delete(&name)?;
+    scope.places()?.restores().end(id);
+    let checked = catalog.active().find(|record| record.shard == shard && !force);
+    if let Some(record) = checked {
+        // This first check spares a namespace that is in use from being closed.
+        check_empty(access, record).await?;
     }
-
-    pub(super) async fn delete_namespace(&self, name: NamespaceName, force: bool) -> Reply {
-        let scope = self.access.scope();
-        let (editor, catalog) = (scope.editor()?, scope.catalog.get());
-        let NamespaceRecord { shard, id, .. } = catalog.delete(&name)?;
-        scope.places()?.restores().end(id);
-        let checked = catalog.active().find(|record| record.shard == shard && !force);
-        if let Some(record) = checked {
-            // This first check spares a namespace that is in use from being closed.
-            self.check_empty(record).await?;
+    let (wanted, closes) = (name.clone(), checked.is_some());
+    let edit = editor.edit(move |catalog| {
+        // Another namespace may have this name by now, and it was not checked.
+        let current = catalog.named(&wanted).filter(|record| record.shard == shard);
+        let mut record = current.ok_or_else(|| no_namespace(&wanted))?.clone();
+        if closes {
+            record.is_closing = true;
+        } else {
+            record.state = NamespaceState::Deleting;
         }
-        let (wanted, closes) = (name.clone(), checked.is_some());
-        let edit = editor.edit(move |catalog| {
-            // Another namespace may have this name by now, and it was not checked.
-            let current = catalog.named(&wanted).filter(|record| record.shard == shard);
-            let mut record = current.ok_or_else(|| no_namespace(&wanted))?.clone();
-            if closes {
-                record.is_closing = true;
-            } else {
-                record.state = NamespaceState::Deleting;
-            }
-            Ok(vec![CatalogWrite::Namespace(record)])
-        });
-        edit.await?;
-        let mut catalogs = scope.catalog.subscribe();
-        // On a slow database, this node may not have read its own change yet.
-        let decided = catalogs.wait_for(|current| {
-            let active = current.active().find(|it| it.shard == shard);
-            active.is_none_or(|it| closes && !it.is_closing && !Arc::ptr_eq(current, &catalog))
-        });
-        let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
-        let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
-            if !closes {
-                return Ok(Response::Done { count: 1 });
-            }
-            let text = format!(
-                "namespace {name} will be deleted if it is still empty; see `windlass namespace list`"
-            );
-            return Err(ApiError::new(ErrorCode::Unavailable, text));
-        };
-        if decided.active().any(|record| record.shard == shard) {
-            return Err(not_deleted(&name, "has just received a job or schedule, or stopped responding"));
+        Ok(vec![CatalogWrite::Namespace(record)])
+    });
+    edit.await?;
+    let mut catalogs = scope.catalog.subscribe();
+    // On a slow database, this node may not have read its own change yet.
+    let decided = catalogs.wait_for(|current| {
+        let active = current.active().find(|it| it.shard == shard);
+        active.is_none_or(|it| closes && !it.is_closing && !Arc::ptr_eq(current, &catalog))
+    });
+    let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
+    let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
+        if !closes {
+            return Ok(Response::Done { count: 1 });
         }
-        // Wait, so that a script can create a namespace with the same name next.
-        let deleted = catalogs.wait_for(|catalog| {
-            catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
-        });
-        let _ = tokio::time::timeout(SETTLE_TIMEOUT, deleted).await;
-        Ok(Response::Done { count: 1 })
+        let text =
+            format!("namespace {name} will be deleted if it is still empty; see `windlass namespace list`");
+        return Err(ApiError::new(ErrorCode::Unavailable, text));
+    };
+    if decided.active().any(|record| record.shard == shard) {
+        return Err(not_deleted(&name, "has just received a job or schedule, or stopped responding"));
     }
+    // Wait, so that a script can create a namespace with the same name next.
+    let deleted = catalogs.wait_for(|catalog| {
+        catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
+    });
+    let _ = tokio::time::timeout(SETTLE_TIMEOUT, deleted).await;
+    Ok(Response::Done { count: 1 })
+}
 
-    async fn check_empty(&self, record: &NamespaceRecord) -> Result<(), ApiError> {
-        let problem = match self.access.scope().places()?.measure(record.shard).await {
-            Some(figures) => figures.content(),
-            None => Some(
-                "may have jobs, because this node cannot reach its owner (see `windlass namespace list`)"
-                    .to_owned(),
-            ),
-        };
-        problem.map_or(Ok(()), |problem| Err(not_deleted(&record.name, &problem)))
-    }
+async fn check_empty(access: &Access, record: &NamespaceRecord) -> Result<(), ApiError> {
+    let problem = match access.scope().places()?.measure(record.shard).await {
+        Some(figures) => figures.content(),
+        None => Some(
+            "may have jobs, because this node cannot reach its owner (see `windlass namespace list`)"
+                .to_owned(),
+        ),
+    };
+    problem.map_or(Ok(()), |problem| Err(not_deleted(&record.name, &problem)))
 }
 
 fn not_deleted(name: &NamespaceName, problem: &str) -> ApiError {

@@ -16,6 +16,7 @@ use super::DispatcherParts;
 use super::history::{STEP_MS, TotalsSample};
 use crate::access::TakesJobs;
 use crate::queue::QueueHandle;
+use crate::store::writer::StoreWriter;
 
 /// The maximum number of running jobs that are listed per worker.
 const RUNNING_LISTED_MAX: usize = 100;
@@ -107,7 +108,7 @@ impl DispatcherParts {
         let rates = self.history.rates(grant, &total);
         Ok(Overview {
             node: self.node_view(grant),
-            store: self.store_stats(grant),
+            store: store_stats(&self.writer, grant),
             counts,
             queues: u32::try_from(queues.len()).unwrap_or(u32::MAX),
             workers: u32::try_from(workers).unwrap_or(u32::MAX),
@@ -154,16 +155,6 @@ impl DispatcherParts {
         }
     }
 
-    fn store_stats(&self, grant: &Grant) -> StoreStats {
-        let mut stats = self.writer.store().stats();
-        // Alert rules read this to learn that new jobs are refused, which a quota causes too.
-        stats.space_low |= matches!(self.writer.room(), Room::Low | Room::Exhausted);
-        if grant.is_limited() {
-            return StoreStats { engine: stats.engine, space_low: stats.space_low, ..StoreStats::default() };
-        }
-        stats
-    }
-
     /// Returns the number of native, Faktory and AMQP connections.
     pub(super) fn connection_count(&self) -> u32 {
         let amqp = self.registry.consumers().table().connection_count();
@@ -182,6 +173,16 @@ impl DispatcherParts {
         };
         listed.into_iter().map(complete).collect()
     }
+}
+
+fn store_stats(writer: &StoreWriter, grant: &Grant) -> StoreStats {
+    let mut stats = writer.store().stats();
+    // Alert rules read this to learn that new jobs are refused, which a quota causes too.
+    stats.space_low |= matches!(writer.room(), Room::Low | Room::Exhausted);
+    if grant.is_limited() {
+        return StoreStats { engine: stats.engine, space_low: stats.space_low, ..StoreStats::default() };
+    }
+    stats
 }
 
 /// Removes the queues that the caller may not see from `worker`. Returns whether the worker should still be

@@ -14,6 +14,7 @@ use windlass_core::schedule::{RunState, ScheduleRun};
 use super::DispatcherParts;
 use crate::background::Next;
 use crate::queue::{unreadable, unwritten};
+use crate::schedules::ScheduleHandle;
 use crate::schedules::runs::{StoredRun, read_runs};
 
 /// The shortest pause between two rounds of lookups.
@@ -134,11 +135,11 @@ impl DispatcherParts {
         list.runs.retain(|run| may_see(grant, run));
         Ok(list)
     }
+}
 
-    pub(super) fn last_runs(&self, grant: &Grant) -> LastRuns {
-        let mut last = LastRuns::default();
-        last.runs = self.schedules.runs.last(|run| may_see(grant, run));
-        last.open = self.schedules.runs.open(|run| may_see(grant, run));
-        last
-    }
+pub(super) fn last_runs(schedules: &ScheduleHandle, grant: &Grant) -> LastRuns {
+    let mut last = LastRuns::default();
+    last.runs = schedules.runs.last(|run| may_see(grant, run));
+    last.open = schedules.runs.open(|run| may_see(grant, run));
+    last
 }

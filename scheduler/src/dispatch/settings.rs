@@ -9,22 +9,12 @@ use windlass_core::requests::{
 
 use super::DispatcherParts;
 use crate::amqp::policy_changes::sources_of;
-use crate::queue::{QueueHandle, no_queue};
+use crate::queue::{QueueHandle, QueueRegistry, no_queue};
+use crate::routing::Router;
 
 type Reply = Result<Response, ApiError>;
 
 impl DispatcherParts {
-    /// Changes settings of a queue in one commit, and creates the queue if it does not exist.
-    pub(super) async fn change_settings(
-        &self,
-        queue: &QueueName,
-        change: impl Into<SettingsChange>,
-    ) -> Result<QueueHandle, ApiError> {
-        let change = Box::new(change.into());
-        change.validate()?;
-        self.set(queue, |reply| Command::ChangeSettings { reply, change }).await
-    }
-
     /// Changes the defaults for new queues. A declared queue that has had no job is stored first, because it
     /// would otherwise count as new.
     pub(super) async fn change_defaults(
@@ -34,55 +24,66 @@ impl DispatcherParts {
         for queue in self.registry.all() {
             if queue.is_vacant() && self.router.is_declared(queue.name()) {
                 // Unlike other settings, this one is written even if it does not change.
-                self.set_group_by(queue.name(), None).await?;
+                set_group_by(&self.registry, queue.name(), None).await?;
             }
         }
         self.registry.change_defaults(change).await
     }
+}
 
-    pub(super) async fn settings_of(&self, queue: &QueueHandle) -> Reply {
-        let mut settings = queue.read(|queue, _| Box::new(queue.settings())).await?;
-        settings.declared = self.router.settings_of(queue.name());
-        settings.sources.extend(sources_of(&self.router, queue.name()));
-        Ok(Response::QueueSettings(settings))
-    }
+/// Changes settings of a queue in one commit, and creates the queue if it does not exist.
+pub(super) async fn change_settings(
+    registry: &QueueRegistry,
+    queue: &QueueName,
+    change: impl Into<SettingsChange>,
+) -> Result<QueueHandle, ApiError> {
+    let change = Box::new(change.into());
+    change.validate()?;
+    set(registry, queue, |reply| Command::ChangeSettings { reply, change }).await
+}
 
-    pub(super) async fn set_group_limits(
-        &self,
-        queue: &QueueName,
-        groups: String,
-        limits: GroupLimits,
-    ) -> Reply {
-        limits.validate()?;
-        groups_of(&self.set(queue, |reply| Command::SetGroupLimits { reply, groups, limits }).await?).await
-    }
+pub(super) async fn set_group_limits(
+    registry: &QueueRegistry,
+    queue: &QueueName,
+    groups: String,
+    limits: GroupLimits,
+) -> Reply {
+    limits.validate()?;
+    groups_of(&set(registry, queue, |reply| Command::SetGroupLimits { reply, groups, limits }).await?).await
+}
 
-    pub(super) async fn set_kind_limits(
-        &self,
-        queue: &QueueName,
-        kind: String,
-        limits: QueueLimits,
-    ) -> Reply {
-        limits.validate_kind(&kind)?;
-        groups_of(&self.set(queue, |reply| Command::SetKindLimits { reply, kind, limits }).await?).await
-    }
+pub(super) async fn set_kind_limits(
+    registry: &QueueRegistry,
+    queue: &QueueName,
+    kind: String,
+    limits: QueueLimits,
+) -> Reply {
+    limits.validate_kind(&kind)?;
+    groups_of(&set(registry, queue, |reply| Command::SetKindLimits { reply, kind, limits }).await?).await
+}
 
-    pub(super) async fn set_group_by(&self, queue: &QueueName, path: Option<String>) -> Reply {
-        let mut change = SettingsChange::default();
-        change.group_by = Some(path);
-        groups_of(&self.change_settings(queue, change).await?).await
-    }
+pub(super) async fn set_group_by(registry: &QueueRegistry, queue: &QueueName, path: Option<String>) -> Reply {
+    let mut change = SettingsChange::default();
+    change.group_by = Some(path);
+    groups_of(&change_settings(registry, queue, change).await?).await
+}
 
-    async fn set(
-        &self,
-        queue: &QueueName,
-        command: impl FnOnce(RequestId) -> Command,
-    ) -> Result<QueueHandle, ApiError> {
-        let opened = self.registry.open(std::slice::from_ref(queue)).await?.pop();
-        let opened = opened.ok_or_else(|| no_queue(queue))?;
-        opened.request::<u64>(command).await?;
-        Ok(opened)
-    }
+async fn set(
+    registry: &QueueRegistry,
+    queue: &QueueName,
+    command: impl FnOnce(RequestId) -> Command,
+) -> Result<QueueHandle, ApiError> {
+    let opened = registry.open(std::slice::from_ref(queue)).await?.pop();
+    let opened = opened.ok_or_else(|| no_queue(queue))?;
+    opened.request::<u64>(command).await?;
+    Ok(opened)
+}
+
+pub(super) async fn settings_of(router: &Router, queue: &QueueHandle) -> Reply {
+    let mut settings = queue.read(|queue, _| Box::new(queue.settings())).await?;
+    settings.declared = router.settings_of(queue.name());
+    settings.sources.extend(sources_of(router, queue.name()));
+    Ok(Response::QueueSettings(settings))
 }
 
 pub(super) async fn limits_of(queue: &QueueHandle) -> Reply {

@@ -18,6 +18,7 @@ use windlass_core::workflow::end_signal_name;
 use super::workflows::page_size;
 use super::{DispatcherParts, wrong_response};
 use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable};
+use crate::store::writer::StoreWriter;
 
 impl DispatcherParts {
     pub(super) async fn list_steps(
@@ -97,52 +98,57 @@ impl DispatcherParts {
                 .await?;
         }
         if let Some(value) = correction {
-            self.change_waits((&queue, &job), &name, StepAction::Replace(first_signal(&name, &value)))
-                .await?;
+            change_waits(
+                &self.writer,
+                (&queue, &job),
+                &name,
+                StepAction::Replace(first_signal(&name, &value)),
+            )
+            .await?;
         }
         Ok(Response::SignalSent(SignalSent { duplicate: stored == 0 }))
     }
+}
 
-    /// Applies an action to the waits for the first of several signals that have a copy of this signal.
-    async fn change_waits(
-        &self,
-        (queue, job): (&QueueHandle, &JobView),
-        signal: &str,
-        action: StepAction,
-    ) -> Result<(), ApiError> {
-        for (wait, _) in self.taken_signals((queue, job)).await?.into_iter().filter(|it| it.1 == signal) {
-            let step = step_command(wait, action.clone())?;
-            queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
-        }
-        Ok(())
+/// Applies an action to the waits for the first of several signals that have a copy of this signal.
+async fn change_waits(
+    writer: &StoreWriter,
+    (queue, job): (&QueueHandle, &JobView),
+    signal: &str,
+    action: StepAction,
+) -> Result<(), ApiError> {
+    for (wait, _) in taken_signals(writer, (queue, job)).await?.into_iter().filter(|it| it.1 == signal) {
+        let step = step_command(wait, action.clone())?;
+        queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
     }
+    Ok(())
+}
 
-    /// Returns the names of the job's waits for the first of several signals, each with the signal it took.
-    async fn taken_signals(
-        &self,
-        (queue, job): (&QueueHandle, &JobView),
-    ) -> Result<Vec<(String, String)>, ApiError> {
-        self.pick_steps(queue, job, |it| {
-            it.taken_signal().filter(|signal| *signal != it.name).map(|signal| (it.name, signal))
-        })
-        .await
-    }
+/// Returns the names of the job's waits for the first of several signals, each with the signal it took.
+async fn taken_signals(
+    writer: &StoreWriter,
+    (queue, job): (&QueueHandle, &JobView),
+) -> Result<Vec<(String, String)>, ApiError> {
+    pick_steps(writer, queue, job, |it| {
+        it.taken_signal().filter(|signal| *signal != it.name).map(|signal| (it.name, signal))
+    })
+    .await
+}
 
-    /// Reads all steps of a job, and returns the values that `pick` finds in them.
-    async fn pick_steps<T>(
-        &self,
-        queue: &QueueHandle,
-        job: &JobView,
-        pick: impl Fn(StepView) -> Option<T>,
-    ) -> Result<Vec<T>, ApiError> {
-        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
-        let (mut cursor, mut picked) = (Some(String::new()), Vec::new());
-        while let Some(from) = cursor {
-            let page = self.writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));
-            let StepPage { steps, next, .. } = page.await.map_err(unreadable)?;
-            picked.extend(steps.into_iter().filter_map(&pick));
-            cursor = next;
-        }
-        Ok(picked)
+/// Reads all steps of a job, and returns the values that `pick` finds in them.
+async fn pick_steps<T>(
+    writer: &StoreWriter,
+    queue: &QueueHandle,
+    job: &JobView,
+    pick: impl Fn(StepView) -> Option<T>,
+) -> Result<Vec<T>, ApiError> {
+    let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+    let (mut cursor, mut picked) = (Some(String::new()), Vec::new());
+    while let Some(from) = cursor {
+        let page = writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));
+        let StepPage { steps, next, .. } = page.await.map_err(unreadable)?;
+        picked.extend(steps.into_iter().filter_map(&pick));
+        cursor = next;
     }
+    Ok(picked)
 }

@@ -14,7 +14,7 @@ use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
 
 use super::DispatcherParts;
-use crate::routing::{Lane, MemoryWait, StreamCursor};
+use crate::routing::{Lane, MemoryWait, Router, StreamCursor};
 
 type Reply = Result<Response, ApiError>;
 
@@ -30,14 +30,6 @@ impl DispatcherParts {
         // A producer may create a stream, but may not see who reads it.
         view.consumers.retain(|_| caller.grant.role.allows(windlass_core::access::Need::Replay));
         Ok(Response::Stream(Box::new(view)))
-    }
-
-    pub(super) fn list_streams(&self, grant: &Grant) -> Response {
-        let shorten = |mut view: StreamView| {
-            view.consumers.truncate(LISTED_CONSUMERS_MAX);
-            view
-        };
-        Response::Streams(self.router.describe_streams(grant).map(shorten).collect())
     }
 
     /// Returns the number of a stream and its incarnation, which must be the expected one.
@@ -149,4 +141,12 @@ impl DispatcherParts {
         let start = self.router.stream_offset(stream, wanted.from).await?;
         self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
     }
+}
+
+pub(super) fn list(router: &Router, grant: &Grant) -> Response {
+    let shorten = |mut view: StreamView| {
+        view.consumers.truncate(LISTED_CONSUMERS_MAX);
+        view
+    };
+    Response::Streams(router.describe_streams(grant).map(shorten).collect())
 }

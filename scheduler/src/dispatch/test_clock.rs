@@ -9,7 +9,8 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
-use crate::queue::{Op, QueueHandle, busy};
+use crate::queue::{Op, QueueHandle, QueueRegistry, busy};
+use crate::routing::Router;
 use crate::workflows::Workflows;
 
 /// The maximum number of firing times at which one advance stops. Later firings count as missed, so that a
@@ -27,7 +28,7 @@ impl DispatcherParts {
             return Err(ApiError::new(ErrorCode::Unsupported, "the server was started without --test"));
         };
         // The delay of a node counts from its start, which must come before the clock moves.
-        self.settle_workflows().await?;
+        settle_workflows(&self.router).await?;
         self.follow_runs().await?;
         let target = self.clock.now().wall.plus_ms(ms);
         // Stop at each firing time. After a single jump, the schedules would treat these firings as missed.
@@ -41,27 +42,27 @@ impl DispatcherParts {
         }
         clock.advance_to(target);
         self.schedules.fire_due().await?;
-        self.catch_up_queues().await?;
-        if self.settle_workflows().await? {
-            self.catch_up_queues().await?;
+        catch_up_queues(&self.registry).await?;
+        if settle_workflows(&self.router).await? {
+            catch_up_queues(&self.registry).await?;
         }
         Ok(target)
     }
+}
 
-    async fn catch_up_queues(&self) -> Result<(), ApiError> {
-        try_join_all(self.registry.all().iter().map(catch_up)).await.map(drop)
-    }
+async fn catch_up_queues(registry: &QueueRegistry) -> Result<(), ApiError> {
+    try_join_all(registry.all().iter().map(catch_up)).await.map(drop)
+}
 
-    /// Waits until the workflows have no work left, and returns whether they had any.
-    async fn settle_workflows(&self) -> Result<bool, ApiError> {
-        let (workflows, deadline) = (Workflows::of(&self.router), Instant::now() + BUSY_TIME_MAX);
-        let mut had_work = false;
-        while !workflows.is_idle().await? && Instant::now() < deadline {
-            had_work = true;
-            tokio::time::sleep(BUSY_POLL).await;
-        }
-        Ok(had_work)
+/// Waits until the workflows have no work left, and returns whether they had any.
+async fn settle_workflows(router: &Router) -> Result<bool, ApiError> {
+    let (workflows, deadline) = (Workflows::of(router), Instant::now() + BUSY_TIME_MAX);
+    let mut had_work = false;
+    while !workflows.is_idle().await? && Instant::now() < deadline {
+        had_work = true;
+        tokio::time::sleep(BUSY_POLL).await;
     }
+    Ok(had_work)
 }
 
 /// Makes a queue process its timers and expiries now. Its own timer would do that too, but possibly after the

@@ -7,6 +7,8 @@ use windlass_core::requests::Usage;
 use windlass_core::store::Room;
 
 use super::DispatcherParts;
+use crate::queue::QueueRegistry;
+use crate::store::writer::StoreWriter;
 
 impl DispatcherParts {
     /// Measures the streams for the quota. Queues and workflows report their own changes.
@@ -37,44 +39,44 @@ impl DispatcherParts {
         }
         usage
     }
+}
 
-    /// Explains why the jobs of a queue wait, if the cause is a lack of space.
-    pub(super) fn why_short_of_space(&self, name: &QueueName) -> Option<String> {
-        let (effect, cause) = match self.registry.find(name)?.shortage()? {
-            Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
-            Shortage::Children => ("delays its parent jobs", "store more child jobs"),
-            _ => ("holds back jobs", "store more steps"),
-        };
-        Some(format!(
-            "queue {name} {effect}, because there is no space to {cause}; {}",
-            self.advice_on_space()
-        ))
-    }
+/// Explains why the jobs of a queue wait, if the cause is a lack of space.
+pub(super) fn why_short_of_space(registry: &QueueRegistry, name: &QueueName) -> Option<String> {
+    let (effect, cause) = match registry.find(name)?.shortage()? {
+        Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
+        Shortage::Children => ("delays its parent jobs", "store more child jobs"),
+        _ => ("holds back jobs", "store more steps"),
+    };
+    Some(format!(
+        "queue {name} {effect}, because there is no space to {cause}; {}",
+        advice_on_space(registry.writer())
+    ))
+}
 
-    /// Says what waits if the allowance for accepted work is used up.
-    pub(super) fn allowance_problem(&self) -> Option<String> {
-        (self.writer.room() == Room::Exhausted).then(|| {
-            format!(
-                "there is no space left for accepted work, so dead letters, job events, copies of messages \
-                 and later nodes of workflows wait; {}",
-                self.advice_on_space()
-            )
-        })
-    }
+/// Says what waits if the allowance for accepted work is used up.
+pub(super) fn allowance_problem(writer: &StoreWriter) -> Option<String> {
+    (writer.room() == Room::Exhausted).then(|| {
+        format!(
+            "there is no space left for accepted work, so dead letters, job events, copies of messages \
+             and later nodes of workflows wait; {}",
+            advice_on_space(writer,)
+        )
+    })
+}
 
-    pub(super) fn advice_on_space(&self) -> String {
-        let first = match self.writer.store().room() {
-            Room::Ample if self.writer.quota().limit().is_some() => {
-                "raise the limit with `windlass namespace set --max-bytes`"
-            }
-            _ => "free some disk space",
-        };
-        let quota = self.writer.quota();
-        match quota.workflow_bytes() > quota.bytes() / 2 {
-            true => format!("{first}, or run `windlass workflow delete --finished`"),
-            false => format!(
-                "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, or shorten a retention"
-            ),
+pub(super) fn advice_on_space(writer: &StoreWriter) -> String {
+    let first = match writer.store().room() {
+        Room::Ample if writer.quota().limit().is_some() => {
+            "raise the limit with `windlass namespace set --max-bytes`"
         }
+        _ => "free some disk space",
+    };
+    let quota = writer.quota();
+    match quota.workflow_bytes() > quota.bytes() / 2 {
+        true => format!("{first}, or run `windlass workflow delete --finished`"),
+        false => format!(
+            "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, or shorten a retention"
+        ),
     }
 }

@@ -8,6 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{Alert, AlertCode};
 
 use crate::dispatch::DispatcherParts;
+use crate::dispatch::usage::{advice_on_space, allowance_problem, why_short_of_space};
 use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
 
@@ -34,9 +35,9 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
     if let Some(text) = texts.iter_mut().find(|text| Some(&**text) == refusal.as_ref())
         && parts.writer.store().trouble().is_none()
     {
-        *text = format!("{text}; {}", parts.advice_on_space());
+        *text = format!("{text}; {}", advice_on_space(&parts.writer));
     }
-    texts.extend(parts.allowance_problem());
+    texts.extend(allowance_problem(&parts.writer));
     let mut alerts =
         Vec::from_iter(of_server("store", texts).chain(of_server("clock", parts.clock.trouble())));
     if !grant.is_limited() {
@@ -69,8 +70,9 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
             .stopped
             .load(Ordering::Relaxed)
             .then(|| describe_stop(queue.name(), &parts.writer));
-        for text in
-            stopped.into_iter().chain(queue.shortage().and_then(|_| parts.why_short_of_space(queue.name())))
+        for text in stopped
+            .into_iter()
+            .chain(queue.shortage().and_then(|_| why_short_of_space(&parts.registry, queue.name())))
         {
             alerts.push(
                 Alert { queue: Some(queue.name().clone()), ..Alert::new(AlertCode::Server, text) }

@@ -12,9 +12,11 @@ use windlass_core::step::StepAction;
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{Workflow, read};
 
+use super::{change_waits, pick_steps, taken_signals};
 use crate::access::rights::denied;
 use crate::dispatch::DispatcherParts;
 use crate::queue::{Purpose, Wanted, step_command, unreadable};
+use crate::store::writer::StoreWriter;
 
 /// The number of dead jobs whose steps are read at a time.
 const RESETS_AT_ONCE: usize = 16;
@@ -52,16 +54,15 @@ impl DispatcherParts {
     async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
         let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
         let queue = self.queue(&job.queue)?;
-        let saved = self
-            .pick_steps(&queue, job, |it| {
-                (it.state == StepState::Saved).then(|| SavedStep {
-                    has_failed: it.has_failed(),
-                    is_named: it.is_cause_of(&last.error),
-                    at: it.at,
-                    name: it.name,
-                })
+        let saved = pick_steps(&self.writer, &queue, job, |it| {
+            (it.state == StepState::Saved).then(|| SavedStep {
+                has_failed: it.has_failed(),
+                is_named: it.is_cause_of(&last.error),
+                at: it.at,
+                name: it.name,
             })
-            .await?;
+        })
+        .await?;
         // A chain of errors can also name an earlier failure, which the handler was dealing with.
         let Some(cause) = saved.iter().filter(|it| it.is_named).max_by_key(|it| it.at) else { return Ok(0) };
         let progress = saved.iter().filter(|it| !it.has_failed).map(|it| it.at).max();
@@ -94,7 +95,7 @@ impl DispatcherParts {
         let children = match kind {
             _ if !job.state.can_be_corrected() => Vec::new(),
             StepKind::Wait => Vec::from_iter(self.workflows().children_of(&job, &name).await),
-            _ => self.children_in_loop(&job, name.clone()).await?,
+            _ => children_in_loop(&self.writer, &job, name.clone()).await?,
         };
         if !children.iter().all(|children| children.is_visible_to(wanted.grant)) {
             return Err(denied("the access token does not cover the queues of the job's children"));
@@ -107,7 +108,8 @@ impl DispatcherParts {
             workflows.discard(children.id()).await?;
         }
         if kind == StepKind::Wait {
-            let taken = self.taken_signals((&queue, &job)).await?.into_iter().find(|it| it.0 == name);
+            let taken =
+                taken_signals(&self.writer, (&queue, &job)).await?.into_iter().find(|it| it.0 == name);
             let count = reset(step).await?;
             // A wait for the first of several signals would take the same one again.
             if let Some((_, signal)) = &taken {
@@ -115,7 +117,7 @@ impl DispatcherParts {
                 deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
             }
             let signal = taken.map_or(name, |it| it.1);
-            self.change_waits((&queue, &job), &signal, StepAction::Reset(kind)).await?;
+            change_waits(&self.writer, (&queue, &job), &signal, StepAction::Reset(kind)).await?;
             return Ok(Response::Done { count });
         }
         let count = reset(step).await?;
@@ -128,12 +130,13 @@ impl DispatcherParts {
         }
         Ok(Response::Done { count })
     }
+}
 
-    async fn children_in_loop(&self, job: &JobView, name: String) -> Result<Vec<Workflow>, ApiError> {
-        let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
-        self.writer
-            .read(move |store| read::children_in_loop(store, (&queue, id, at), &name))
-            .await
-            .map_err(unreadable)
-    }
+async fn children_in_loop(
+    writer: &StoreWriter,
+    job: &JobView,
+    name: String,
+) -> Result<Vec<Workflow>, ApiError> {
+    let (queue, id, at) = (job.queue.clone(), job.id, job.enqueued_at);
+    writer.read(move |store| read::children_in_loop(store, (&queue, id, at), &name)).await.map_err(unreadable)
 }
