@@ -47,6 +47,7 @@ pub(crate) use lookup::{Purpose, Wanted, no_job};
 pub use memory_budget::MemoryBudget;
 pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
 pub(crate) use permit::Permit;
+pub(crate) use query::JobPages;
 pub(crate) use registry::QueueNotices;
 pub use registry::{QueueRecoverError, QueueRegistry, QueueRegistryParts};
 pub(crate) use segments::unreadable;

@@ -8,7 +8,6 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::amqp::values_of;
 use windlass_core::job::{Job, JobOptions, JobState, dead_letter};
-use windlass_core::limits::PAGE_MAX;
 use windlass_core::queue::{Length, Origin, read};
 use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::requests::{ApiError, JobQuery, JobView, ROUTING_KEY_BYTES_MAX};
@@ -37,10 +36,11 @@ pub(crate) async fn return_dead_letters(
     let filter = Filter::of_query(&query).and(Filter::parse(&wanted.filter)?).at(began);
     let limit = wanted.limit.unwrap_or(ready).min(ready);
     let (batch, result) = Default::default();
-    let (mut run, mut cursor) =
-        (Return { router, grant, from, dry_run: wanted.dry_run, batch, result }, None);
-    while !is_stopping() {
-        let page = router.registry().list_jobs(&filter, cursor.as_deref(), Some(PAGE_MAX), began).await?;
+    let mut run = Return { router, grant, from, dry_run: wanted.dry_run, batch, result };
+    let mut pages = router.registry().pages(&filter);
+    while !is_stopping()
+        && let Some(page) = pages.next(began).await?
+    {
         for letter in page.jobs {
             if run.result.count < limit {
                 run.take(letter).await?;
@@ -50,8 +50,7 @@ pub(crate) async fn return_dead_letters(
             }
         }
         run.commit().await?;
-        cursor = page.next;
-        if cursor.is_none() || run.result.count == limit {
+        if !pages.has_more() || run.result.count == limit {
             return Ok(run.result);
         }
     }

@@ -26,7 +26,7 @@ use windlass_core::time::Timestamp;
 use crate::access::{Access, Audit};
 use crate::clock::Clock;
 use crate::mutex::lock;
-use crate::queue::{Act, QueueRegistry};
+use crate::queue::{Act, JobPages, QueueRegistry};
 use crate::task;
 
 /// The maximum number of bulk operations that are kept in memory for listing, including running ones.
@@ -263,19 +263,15 @@ impl BulkRun {
     }
 
     async fn count(&self) -> Result<(), BulkEnd> {
-        let mut cursor = None;
-        loop {
-            let page = self.page(cursor.as_deref()).await?;
+        let mut pages = self.bulks.registry.pages(&self.filter);
+        while let Some(page) = self.next_page(&mut pages).await? {
             let matched = page.jobs.iter().filter(|job| self.act.wants(job, self.began)).count() as u64;
             self.bulks.change(self.id, |view| {
                 view.scanned += page.scanned;
                 view.matched += matched;
             });
-            match page.next {
-                Some(next) => cursor = Some(next),
-                None => return Ok(()),
-            }
         }
+        Ok(())
     }
 
     /// Applies the action to all matching jobs. Jobs that block an ordered group are removed last, because
@@ -318,9 +314,8 @@ impl BulkRun {
         mut is_due: impl FnMut(&JobView) -> bool,
     ) -> Result<(), BulkEnd> {
         let at_once = pace.map_or(limits::PAGE_MAX, |pace| pace.min(BURST_JOBS)) as usize;
-        let mut cursor = None;
-        loop {
-            let page = self.page(cursor.as_deref()).await?;
+        let mut pages = self.bulks.registry.pages(&self.filter);
+        while let Some(page) = self.next_page(&mut pages).await? {
             let wanted: Vec<JobView> =
                 page.jobs.into_iter().filter(|job| self.act.wants(job, self.began) && is_due(job)).collect();
             for some in wanted.chunks(at_once) {
@@ -346,19 +341,16 @@ impl BulkRun {
                 });
                 outcome?;
             }
-            match page.next {
-                Some(next) => cursor = Some(next),
-                None => return Ok(()),
-            }
         }
+        Ok(())
     }
 
-    async fn page(&self, cursor: Option<&str>) -> Result<JobPage, BulkEnd> {
-        if self.stop.is_cancelled() {
+    /// Reads the next page. An operation that has handled its last page is done, even if it has been stopped.
+    async fn next_page(&self, pages: &mut JobPages<'_>) -> Result<Option<JobPage>, BulkEnd> {
+        if pages.has_more() && self.stop.is_cancelled() {
             return Err(BulkEnd::Stopped);
         }
-        let now = self.bulks.clock.now().wall;
-        Ok(self.bulks.registry.list_jobs(&self.filter, cursor, Some(limits::PAGE_MAX), now).await?)
+        Ok(pages.next(self.bulks.clock.now().wall).await?)
     }
 
     /// Applies the action to these jobs, and adds the number of changed jobs to `done`.

@@ -169,20 +169,18 @@ impl Counter<'_> {
     ) -> Result<u64, ApiError> {
         let query = JobQuery { queue: Some(self.queue.clone()), state: Some(state), ..JobQuery::default() };
         let (filter, now) = (Filter::of_query(&query), self.parts.clock.now().wall);
-        let (mut cursor, mut scanned, mut deleted) = (None::<String>, 0, 0);
-        while scanned < SCANNED_MAX {
-            let page = self.parts.registry.list_jobs(&filter, cursor.as_deref(), Some(PAGE_MAX), now).await?;
+        let (mut pages, mut scanned, mut deleted) = (self.parts.registry.pages(&filter), 0, 0);
+        while scanned < SCANNED_MAX
+            && let Some(page) = pages.next(now).await?
+        {
             for job in page.jobs.iter().filter(|job| is_deleted(job)) {
                 deleted += 1;
                 self.note_workflow(job);
             }
             // A page of large jobs has few of them, but takes as long as a full one.
-            (cursor, scanned) = (page.next, scanned + u64::from(PAGE_MAX));
-            if cursor.is_none() {
-                return Ok(deleted);
-            }
+            scanned += u64::from(PAGE_MAX);
         }
-        self.count.is_partial = true;
+        self.count.is_partial |= pages.has_more();
         Ok(deleted)
     }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
-use windlass_core::limits;
 use windlass_core::queue::{Command, PurgeStep};
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 
@@ -62,17 +61,13 @@ impl QueueRegistry {
     ) -> Result<u64, ApiError> {
         let (name, state) = (Some(queue.name().clone()), Some(state));
         let filter = Filter::of_query(&JobQuery { queue: name, state, ..JobQuery::default() });
-        let (limit, mut cursor, mut changed) = (Some(limits::PAGE_MAX), None, 0);
+        let (mut pages, mut changed) = (self.pages(&filter), 0);
         let now = queue.read(|_, now| now.wall).await?;
-        loop {
-            let mut page = self.list_jobs(&filter, cursor.as_deref(), limit, now).await?;
+        while let Some(mut page) = pages.next(now).await? {
             page.jobs.retain(&predicate);
             queue.act_on(act, &page.jobs, &mut changed).await?;
-            if page.next.is_none() {
-                return Ok(changed);
-            }
-            cursor = page.next;
         }
+        Ok(changed)
     }
 }
 

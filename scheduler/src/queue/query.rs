@@ -114,7 +114,41 @@ pub(super) fn bad_cursor() -> ApiError {
     ApiError::new(ErrorCode::Invalid, text)
 }
 
+/// Reads all jobs that match a filter, in pages of the maximum size.
+pub(crate) struct JobPages<'a> {
+    registry: &'a QueueRegistry,
+    filter: &'a Filter,
+    cursor: Option<String>,
+    has_more: bool,
+}
+
+impl JobPages<'_> {
+    /// Returns `false` once the last page has been read.
+    pub(crate) fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// Reads the next page, or returns `None` after the last one. A page can be empty although more follow.
+    ///
+    /// # Errors
+    /// See [`QueueRegistry::list_jobs`].
+    pub(crate) async fn next(&mut self, now: Timestamp) -> Result<Option<JobPage>, ApiError> {
+        if !self.has_more {
+            return Ok(None);
+        }
+        let cursor = self.cursor.as_deref();
+        let page = self.registry.list_jobs(self.filter, cursor, Some(limits::PAGE_MAX), now).await?;
+        (self.cursor, self.has_more) = (page.next.clone(), page.next.is_some());
+        Ok(Some(page))
+    }
+}
+
 impl QueueRegistry {
+    /// Returns a reader for all jobs that match the filter.
+    pub(crate) fn pages<'a>(&'a self, filter: &'a Filter) -> JobPages<'a> {
+        JobPages { registry: self, filter, cursor: None, has_more: true }
+    }
+
     /// Returns the queues whose jobs can match the filter.
     ///
     /// # Errors

@@ -8,7 +8,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
-use windlass_core::limits;
 use windlass_core::queue::{Command, Ending};
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 use windlass_core::step::StepAction;
@@ -184,17 +183,12 @@ impl Workflows {
         };
         for state in SCANNED_STATES.into_iter().filter(|state| ending.is_some() || *state != JobState::Dead) {
             let query = JobQuery { queue: Some(name.clone()), state: Some(state), ..JobQuery::default() };
-            let (filter, now, mut cursor) = (Filter::of_query(&query), self.now(), None::<String>);
-            loop {
-                let page = self
-                    .registry()
-                    .list_jobs(&filter, cursor.as_deref(), Some(limits::PAGE_MAX), now)
-                    .await?;
+            let (filter, now) = (Filter::of_query(&query), self.now());
+            let mut pages = self.registry().pages(&filter);
+            while let Some(page) = pages.next(now).await? {
                 let jobs: Vec<_> =
                     page.jobs.iter().filter(is_member).map(|job| (name.clone(), job.id)).collect();
                 self.send_to_each(&jobs, |job| cancellation(job, ending)).await?;
-                let Some(next) = page.next else { break };
-                cursor = Some(next);
             }
         }
         Ok(())
