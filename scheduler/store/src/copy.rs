@@ -103,7 +103,7 @@ pub fn copy_into(
         let done = Copied { epoch: source.store().epoch(), ..Copied::default() };
         copy_namespace(source.store(), to, &default, done, progress, |target, done, progress| {
             // The catalog comes last, so that no server finds a namespace that is only partly there.
-            let done = copy_others(&catalog, (from, to, databases), done, progress)?;
+            let done = copy_others(&catalog, from, to, databases, done, progress)?;
             target.write_catalog(&catalog).map(|()| done)
         })
     });
@@ -210,7 +210,9 @@ fn marked_incomplete(
 
 fn copy_others(
     catalog: &Catalog,
-    (from, to, databases): (&StoreConfig, &StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    from: &StoreConfig,
+    to: &StoreConfig,
+    databases: &BTreeMap<String, DatabaseUrl>,
     mut done: Copied,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {

@@ -66,13 +66,13 @@ pub fn repair(
     now: Timestamp,
 ) -> Result<Vec<Repaired>, RepairError> {
     if let Some(name) = only.filter(|name| !name.is_default()) {
-        return Ok(vec![repair_one((from, to), name, now)?]);
+        return Ok(vec![repair_one(from, to, name, now)?]);
     }
-    let (store, mut default) = rebuild((from, to), NamespaceName::default(), now)?;
+    let (store, mut default) = rebuild(from, to, NamespaceName::default(), now)?;
     let mut catalog = read_catalog(&store).map_err(RepairError::Failed)?;
     let is_incomplete = default.lost.may_include(&[region::NAMESPACES]);
     let mut reports = match only {
-        None => repair_others((from, to), (&mut catalog, is_incomplete), now)?,
+        None => repair_others(from, to, &mut catalog, is_incomplete, now)?,
         Some(_) => Vec::new(),
     };
     let mut is_closed = catalog.requires_authentication();
@@ -100,24 +100,22 @@ fn identity(folder: &Path) -> Option<(NamespaceName, NamespaceId)> {
     Some((name.parse().ok()?, NamespaceId((u128::from_str_radix(suffix, 16).ok()? << 64).to_be_bytes())))
 }
 
-fn repair_one(
-    (from, to): (&Path, &Path),
-    name: &NamespaceName,
-    now: Timestamp,
-) -> Result<Repaired, RepairError> {
+fn repair_one(from: &Path, to: &Path, name: &NamespaceName, now: Timestamp) -> Result<Repaired, RepairError> {
     let refusal = |why| RepairError::Failed(format!("namespace {name} {why}; repeat without --namespace"));
     let mut folders = namespaces::directories(from)?;
     folders.retain(|folder| identity(folder).is_some_and(|(found, _)| found == *name));
     let [folder] = &folders[..] else { return Err(refusal("has no folder in `namespaces`, or several")) };
-    let (store, report) = rebuild((folder, to), name.clone(), now)?;
+    let (store, report) = rebuild(folder, to, name.clone(), now)?;
     namespaces::stored_id(&store)?.ok_or_else(|| refusal("has lost its id, which only the catalog has"))?;
     finish(store, to).map(|()| report)
 }
 
 /// Repairs the namespaces other than `default`. If the catalog `is_incomplete`, adds those that it lacks.
 fn repair_others(
-    (from, to): (&Path, &Path),
-    (catalog, is_incomplete): (&mut Catalog, bool),
+    from: &Path,
+    to: &Path,
+    catalog: &mut Catalog,
+    is_incomplete: bool,
     now: Timestamp,
 ) -> Result<Vec<Repaired>, RepairError> {
     let listed = catalog.active().filter(|record| !record.name.is_default());
@@ -132,7 +130,7 @@ fn repair_others(
         let known = known.min_by_key(|record| record.state).cloned();
         let target = to.join(namespaces::relative_directory(name.as_str(), &id.0));
         namespaces::create_parent(to)?;
-        let (store, mut report) = rebuild((&folder, &target), name.clone(), now)?;
+        let (store, mut report) = rebuild(&folder, &target, name.clone(), now)?;
         let id = namespaces::stored_id(&store)?.and_then(|it| it[..].try_into().ok()).map_or(id, NamespaceId);
         if known.is_none() && is_incomplete {
             report.effects.notes.push(match catalog.create(&name, id, &NamespaceChange::default()) {
@@ -154,7 +152,8 @@ fn repair_others(
 
 /// Writes the intact records of one store into a new one, and reconciles them.
 fn rebuild(
-    (from, to): (&Path, &Path),
+    from: &Path,
+    to: &Path,
     name: NamespaceName,
     now: Timestamp,
 ) -> Result<(SledStore, Repaired), RepairError> {

@@ -74,7 +74,8 @@ fn read_catalog(databases: &DatabaseUrls) -> Result<Catalog, CopyError> {
 /// Opens an unknown shard. That fails if a node of another cluster owns it.
 fn open(
     databases: &DatabaseUrls,
-    (database, shard): (&str, ShardNo),
+    database: &str,
+    shard: ShardNo,
 ) -> Result<(NamespaceRecord, PgStore), MoveError> {
     let is_wanted = |it: &NamespaceRecord| {
         it.shard == shard && it.database.as_deref().unwrap_or(MAIN_DATABASE) == database
@@ -100,10 +101,10 @@ fn remove(store: &PgStore, record: NamespaceRecord) -> Result<(), CopyError> {
 /// Returns [`MoveError`], also if the catalog knows the shard or a node owns it.
 pub fn delete(
     databases: &DatabaseUrls,
-    place: (&str, ShardNo),
+    (database, shard): (&str, ShardNo),
     is_confirmed: impl FnOnce(u64) -> bool,
 ) -> Result<bool, MoveError> {
-    let (record, store) = open(databases, place)?;
+    let (record, store) = open(databases, database, shard)?;
     let counted = super::count(&store).map(|pairs| Copied { pairs, ..Copied::default() });
     let is_confirmed = is_confirmed(close(&store, counted.map_err(CopyError::from))?.pairs);
     if is_confirmed {
@@ -118,14 +119,14 @@ pub fn delete(
 /// Returns [`MoveError`], also if the name is taken.
 pub fn adopt(
     databases: &DatabaseUrls,
-    place: (&str, ShardNo),
+    (database, shard): (&str, ShardNo),
     name: &NamespaceName,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let default = NamespaceRecord::default();
     let default = Opened::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
-    let adopted = open(databases, place).and_then(|(old, source)| {
-        let copied = add((&default, databases), (&old, &source), name, progress);
+    let adopted = open(databases, database, shard).and_then(|(old, source)| {
+        let copied = add(&default, databases, &old, &source, name, progress);
         // The data is only read, so an error while closing loses nothing.
         let _ = source.close();
         let copied = copied?;
@@ -139,8 +140,10 @@ pub fn adopt(
 
 /// Copies the shard to a new number, because the catalog may have used its own.
 fn add(
-    (default, databases): (&Opened, &DatabaseUrls),
-    (old, source): (&NamespaceRecord, &PgStore),
+    default: &Opened,
+    databases: &DatabaseUrls,
+    old: &NamespaceRecord,
+    source: &PgStore,
     name: &NamespaceName,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {

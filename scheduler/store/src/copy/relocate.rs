@@ -62,7 +62,7 @@ pub fn relocate(
     let default = NamespaceRecord::default();
     // Only the owner of `default` may change the catalog.
     let default = Opened::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
-    let moved = relocate_as_owner(&default, databases, (name, to), progress);
+    let moved = relocate_as_owner(&default, databases, name, to, progress);
     // If the shard cannot be released, a node claims it after a timeout.
     let _ = default.store().close();
     moved
@@ -71,7 +71,8 @@ pub fn relocate(
 fn relocate_as_owner(
     default: &Opened,
     databases: &DatabaseUrls,
-    (name, to): (&NamespaceName, Option<&str>),
+    name: &NamespaceName,
+    to: Option<&str>,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let (mut editor, catalog) = Editor::open(default)?;

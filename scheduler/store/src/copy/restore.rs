@@ -26,7 +26,7 @@ pub fn restore(
     let source = open(backup).map_err(CopyError::from)?;
     let default = Opened::new(to, &NamespaceRecord::default()).map_err(|e| MoveError::Failed(e.into()));
     let restored = default.and_then(|default| {
-        let restored = add(&*source, (&default, to), name, progress);
+        let restored = add(&*source, &default, to, name, progress);
         // Every change is durable already, so an error while closing loses nothing.
         let _ = default.store().close();
         restored
@@ -37,7 +37,8 @@ pub fn restore(
 
 fn add(
     source: &dyn Store,
-    (default, to): (&Opened, &StoreConfig),
+    default: &Opened,
+    to: &StoreConfig,
     name: &NamespaceName,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {

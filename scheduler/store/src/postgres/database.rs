@@ -208,7 +208,7 @@ impl Database {
                 Vec::new()
             });
             for addr in addrs {
-                match self.connect_to_newest((at, addr), last).await {
+                match self.connect_to_newest(at, addr, last).await {
                     Ok((primary, connection)) => {
                         self.primary().set(primary);
                         return Ok((primary, connection));

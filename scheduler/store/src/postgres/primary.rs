@@ -90,7 +90,8 @@ impl Database {
     /// Connects to an address of a host, or to another host that has been promoted since.
     pub(super) async fn connect_to_newest(
         &self,
-        (host, addr): (usize, Option<IpAddr>),
+        host: usize,
+        addr: Option<IpAddr>,
         last: Option<Primary>,
     ) -> Result<(Primary, Connection), String> {
         let hosts = &self.url().hosts;

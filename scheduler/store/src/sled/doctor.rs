@@ -149,7 +149,7 @@ fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreRe
         let kept = index.held().keys().filter(|number| **number < manifest.start.segment);
         report.kept_segments =
             kept.map(|number| data_dir.join(JOURNAL_DIR).join(journal::segment_name(*number))).collect();
-        let blocks = report.read_blocks(data_dir, &manifest, (&index, &retired), catalog);
+        let blocks = report.read_blocks(data_dir, &manifest, &index, &retired, catalog);
         report.note(blocks)?;
     }
     if catalog.0.remove(INCOMPLETE_COPY).flatten().is_some() {
@@ -213,7 +213,8 @@ impl StoreReport {
         &mut self,
         data_dir: &Path,
         manifest: &Manifest,
-        (index, retired): (&BlockIndex, &[BlockName]),
+        index: &BlockIndex,
+        retired: &[BlockName],
         catalog: &mut CatalogEntries,
     ) -> Result<(), OpenError> {
         let original = data_dir.join(dir_name(manifest.rest));

@@ -115,11 +115,11 @@ impl Manifest {
         if format < FORMAT_OLDEST {
             return Err(damage("the manifest has an invalid format number"));
         }
-        Manifest::decode_body((format, guarded), &bytes[HEAD_BYTES..])
+        Manifest::decode_body(format, guarded, &bytes[HEAD_BYTES..])
             .ok_or_else(|| damage("the manifest has invalid content"))
     }
 
-    fn decode_body((format, guarded): (u32, GuardedRegions), bytes: &[u8]) -> Option<Manifest> {
+    fn decode_body(format: u32, guarded: GuardedRegions, bytes: &[u8]) -> Option<Manifest> {
         let mut reader = ByteReader::new(bytes);
         let manifest = Manifest {
             format,
@@ -186,7 +186,7 @@ mod tests {
 
     #[test]
     fn older_manifest_format_is_accepted_and_newer_format_is_rejected() {
-        let manifest = Manifest::decode_body((FORMAT, GuardedRegions::default()), &[0; 14 * 8]).unwrap();
+        let manifest = Manifest::decode_body(FORMAT, GuardedRegions::default(), &[0; 14 * 8]).unwrap();
         let with_format = |format: u32| {
             let mut bytes = manifest.encode();
             bytes[8..12].copy_from_slice(&format.to_le_bytes());

@@ -217,7 +217,8 @@ fn reopen(
         tracing::warn!(target: LOG_TARGET, %damage, "the journal is damaged; {HARMLESS}");
     }
     if replayed.torn {
-        keep_invalid_tail(dir, &replayed.tail);
+        let (path, offset) = &replayed.tail;
+        keep_invalid_tail(dir, path, *offset);
     }
     // The store has been verified, so writing can begin. Upgrade the format number first, so that older
     // versions refuse to open the store.
@@ -250,11 +251,11 @@ fn verified_view(
 }
 
 /// Saves the bytes that the next record overwrites. A failure is only logged, because the disk may be full.
-fn keep_invalid_tail(dir: &Path, (path, offset): &(std::path::PathBuf, u64)) {
+fn keep_invalid_tail(dir: &Path, path: &Path, offset: u64) {
     const KEPT_BYTES_MAX: usize = 1024 * 1024;
     let file = dir.join("DISCARDED");
     let saved = fs::read(path).and_then(|segment| {
-        let tail = segment.get(usize::try_from(*offset).unwrap_or(usize::MAX)..).unwrap_or_default();
+        let tail = segment.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default();
         files::replace(&file, &tail[..tail.len().min(KEPT_BYTES_MAX)])
     });
     let copy = saved.map_or_else(|error| format!("none: {error}"), |()| file.display().to_string());
