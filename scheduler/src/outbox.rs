@@ -97,12 +97,13 @@ impl Outboxes {
         guards: &PanicGuards,
     ) -> Result<OutboxRelays, DbError> {
         let mut relays = OutboxRelays::default();
-        for outbox @ (name, database) in &self.databases {
+        for (name, database) in &self.databases {
             let status = router.outboxes().add(name, database.place(), self.poll);
-            let target = (router.clone(), namespace_of(name));
             let relay = Relay::new(
-                (database.clone(), Neighbours::of(outbox, &self.all)),
-                target,
+                database.clone(),
+                Neighbours::of(name, database, &self.all),
+                router.clone(),
+                namespace_of(name),
                 clock.clone(),
                 self.poll,
                 status,

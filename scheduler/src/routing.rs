@@ -38,7 +38,9 @@ use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient, with_permits};
 use streams::Streams;
-pub(crate) use streams::{ConnectedReader, Found, Lane, MemoryWait, PageMemory, StreamCursor};
+pub(crate) use streams::{
+    ConnectedReader, ExistingConsumer, Found, Lane, MemoryWait, PageMemory, StreamCursor,
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
@@ -187,7 +189,8 @@ impl Router {
             writer.clone(),
             notices,
             Arc::clone(&streams),
-            (clock.clone(), rng.clone()),
+            clock.clone(),
+            rng.clone(),
         ));
         crate::task::guarded("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());

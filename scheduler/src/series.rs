@@ -210,8 +210,10 @@ impl Series {
     pub(crate) async fn query(
         &self,
         writer: &StoreWriter,
-        (query, grant): (SeriesQuery, &Grant),
-        (started_at, now): (Timestamp, Timestamp),
+        query: SeriesQuery,
+        grant: &Grant,
+        started_at: Timestamp,
+        now: Timestamp,
     ) -> Result<SeriesView, ApiError> {
         let range_ms = match query.range_ms {
             Some(range_ms) => range_ms,

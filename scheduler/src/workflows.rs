@@ -185,14 +185,16 @@ impl Workflows {
         &self,
         workflow: &workflow::Workflow,
         node: u16,
-        (mut addition, offset): (BatchAddition, Option<u64>),
+        mut addition: BatchAddition,
+        offset: Option<u64>,
     ) -> Result<Response, ApiError> {
         let (to, parent) = ((workflow.id(), node), workflow.parent());
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
         if let Some(parent) = parent {
             self.check_ancestors(
-                (&parent.queue, parent.job),
+                &parent.queue,
+                parent.job,
                 &jobs.iter().map(|(q, job)| (q, job)).collect::<Vec<_>>(),
             )
             .await?;
@@ -296,11 +298,14 @@ impl Workflows {
     /// Stores a signal for a held node. For any other node, the response is the workflow.
     pub(crate) async fn signal(
         &self,
-        to: (WorkflowId, u16),
+        id: WorkflowId,
+        node: u16,
         name: String,
         value: Payload,
     ) -> Result<Response, ApiError> {
-        self.inbox().send(WorkflowCommand::Signal { to, name, value }, Vec::new(), self.wake()).await
+        self.inbox()
+            .send(WorkflowCommand::Signal { to: (id, node), name, value }, Vec::new(), self.wake())
+            .await
     }
 
     /// Reads the counts and the stalled workflows, as of the last round.

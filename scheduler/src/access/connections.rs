@@ -46,7 +46,8 @@ impl Access {
     pub(crate) fn list_connection(
         &self,
         caller: &Caller,
-        (protocol, address): (&str, String),
+        protocol: &str,
+        address: String,
         client: &str,
         takes_jobs: TakesJobs,
     ) -> Listed {

@@ -279,7 +279,7 @@ impl AmqpSession {
     /// Leases the next ready job of a queue without waiting.
     async fn take_one(&self, id: ConsumerId, queue: &QueueHandle) -> Option<TakenJob> {
         let (worker, session, rng) = (id.worker(), 1, self.state.parts().chance.clone());
-        let inbox = Inbox::open((worker, session), self.broken.clone(), rng, Box::new(|_, _| {}));
+        let inbox = Inbox::open(worker, session, self.broken.clone(), rng, Box::new(|_, _| {}));
         let request = JobRequest { queues: vec![(queue.clone(), 1)], count: 1, ..JobRequest::default() };
         let taken = inbox.take(&request, std::future::ready(())).await.pop();
         // Close the temporary session that was opened for this fetch, but keep the lease on the fetched job.

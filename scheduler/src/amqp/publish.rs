@@ -225,7 +225,7 @@ impl Publishes {
             });
             // If a queue is busy or the disk is full, the router waits instead of refusing the messages,
             // because most clients would not notice a refusal.
-            self.router.publish((origin, &self.order), with_permits(messages, permits), Vec::new(), then);
+            self.router.publish(origin, &self.order, with_permits(messages, permits), Vec::new(), then);
         }
     }
 

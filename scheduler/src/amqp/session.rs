@@ -114,7 +114,8 @@ impl AmqpSession {
             ClientInfo { connected_at: now.wall, principal: Some(caller.principal.clone()), ..client };
         let listed = parts.access.list_connection(
             &caller,
-            ("amqp", from.clone()),
+            "amqp",
+            from.clone(),
             &describe(&client),
             TakesJobs::IfConsuming(connection),
         );

@@ -298,12 +298,12 @@ impl Serve for RelayService {
         pass.greeted();
         set_reset_on_close(&owner, self.config.protocol, true);
         let unanswered = Cell::new(responses::unanswered(&self.config));
-        let (client, first) = ((&mut reader, &mut writer), (received, &unanswered));
+        let (client, protocol) = ((&mut reader, &mut writer), self.config.protocol);
         let is_closing = tokio::select! {
             biased;
             // Poll the copying future first, so that bytes already received are still delivered. They may be
             // the last responses of an owner that is shutting down gracefully.
-            () = copy_bidirectional(client, owner.split(), first, (self.config.protocol, load)) => false,
+            () = copy_bidirectional(client, owner.split(), received, &unanswered, protocol, load) => false,
             () = self.closing.cancelled() => true,
             () = self.replaced(&target) => {
                 load.cut();

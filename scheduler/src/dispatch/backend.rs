@@ -88,7 +88,7 @@ impl Backend for Dispatcher {
     ) -> Option<Box<dyn Fn(u64)>> {
         let router = &self.parts.upgrade()?.router;
         let reader =
-            router.connect_event_reader(router.stream_no(stream).ok()?, (&caller.from, consumer), offset);
+            router.connect_event_reader(router.stream_no(stream).ok()?, &caller.from, consumer, offset);
         // Its reads count the messages that it skips.
         Some(Box::new(move |offset| reader.moved(offset, 0)))
     }

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::amqp::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
+use crate::routing::ExistingConsumer;
 
 type Reply = Result<Response, ApiError>;
 
@@ -124,15 +125,16 @@ impl DispatcherParts {
                 self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)
             }
             Request::StorePosition { stream, consumer, position, incarnation } => {
-                self.set_stream_consumer(caller, (stream, consumer), position, (false, Some(incarnation)))
-                    .await
+                let (existing, incarnation) = (ExistingConsumer::Move, Some(incarnation));
+                self.set_stream_consumer(caller, stream, consumer, position, existing, incarnation).await
             }
             Request::PutStreamWith { stream, change, consumer_expiry_ms } => {
                 let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
                 self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
             }
             Request::SetStreamConsumer { stream, consumer, position, if_new } => {
-                self.set_stream_consumer(caller, (stream, consumer), position, (if_new, None)).await
+                let existing = if if_new { ExistingConsumer::Keep } else { ExistingConsumer::Move };
+                self.set_stream_consumer(caller, stream, consumer, position, existing, None).await
             }
             Request::DeleteStreamConsumer { stream, consumer } => {
                 self.delete_stream_consumer(caller, &stream, &consumer).await
@@ -232,7 +234,7 @@ impl DispatcherParts {
             Request::MeasureWorkflow { workflow } => self.measure_workflow(grant, &workflow).await,
             Request::RetryWorkflow { workflow } => self.retry_workflow(grant, &workflow).await,
             Request::ListResults { node, cursor, limit } => {
-                self.list_results(grant, &node, (cursor, limit)).await
+                self.list_results(grant, &node, cursor, limit).await
             }
             Request::AddToBatch(addition) => self.add_to_batch(caller, *addition, None).await,
             Request::AddToBatchAt { addition, offset } => {
@@ -240,7 +242,7 @@ impl DispatcherParts {
             }
             Request::CloseBatch(node) => self.close_batch(grant, &node).await,
             Request::ListSteps { id, queue, cursor, limit } => {
-                self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, (cursor, limit)).await
+                self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, cursor, limit).await
             }
             Request::SaveStep { lease, name, value } => {
                 self.registry.under_lease(&lease, name, StepAction::Save(lease.token, value)).await
@@ -380,7 +382,7 @@ impl DispatcherParts {
         let began = Some(self.clock.now().wall);
         let is_selected =
             |job: &JobView| job.ended_at <= began && kind.as_ref().is_none_or(|kind| *kind == job.kind);
-        self.registry.act_on_all(&self.queue(queue)?, (act, JobState::Dead), is_selected).await.map(done)
+        self.registry.act_on_all(&self.queue(queue)?, act, JobState::Dead, is_selected).await.map(done)
     }
 
     async fn list_schedules(&self, grant: &Grant) -> Reply {

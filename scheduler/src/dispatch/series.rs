@@ -13,8 +13,7 @@ const GROWTH_SPAN_MS_MIN: u64 = 15_000;
 
 impl DispatcherParts {
     pub(super) async fn series(&self, grant: &Grant, query: SeriesQuery) -> Result<SeriesView, ApiError> {
-        let times = (self.started_at, self.clock.now().wall);
-        self.history.series.query(&self.writer, (query, grant), times).await
+        self.history.series.query(&self.writer, query, grant, self.started_at, self.clock.now().wall).await
     }
 
     /// Adds a user's annotation, and returns when it is durable.

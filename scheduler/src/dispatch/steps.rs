@@ -24,7 +24,8 @@ impl DispatcherParts {
     pub(super) async fn list_steps(
         &self,
         wanted: Wanted<'_>,
-        (cursor, limit): (Option<String>, Option<u32>),
+        cursor: Option<String>,
+        limit: Option<u32>,
     ) -> Result<Response, ApiError> {
         let limit = page_size(limit, limits::PAGE_MAX)?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Read).await?;
@@ -98,13 +99,8 @@ impl DispatcherParts {
                 .await?;
         }
         if let Some(value) = correction {
-            change_waits(
-                &self.writer,
-                (&queue, &job),
-                &name,
-                StepAction::Replace(first_signal(&name, &value)),
-            )
-            .await?;
+            change_waits(&self.writer, &queue, &job, &name, StepAction::Replace(first_signal(&name, &value)))
+                .await?;
         }
         Ok(Response::SignalSent(SignalSent { duplicate: stored == 0 }))
     }
@@ -113,11 +109,12 @@ impl DispatcherParts {
 /// Applies an action to the waits for the first of several signals that have a copy of this signal.
 async fn change_waits(
     writer: &StoreWriter,
-    (queue, job): (&QueueHandle, &JobView),
+    queue: &QueueHandle,
+    job: &JobView,
     signal: &str,
     action: StepAction,
 ) -> Result<(), ApiError> {
-    for (wait, _) in taken_signals(writer, (queue, job)).await?.into_iter().filter(|it| it.1 == signal) {
+    for (wait, _) in taken_signals(writer, queue, job).await?.into_iter().filter(|it| it.1 == signal) {
         let step = step_command(wait, action.clone())?;
         queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step }).await?;
     }
@@ -127,7 +124,8 @@ async fn change_waits(
 /// Returns the names of the job's waits for the first of several signals, each with the signal it took.
 async fn taken_signals(
     writer: &StoreWriter,
-    (queue, job): (&QueueHandle, &JobView),
+    queue: &QueueHandle,
+    job: &JobView,
 ) -> Result<Vec<(String, String)>, ApiError> {
     pick_steps(writer, queue, job, |it| {
         it.taken_signal().filter(|signal| *signal != it.name).map(|signal| (it.name, signal))

@@ -14,7 +14,7 @@ use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
 
 use super::DispatcherParts;
-use crate::routing::{Lane, MemoryWait, Router, StreamCursor};
+use crate::routing::{ExistingConsumer, Lane, MemoryWait, Router, StreamCursor};
 
 type Reply = Result<Response, ApiError>;
 
@@ -101,13 +101,15 @@ impl DispatcherParts {
     pub(super) async fn set_stream_consumer(
         &self,
         caller: &Caller,
-        (name, consumer): (QueueName, String),
+        name: QueueName,
+        consumer: String,
         position: StreamStart,
-        (if_new, incarnation): (bool, Option<u64>),
+        existing: ExistingConsumer,
+        incarnation: Option<u64>,
     ) -> Reply {
         let (stream, _) = self.incarnation(&name, incarnation).await?;
         let before = self.router.consumer_offset(stream, &consumer)?;
-        let view = self.router.set_consumer((stream, &consumer), position, if_new).await?;
+        let view = self.router.set_consumer(stream, &consumer, position, existing).await?;
         // Readers store a later offset every second, which would fill the audit log.
         let is_seek = |old: &u64| {
             view.offset < *old || view.offset > *old && !matches!(position, StreamStart::Offset(_))

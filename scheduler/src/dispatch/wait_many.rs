@@ -144,7 +144,7 @@ impl DispatcherParts {
             }
         }
         let registered = collector.register(by_queue.into_values().collect()).await?;
-        let mut ended = gather(received, (jobs.len(), &bytes), deadline).await;
+        let mut ended = gather(received, jobs.len(), &bytes, deadline).await;
         drop(registered);
         // The client asks again for a job whose queue was busy. It must pause if there is nothing else.
         let is_retryable =
@@ -165,7 +165,8 @@ impl DispatcherParts {
 /// Waits for the first outcome until `deadline`, and then for those that follow closely and fit.
 async fn gather(
     mut received: mpsc::Receiver<EndedJob>,
-    (jobs, bytes): (usize, &AtomicUsize),
+    jobs: usize,
+    bytes: &AtomicUsize,
     deadline: Instant,
 ) -> Vec<EndedJob> {
     let (mut ended, mut until, mut latest) = (Vec::new(), deadline, None);

@@ -160,7 +160,7 @@ impl DispatcherParts {
                     "the node has not begun, so it is in no turn of a loop",
                 ));
             }
-            match self.workflows().signal((workflow.id(), at), name.clone(), value).await? {
+            match self.workflows().signal(workflow.id(), at, name.clone(), value).await? {
                 Response::Workflow(newer) => view = *newer,
                 sent => return Ok(sent),
             }
@@ -212,7 +212,8 @@ impl DispatcherParts {
         &self,
         grant: &Grant,
         node: &NodeRef,
-        (cursor, limit): (Option<String>, Option<u32>),
+        cursor: Option<String>,
+        limit: Option<u32>,
     ) -> Reply {
         let page = (parse_cursor(cursor.as_deref())?.unwrap_or(0), page_size(limit, limits::PAGE_MAX)?);
         let (workflow, at) = self.find_node(grant, node).await?;
@@ -231,7 +232,7 @@ impl DispatcherParts {
     ) -> Reply {
         check_queues(caller, Operation::AddToBatch, addition.jobs.iter().map(|(queue, _)| queue))?;
         let (workflow, at) = self.find_node(&caller.grant, &addition.to).await?;
-        self.workflows().add(&workflow, at, (addition, offset)).await
+        self.workflows().add(&workflow, at, addition, offset).await
     }
 
     pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {

@@ -65,7 +65,7 @@ impl FaktoryState {
     /// and dead jobs are kept.
     async fn remove_queue(&self, queue: &QueueHandle) -> Result<(), ApiError> {
         self.state().hidden.insert(queue.name().clone());
-        self.registry().act_on_all(queue, (Act::Delete, JobState::Ready), |_| true).await?;
+        self.registry().act_on_all(queue, Act::Delete, JobState::Ready, |_| true).await?;
         queue.set_paused(false).await.map(|_| ())
     }
 
@@ -93,7 +93,7 @@ impl FaktoryState {
 
     async fn wipe(&self, queue: &QueueHandle) -> Result<(), ApiError> {
         for state in [JobState::Scheduled, JobState::Retrying, JobState::Dead] {
-            self.registry().act_on_all(queue, (Act::Delete, state), |_| true).await?;
+            self.registry().act_on_all(queue, Act::Delete, state, |_| true).await?;
         }
         self.remove_queue(queue).await
     }

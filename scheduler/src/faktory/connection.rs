@@ -211,7 +211,7 @@ impl Serve for FaktoryParts {
         let takes_jobs = if hello.wid.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let (origin_text, client) =
             (origin.peer().to_string(), hello.hostname.as_deref().unwrap_or_default());
-        let _listed = self.access.list_connection(&caller, (Self::NAME, origin_text), client, takes_jobs);
+        let _listed = self.access.list_connection(&caller, Self::NAME, origin_text, client, takes_jobs);
         wire.lines.allow(LINE_BYTES_MAX);
         let mut session = FaktorySession::begin(self.clone(), &hello, Arc::clone(&caller));
         let broken = session.broken.clone();

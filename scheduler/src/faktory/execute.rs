@@ -249,7 +249,7 @@ impl FaktorySession {
             // Ignore lease events from the queues. A reservation is ended by the worker's `ACK` or `FAIL` or
             // by its own expiry, even if its lease ends earlier.
             let on_event = Box::new(|_: &_, _: &_| {});
-            Inbox::open((holder, session), self.broken.clone(), rng, on_event)
+            Inbox::open(holder, session, self.broken.clone(), rng, on_event)
         })
     }
 

@@ -97,8 +97,8 @@ impl FaktoryState {
             match &mutation.filter.jids {
                 Some(jids) => self.mutate_named(&queue, &mutation, jids).await?,
                 None => {
-                    let set = (mutation.act, mutation.set);
-                    self.registry().act_on_all(&queue, set, |job| mutation.wants(job)).await?;
+                    let is_selected = |job: &JobView| mutation.wants(job);
+                    self.registry().act_on_all(&queue, mutation.act, mutation.set, is_selected).await?;
                 }
             }
         }

@@ -209,7 +209,7 @@ async fn accept<L: Listen>(
             Some(place) => {
                 let mut share = limit.share(peer.ip());
                 if share.take() {
-                    let pass = ConnectionPermit::new(place, (permit, share));
+                    let pass = ConnectionPermit::new(place, permit, share);
                     sessions.spawn_local(admit::<L, _>(raw, peer, serve, pass, refusal_log));
                     continue;
                 }
@@ -220,7 +220,7 @@ async fn accept<L: Listen>(
                     let limit = Arc::clone(&limit);
                     sessions.spawn_local(async move {
                         share.wait().await;
-                        let pass = ConnectionPermit::new(place, (limit.admit_unauthenticated().await, share));
+                        let pass = ConnectionPermit::new(place, limit.admit_unauthenticated().await, share);
                         drop(queued);
                         admit::<L, _>(raw, peer, serve, pass, refusal_log).await;
                     });

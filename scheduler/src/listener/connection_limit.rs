@@ -149,10 +149,11 @@ impl ConnectionPermit {
     /// Creates the permit and starts the handshake timeout.
     pub(super) fn new(
         place: OwnedSemaphorePermit,
-        unauthenticated: (Option<OwnedSemaphorePermit>, Share),
+        unauthenticated: Option<OwnedSemaphorePermit>,
+        share: Share,
     ) -> ConnectionPermit {
         let deadline = Instant::now() + Duration::from_millis(limits::HANDSHAKE_MS_MAX);
-        ConnectionPermit { _place: place, unauthenticated: Some(unauthenticated), deadline }
+        ConnectionPermit { _place: place, unauthenticated: Some((unauthenticated, share)), deadline }
     }
 
     /// Returns the deadline for completing the handshake.
@@ -181,7 +182,7 @@ mod tests {
             // Each connection comes from a different address.
             let mut share = limit.share(IpAddr::from(u32::try_from(number).unwrap().to_be_bytes()));
             assert!(share.take());
-            inside.push(ConnectionPermit::new(limit.take().expect("a place"), (permit, share)));
+            inside.push(ConnectionPermit::new(limit.take().expect("a place"), permit, share));
         }
         let waits = |limit: Arc<ConnectionLimit>| async move {
             tokio::time::timeout(std::time::Duration::from_millis(20), limit.admit_unauthenticated())

@@ -90,7 +90,7 @@ impl Serve for SessionParts {
         pass.greeted();
         let takes_jobs = if hello.worker.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let _listed =
-            self.access.list_connection(&caller, (Self::NAME, peer.to_string()), &hello.client, takes_jobs);
+            self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);
         let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering));
         let welcome = welcome(&hello, &self);
         let protocol = welcome.protocol;

@@ -44,18 +44,25 @@ impl ReplyTo {
     }
 }
 
+struct ReportState {
+    results: Vec<ReportResult>,
+    /// The number of queues that have not replied yet.
+    parts: usize,
+}
+
 /// Collects the replies to a worker's report from all queues that have a job in the report.
 pub(super) struct ReportFanIn {
     to: ReplyTo,
     request: u64,
-    state: Mutex<(Vec<ReportResult>, usize)>,
+    state: Mutex<ReportState>,
 }
 
 impl ReportFanIn {
     /// Creates the collector. `parts` is the number of queues that will reply. An outcome for which no queue
     /// replies is refused with `StaleLease`.
     pub(super) fn new(to: ReplyTo, request: u64, outcomes: usize, parts: usize) -> Arc<ReportFanIn> {
-        let join = Arc::new(ReportFanIn { to, request, state: Mutex::new((vec![STALE; outcomes], parts)) });
+        let state = Mutex::new(ReportState { results: vec![STALE; outcomes], parts });
+        let join = Arc::new(ReportFanIn { to, request, state });
         // Respond immediately if no queue is involved.
         join.answer(&mut lock(&join.state));
         join
@@ -87,14 +94,14 @@ impl ReportFanIn {
             if matches!(result, ReportResult::Recorded | STALE) {
                 ended.push(*token);
             }
-            state.0[*position] = result;
+            state.results[*position] = result;
         }
         self.to.link.remove_leases(queue, ended);
-        state.1 = state.1.saturating_sub(1);
+        state.parts = state.parts.saturating_sub(1);
         self.answer(&mut state);
     }
 
-    fn answer(&self, (results, parts): &mut (Vec<ReportResult>, usize)) {
+    fn answer(&self, ReportState { results, parts }: &mut ReportState) {
         if *parts > 0 {
             return;
         }

@@ -126,7 +126,7 @@ impl SharedNode {
         let _keeper = is_default.then(|| {
             let (watch, databases, table) = (self.watch.clone(), self.databases.clone(), host.table.clone());
             let storage = PgCatalog { store: Arc::clone(&store), writer, watch, databases, table };
-            keeper::start(storage, host.table.clone(), access, (editor, edits))
+            keeper::start(storage, host.table.clone(), access, editor, edits)
         });
         if let Err(error) = self.roles.open_front() {
             term.stop(NodeOrder::Kill, None).await;
@@ -135,7 +135,7 @@ impl SharedNode {
         self.watch.serving(claim.shard);
         self.show(NodeState::Owner, store.epoch());
         self.report_started();
-        Ok(self.serve(term, (&store, nonce), &claim).await)
+        Ok(self.serve(term, &store, nonce, &claim).await)
     }
 
     /// Claims the shard and opens its store. Returns `None` if another node claimed it first.
@@ -165,7 +165,7 @@ impl SharedNode {
     }
 
     /// Serves until the node is stopped, or releases or loses the shard.
-    async fn serve(&self, term: Term, (store, nonce): (&PgStore, Nonce), claim: &Claim) -> TermEnd {
+    async fn serve(&self, term: Term, store: &PgStore, nonce: Nonce, claim: &Claim) -> TermEnd {
         let failed = async {
             while store.failure().is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -263,7 +263,8 @@ impl LocalNode {
     /// Serves the connections that the node's router sends. `amqp` is `None` if that port is off.
     pub(super) async fn open_routed(
         &mut self,
-        (native, sessions): (mpsc::Receiver<RoutedConnection>, SessionParts),
+        native: mpsc::Receiver<RoutedConnection>,
+        sessions: SessionParts,
         amqp: Option<mpsc::Receiver<RoutedConnection>>,
         config: &NodeConfig,
         shares: ConnectionShares,

@@ -65,7 +65,7 @@ pub(super) async fn run(
         let table = load_table(&config, &ports, &writer, catalog).await?;
         task::guarded("check the clock", config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
-        let host = Host::new((config, outboxes, common), (ports, shares), table, joined, None);
+        let host = Host::new(config, outboxes, common, ports, shares, table, joined, None);
         serve(&Rc::new(Host { backup: backup.clone(), ..host }), &writer, ready, orders).await
     };
     let result = served.await;
@@ -120,7 +120,7 @@ async fn serve(
     let (term, access) = Term::start(host, plan).await?;
     let others = Rc::new(Others { host: Rc::clone(host), started: RefCell::default() });
     let storage = EmbeddedCatalog { writer: writer.clone(), others: Rc::clone(&others) };
-    let _keeper = keeper::start(storage, host.table.clone(), access, (editor, edits));
+    let _keeper = keeper::start(storage, host.table.clone(), access, editor, edits);
     let front = Front::open(host)?;
     let (theirs, ended) = (Rc::clone(host), CancellationToken::new());
     let ended_guard = ended.clone().drop_guard();

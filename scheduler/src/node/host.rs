@@ -45,9 +45,13 @@ pub(super) struct Host {
 }
 
 impl Host {
+    #[expect(clippy::too_many_arguments, reason = "the parts are created separately, and all types differ")]
     pub(super) fn new(
-        (config, outboxes, common): (NodeConfig, Outboxes, super::CommonSettings),
-        (ports, shares): (Ports, ConnectionShares),
+        config: NodeConfig,
+        outboxes: Outboxes,
+        common: super::CommonSettings,
+        ports: Ports,
+        shares: ConnectionShares,
         table: Table,
         joined: JoinedCluster,
         proxy_headers: Option<ProxyHeaders>,

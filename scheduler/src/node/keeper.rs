@@ -56,7 +56,8 @@ pub(super) fn start(
     storage: impl CatalogStorage,
     table: Table,
     access: Access,
-    (editor, edits): (CatalogEditor, mpsc::Receiver<CatalogEdit>),
+    editor: CatalogEditor,
+    edits: mpsc::Receiver<CatalogEdit>,
 ) -> AbortOnDropHandle<()> {
     // After a crash the mark may be missing. No namespace may open without authentication until it is stored.
     if access.is_closed() && table.catalog.get().has_several() {

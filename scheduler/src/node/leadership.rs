@@ -178,8 +178,7 @@ impl SharedNode {
         let (owners, seats, drains) = OwnerHistory::new();
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);
-        let host =
-            Rc::new(Host::new((config, outboxes, common), (ports, shares), table, joined, Some(headers)));
+        let host = Rc::new(Host::new(config, outboxes, common, ports, shares, table, joined, Some(headers)));
         let node = SharedNode {
             roles: PortRoles::open(Rc::clone(&host), relay_shared),
             releases: RefCell::default(),

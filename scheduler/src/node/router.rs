@@ -90,10 +90,7 @@ impl ConnectionRouter {
                 let _descriptor = self.limit.reserve(1);
                 pass.greeted();
                 let replaced = self.table.replaced(shard, &owner);
-                self.table
-                    .traffic
-                    .forward(self.protocol, (reader, writer), (stream, received), replaced)
-                    .await;
+                self.table.traffic.forward(self.protocol, reader, writer, stream, received, replaced).await;
             }
             Err(error) => {
                 if let Some(left_out) = self.log_limiter.pass() {
@@ -152,10 +149,8 @@ impl ConnectionRouter {
                 // Two nodes with different views must not pass a connection back and forth.
                 Place::Remote(..) if origin.is_routed() => format!("namespace {name} is moving; try again"),
                 Place::Remote(shard, owner) => {
-                    match owner
-                        .connect(self.protocol, (origin.peer(), table.tls.is_some()), &table.clock)
-                        .await
-                    {
+                    let needs_tls = table.tls.is_some();
+                    match owner.connect(self.protocol, origin.peer(), needs_tls, &table.clock).await {
                         Ok(stream) => return Ok(Route::Remote(shard, owner, stream)),
                         Err(error) => {
                             format!("the owner {} cannot be reached ({error}); try again", owner.name)

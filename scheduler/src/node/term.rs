@@ -91,7 +91,7 @@ impl Term {
         let (native, native_inbox) = mpsc::channel(INBOX_CONNECTIONS_MAX);
         let (amqp, amqp_inbox) = mpsc::channel(INBOX_CONNECTIONS_MAX);
         let (begun, has_begun) = oneshot::channel();
-        let spawned = thread_parts(host, plan, (native_inbox, amqp_inbox));
+        let spawned = thread_parts(host, plan, native_inbox, amqp_inbox);
         let term = match spawned.and_then(|parts| Term::spawn(host, parts, begun)) {
             Ok(term) => term,
             Err(error) => {
@@ -222,7 +222,8 @@ impl Drop for Term {
 fn thread_parts(
     host: &Host,
     TermPlan { record, writer, clock, editor, unowned_since }: TermPlan,
-    (native, amqp): (mpsc::Receiver<RoutedConnection>, mpsc::Receiver<RoutedConnection>),
+    native: mpsc::Receiver<RoutedConnection>,
+    amqp: mpsc::Receiver<RoutedConnection>,
 ) -> Result<ThreadParts, StartError> {
     let is_default = record.name.is_default();
     if is_default {
@@ -309,7 +310,7 @@ async fn open(parts: ThreadParts) -> Result<LocalNode, StartError> {
     let shares = setup.shares;
     let (mut node, sessions) = LocalNode::compose(&config, setup, writer).await?;
     node.open_faktory(faktory, &config).await?;
-    node.open_routed((native, sessions), amqp, &config, shares).await?;
+    node.open_routed(native, sessions, amqp, &config, shares).await?;
     Ok(node)
 }
 

@@ -70,7 +70,8 @@ struct Page<'a> {
 
 /// Enqueues rows, and waits for the result. Rows that a queue does not accept yet are added to `waiting`.
 pub(super) async fn enqueue(
-    (router, namespace): (&Router, &NamespaceName),
+    router: &Router,
+    namespace: &NamespaceName,
     waiting: &mut Waiting,
     rows: Vec<OutboxRow>,
     now: Timestamp,

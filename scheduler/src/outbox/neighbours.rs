@@ -24,7 +24,7 @@ const IDENTIFY: &str = "\
 pub(super) struct Neighbours(Vec<(String, Database)>);
 
 impl Neighbours {
-    pub(super) fn of((name, database): &(String, Database), all: &[(String, Database)]) -> Neighbours {
+    pub(super) fn of(name: &str, database: &Database, all: &[(String, Database)]) -> Neighbours {
         let name_of = |database: &Database| database.place().rsplit('/').next().map(str::to_owned);
         let is_neighbour = |(other, its): &&(String, Database)| {
             namespace_of(other) != namespace_of(name) && name_of(its) == name_of(database)

@@ -45,8 +45,10 @@ pub(super) struct Relay {
 
 impl Relay {
     pub(super) fn new(
-        (database, neighbours): (Database, Neighbours),
-        (router, namespace): (Router, NamespaceName),
+        database: Database,
+        neighbours: Neighbours,
+        router: Router,
+        namespace: NamespaceName,
         clock: Clock,
         poll: Duration,
         status: Status,
@@ -89,7 +91,7 @@ impl Relay {
         let rows = self.table.read(&selected).await?;
         let is_full = !rows.is_empty() && (rows.len() < selected.len() || rows.len() == PAGE_ROWS_MAX);
         let Outcome { confirmed, refused } =
-            enqueue((&self.router, &self.namespace), &mut self.waiting, rows, self.clock.now().wall).await;
+            enqueue(&self.router, &self.namespace, &mut self.waiting, rows, self.clock.now().wall).await;
         let mut has_unblocked = false;
         for key in confirmed.iter().chain(refused.iter().map(|(key, _)| key)) {
             has_unblocked |= self.waiting.remove(key);

@@ -56,7 +56,8 @@ impl QueueRegistry {
     pub(crate) async fn act_on_all(
         &self,
         queue: &QueueHandle,
-        (act, state): (Act, JobState),
+        act: Act,
+        state: JobState,
         predicate: impl Fn(&JobView) -> bool,
     ) -> Result<u64, ApiError> {
         let (name, state) = (Some(queue.name().clone()), Some(state));

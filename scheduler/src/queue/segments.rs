@@ -210,7 +210,7 @@ pub(super) async fn read_step(
     now: Timestamp,
 ) -> Result<Seen, ApiError> {
     match (segment.range(queue.keys_no(), now), segment.history()) {
-        (Some(range), _) => from_store(writer, queue, range, last).await,
+        (Some((from, to)), _) => from_store(writer, queue, from, to, last).await,
         (None, Some(state)) => from_history(writer, queue, state, last).await,
         (None, None) => from_memory(queue, segment, last).await,
     }
@@ -219,7 +219,8 @@ pub(super) async fn read_step(
 async fn from_store(
     writer: &StoreWriter,
     queue: &QueueHandle,
-    (mut from, to): (Bytes, Bytes),
+    mut from: Bytes,
+    to: Bytes,
     last: &[u8],
 ) -> Result<Seen, ApiError> {
     if !last.is_empty() {

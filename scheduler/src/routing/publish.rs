@@ -139,7 +139,8 @@ impl Router {
     /// longer overtake them.
     pub(crate) fn publish(
         &self,
-        (origin, order): (Origin, &PublishOrder),
+        origin: Origin,
+        order: &PublishOrder,
         mut messages: Outgoing,
         alongside: Vec<Write>,
         then: Published,
@@ -185,7 +186,7 @@ impl Router {
         let (sender, receiver) = oneshot::channel();
         // The caller may have stopped waiting.
         let then = Box::new(|result| _ = sender.send(result));
-        self.publish((origin, &PublishOrder::default()), messages, alongside, then);
+        self.publish(origin, &PublishOrder::default(), messages, alongside, then);
         receiver.await.unwrap_or_else(|_| Err(stopping()))
     }
 

@@ -107,7 +107,7 @@ impl Router {
             let numbered = |(reason, error): Refused| {
                 (reason, ApiError { message: format!("message {}: {}", index + 1, error.message), ..error })
             };
-            let targets = self.remembered_targets(&job, (&mut routes, now)).map_err(numbered)?;
+            let targets = self.remembered_targets(&job, &mut routes, now).map_err(numbered)?;
             if targets.is_empty() {
                 gathered.unrouted.push(routing_key);
                 continue;
@@ -139,7 +139,8 @@ impl Router {
     fn remembered_targets(
         &self,
         job: &JobSpec,
-        (routes, now): (&mut BTreeMap<String, Rc<Targets>>, windlass_core::time::Timestamp),
+        routes: &mut BTreeMap<String, Rc<Targets>>,
+        now: windlass_core::time::Timestamp,
     ) -> Result<Rc<Targets>, Refused> {
         let (_, routing_key) = job.destination().unwrap_or_default();
         super::publish_request::check_message(job, now)?;

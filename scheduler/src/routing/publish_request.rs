@@ -70,7 +70,7 @@ impl Router {
         // No client can repeat an id that the server generates, so streams need not remember it.
         let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
-        let queues = self.publish_counted((&job, request), Vec::new(), is_compared).await?;
+        let queues = self.publish_counted(&job, request, Vec::new(), is_compared).await?;
         if queues == 0 && must_route {
             return Err(no_destination(exchange, &routing_key));
         }
@@ -95,22 +95,24 @@ impl Router {
     /// # Errors
     /// See [`publish_message`](Router::publish_message).
     pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        self.publish_counted((job, job.id), alongside, false).await
+        self.publish_counted(job, job.id, alongside, false).await
     }
 
     /// Publishes a job, and counts it as dropped if no queue receives it. If `is_compared` is set, the job is
     /// refused when an earlier job has the same id but different content.
     async fn publish_counted(
         &self,
-        (job, request): (&JobSpec, Option<JobId>),
+        job: &JobSpec,
+        request: Option<JobId>,
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, ApiError> {
-        let published = self.try_publish((job, request), alongside, is_compared).await;
+        let published = self.try_publish(job, request, alongside, is_compared).await;
         match &published {
             Ok(queues) => self.count_published(job, *queues > 0),
             Err((reason, error)) => {
-                self.record_drop(job.destination().unwrap_or_default(), *reason, &error.message);
+                let (exchange, routing_key) = job.destination().unwrap_or_default();
+                self.record_drop(exchange, routing_key, *reason, &error.message);
             }
         }
         published.map_err(|(_, error)| error)
@@ -118,7 +120,8 @@ impl Router {
 
     async fn try_publish(
         &self,
-        (job, request): (&JobSpec, Option<JobId>),
+        job: &JobSpec,
+        request: Option<JobId>,
         alongside: Vec<Write>,
         is_compared: bool,
     ) -> Result<u32, Refused> {
@@ -236,10 +239,10 @@ impl Router {
 
     pub(super) fn count_unrouted(&self, exchange: &str, routing_key: &str) {
         self.traffic().count(self.inner.clock.now().wall, exchange, Some(routing_key));
-        self.record_drop((exchange, routing_key), DropReason::Unroutable, NO_QUEUE);
+        self.record_drop(exchange, routing_key, DropReason::Unroutable, NO_QUEUE);
     }
 
-    fn record_drop(&self, (exchange, routing_key): (&str, &str), reason: DropReason, cause: &str) {
+    fn record_drop(&self, exchange: &str, routing_key: &str, reason: DropReason, cause: &str) {
         // Truncate the names, since excessive length may be the reason for the refusal.
         let detail = format_args!("exchange '{exchange:.255}', routing key '{routing_key:.255}': {cause}");
         self.dropped().record(reason, 1, detail);

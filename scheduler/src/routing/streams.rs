@@ -32,6 +32,7 @@ use windlass_core::stream::{Appended, Appends, Bounds, ChunkCache, Logs, StreamN
 use windlass_core::time::Timestamp;
 
 pub(crate) use connected::ConnectedReader;
+pub(crate) use consumers::ExistingConsumer;
 use memory::PageBudget;
 pub(crate) use memory::{Lane, MemoryWait, PageMemory};
 pub(crate) use read::{Found, StreamCursor};
@@ -118,13 +119,14 @@ impl Streams {
     pub(super) fn append(
         self: &Arc<Self>,
         appends: Appends,
-        ids: (Timestamp, impl FnMut() -> JobId),
+        now: Timestamp,
+        new_id: impl FnMut() -> JobId,
         writes: &mut Vec<Write>,
     ) -> Result<Option<InFlight>, ApiError> {
         if appends.is_empty() {
             return Ok(None);
         }
-        let appended = self.state().logs.append(appends, ids, writes)?;
+        let appended = self.state().logs.append(appends, (now, new_id), writes)?;
         Ok(Some(InFlight { streams: Arc::clone(self), appended }))
     }
 

@@ -28,7 +28,7 @@ fn attempts(queue: &str, kinds: std::ops::Range<u64>) -> (Option<QueueName>, Que
 
 async fn query(series: &Series, writer: &StoreWriter, range_ms: u64, now: Now) -> SeriesView {
     let query = SeriesQuery { range_ms: Some(range_ms), ..SeriesQuery::default() };
-    series.query(writer, (query, &Grant::ALL), (Timestamp(START), now.wall)).await.unwrap()
+    series.query(writer, query, &Grant::ALL, Timestamp(START), now.wall).await.unwrap()
 }
 
 fn stored_sizes(writer: &StoreWriter) -> Vec<usize> {

@@ -122,7 +122,7 @@ impl Handler<OpenInbox> for InboxOpener {
 
     fn handle(&mut self, open: OpenInbox, _: &mut Self::Context) -> Self::Result {
         let OpenInbox(link, worker, rng, on_event) = open;
-        let inbox = Inbox::open((worker, link.session), link.broken.clone(), rng, on_event);
+        let inbox = Inbox::open(worker, link.session, link.broken.clone(), rng, on_event);
         actix::MessageResult(inbox)
     }
 }
@@ -237,7 +237,7 @@ impl HttpWorkers {
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
         let request = JobRequest { queues, strict, count, kinds, labels };
         let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));
-        let taking = self.take(&worker, (request, free_slots), wait, lease_ms);
+        let taking = self.take(&worker, request, free_slots, wait, lease_ms);
         let taken = tokio::time::timeout(wait + FETCH_OVERRUN, taking);
         let jobs = tokio::select! {
             biased;
@@ -266,7 +266,8 @@ impl HttpWorkers {
     async fn take(
         &self,
         worker: &HttpWorker,
-        (mut request, free_slots): (JobRequest, u32),
+        mut request: JobRequest,
+        free_slots: u32,
         wait: Duration,
         lease_ms: u64,
     ) -> Vec<Delivery> {
@@ -347,10 +348,10 @@ impl HttpWorkers {
             return Ok((vec![LeaseStatus::Lost; leases.len()], self.parts().lease_ms));
         };
         let lease_ms = worker.map_or(self.parts().lease_ms, |worker| self.record_activity(worker.id, None));
-        let at = (self.parts().clock.now().mono, lease_ms);
+        let now = self.parts().clock.now().mono;
         let mut statuses: Vec<Option<LeaseStatus>> = {
             let mut table = self.table();
-            leases.iter().map(|held| table.renew(held.worker, &held.lease, at)).collect()
+            leases.iter().map(|held| table.renew(held.worker, &held.lease, now, lease_ms)).collect()
         };
         for (held, statuses) in leases.iter().zip(&mut statuses) {
             if statuses.is_none() {
@@ -389,9 +390,9 @@ impl HttpWorkers {
             view.timeout_ms.filter(|_| sender.timeouts == Timeouts::Server),
             elapsed_ms,
         );
-        let at = (now.mono, self.record_activity(*worker, None));
+        let lease_ms = self.record_activity(*worker, None);
         let mut table = self.table();
-        table.hold(*worker, handle.clone(), lease, about, at);
+        table.hold(*worker, handle.clone(), lease, about, now.mono, lease_ms);
         if view.cancel_requested {
             table.cancel(&key(lease));
         }
@@ -434,7 +435,7 @@ impl HttpWorkers {
                 worker.link.hold(queue, jobs.iter().map(|(_, token, _)| *token));
                 for (job, token, _) in jobs {
                     let about = HttpLease::delivered(now, job, timeouts);
-                    table.hold(id, handle.clone(), &lease(job.id, *token), about, (now, lease_ms));
+                    table.hold(id, handle.clone(), &lease(job.id, *token), about, now, lease_ms);
                 }
             }
             WorkerEvent::CancelRun { id, token } => table.cancel(&key(&lease(*id, *token))),

@@ -156,7 +156,8 @@ impl Inbox {
     /// Opens the inbox for one session of a lease holder. `broken` is cancelled if a queue fails to send it
     /// an event. Must be called on the arbiter.
     pub(crate) fn open(
-        (worker, session): (WorkerId, u64),
+        worker: WorkerId,
+        session: u64,
         broken: CancellationToken,
         rng: Rng,
         on_event: OnEvent,
@@ -204,14 +205,15 @@ impl Inbox {
             match next {
                 Some((queue, slots)) if taking.ask(&queue, slots) => {
                     while taking.asked.is_some() {
-                        taking.handle_event(self.answers.next().await);
+                        let (name, event) = self.answers.next().await;
+                        taking.handle_event(name, event);
                     }
                 }
                 None if taking.over && taking.jobs.is_empty() && taking.awaits_read() => {
                     // Wait with a timeout, because the queue sends no wake-up if the jobs that it loads
                     // include none for this worker.
-                    if let Ok(event) = tokio::time::timeout(PAUSE, self.answers.next()).await {
-                        taking.handle_event(event);
+                    if let Ok((name, event)) = tokio::time::timeout(PAUSE, self.answers.next()).await {
+                        taking.handle_event(name, event);
                     }
                     std::mem::take(&mut taking.reading).iter().for_each(|name| taking.fetcher.wake(name));
                 }
@@ -219,7 +221,7 @@ impl Inbox {
                 Some(_) => tokio::time::sleep(PAUSE).await,
                 None => tokio::select! {
                     biased;
-                    event = self.answers.next() => taking.handle_event(event),
+                    (name, event) = self.answers.next() => taking.handle_event(name, event),
                     () = &mut until => taking.over = true,
                 },
             }
@@ -312,7 +314,7 @@ impl<'a> Taking<'a> {
         self.asked.is_some()
     }
 
-    fn handle_event(&mut self, (name, event): (QueueName, WorkerEvent)) {
+    fn handle_event(&mut self, name: QueueName, event: WorkerEvent) {
         let WorkerEvent::Deliver { jobs, drained } = event else { return self.fetcher.wake(&name) };
         let Some(queue) = self.asked.take() else { return };
         self.fetcher.answered(&name, u32::try_from(jobs.len()).unwrap_or(u32::MAX), drained);
@@ -344,7 +346,7 @@ impl Drop for Taking<'_> {
             state.cancelled.extend(self.asked.take());
         }
         drop(state);
-        events.into_iter().for_each(|event| self.handle_event(event));
+        events.into_iter().for_each(|(name, event)| self.handle_event(name, event));
         for TakenJob { queue, job, token, .. } in std::mem::take(&mut self.jobs) {
             self.inbox.answers.end(&queue, vec![(job.id, token, Verdict::Released)]);
         }

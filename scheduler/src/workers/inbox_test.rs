@@ -38,9 +38,8 @@ fn name(text: &str) -> QueueName {
 }
 
 fn inbox(worker: u8) -> Inbox {
-    let holder = (WorkerId([worker; 16]), 1);
     let on_event = Box::new(|_: &_, _: &_| {});
-    Inbox::open(holder, CancellationToken::new(), Rng::system(), on_event)
+    Inbox::open(WorkerId([worker; 16]), 1, CancellationToken::new(), Rng::system(), on_event)
 }
 
 fn request(queues: &[QueueHandle], count: u32) -> JobRequest {

@@ -101,7 +101,7 @@ impl Workflows {
         };
         for queue in dead.batch_queues.iter().filter_map(|name| self.registry().find(name)) {
             retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
-            count += self.registry().act_on_all(&queue, (Act::Retry, JobState::Dead), &is_selected).await?;
+            count += self.registry().act_on_all(&queue, Act::Retry, JobState::Dead, &is_selected).await?;
         }
         self.call::<u64>(WorkflowCommand::CountEnds).await?;
         Ok(count)

@@ -33,7 +33,7 @@ impl Workflows {
     pub(super) async fn check_groups(&self, spec: &WorkflowSpec) -> Result<(), ApiError> {
         if let Some(parent) = &spec.parent {
             let jobs: Vec<_> = spec.nodes.iter().filter_map(job_of).collect();
-            self.check_ancestors((&parent.lease.queue, parent.lease.id), &jobs).await?;
+            self.check_ancestors(&parent.lease.queue, parent.lease.id, &jobs).await?;
         }
         for node in &spec.nodes {
             for edge in node.after.iter().filter(|edge| edge.on == EdgeKind::Death) {
@@ -67,7 +67,8 @@ impl Workflows {
     /// Refuses children in the ordered group of their parent, or of a job that waits for that parent.
     pub(super) async fn check_ancestors(
         &self,
-        (queue, parent): (&QueueName, JobId),
+        queue: &QueueName,
+        parent: JobId,
         jobs: &[(&QueueName, &JobSpec)],
     ) -> Result<(), ApiError> {
         let mut next = (!jobs.is_empty()).then(|| (queue.clone(), parent));

@@ -94,8 +94,10 @@ impl PortTraffic {
 pub(super) async fn copy_bidirectional<R, W>(
     (reader, writer): (R, W),
     (from_owner, to_owner): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-    (received, unanswered): (Bytes, &Cell<Option<Bytes>>),
-    (protocol, load): (super::Protocol, &PortTraffic),
+    received: Bytes,
+    unanswered: &Cell<Option<Bytes>>,
+    protocol: super::Protocol,
+    load: &PortTraffic,
 ) where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,

@@ -53,7 +53,8 @@ impl Peer {
     pub(crate) async fn connect(
         &self,
         protocol: Protocol,
-        (client, needs_tls): (SocketAddr, bool),
+        client: SocketAddr,
+        needs_tls: bool,
         clock: &Clock,
     ) -> io::Result<PeerStream> {
         let port = protocol.name();
@@ -82,18 +83,22 @@ impl Traffic {
     pub(crate) async fn forward(
         &self,
         protocol: Protocol,
-        client: (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
-        (mut owner, received): (PeerStream, Bytes),
+        reader: impl AsyncRead + Unpin,
+        writer: impl AsyncWrite + Unpin,
+        mut owner: PeerStream,
+        received: Bytes,
         replaced: impl Future<Output = ()>,
     ) {
         let load = self.load(protocol);
         let _open = load.enter();
         set_reset_on_close(socket(&owner), protocol, true);
-        let first = (received, &Cell::default());
+        let unanswered = Cell::default();
         tokio::select! {
             biased;
             // Copy first, so that the last responses of an owner that stops gracefully are still delivered.
-            () = copy_bidirectional(client, tokio::io::split(&mut owner), first, (protocol, load)) => {}
+            () = copy_bidirectional(
+                (reader, writer), tokio::io::split(&mut owner), received, &unanswered, protocol, load,
+            ) => {}
             () = replaced => load.cut(),
         }
         set_reset_on_close(socket(&owner), protocol, false);

@@ -36,10 +36,10 @@ impl Gathering<'_> {
             if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {
                 continue;
             }
-            let figures = (count_of(&queue), queue.figures().last_dead.load(Ordering::Relaxed));
+            let (count, last) = (count_of(&queue), queue.figures().last_dead.load(Ordering::Relaxed));
             let mut deaths = lock(known).get(name).cloned().unwrap_or_default();
-            if (deaths.count, deaths.last) != figures {
-                self.update(&mut deaths, figures, &self.newest_dead(&queue).await?);
+            if (deaths.count, deaths.last) != (count, last) {
+                self.update(&mut deaths, count, last, &self.newest_dead(&queue).await?);
             }
             if deaths.kinds.is_none() && deaths.count <= COUNTED_JOBS_MAX && counted < COUNTED_QUEUES_MAX {
                 counted += 1;
@@ -51,12 +51,12 @@ impl Gathering<'_> {
         Ok(())
     }
 
-    fn update(&self, deaths: &mut Deaths, figures: (u64, u64), jobs: &[JobView]) {
+    fn update(&self, deaths: &mut Deaths, count: u64, last: u64, jobs: &[JobView]) {
         // A schedule has its own alert, which its next success or its deletion ends.
         let others = jobs.iter().filter(|job| job.header(HEADER_SCHEDULE).is_none());
         let causes = others.filter_map(|job| Cause::of(job).zip(job.ended_at));
-        let is_all = jobs.len() as u64 >= figures.0;
-        deaths.update(figures, causes, is_all, self.facts.now);
+        let is_all = jobs.len() as u64 >= count;
+        deaths.update((count, last), causes, is_all, self.facts.now);
         deaths.kinds = is_all.then(|| by_kind(jobs.iter().map(|job| (&job.kind, 1))));
     }
 

@@ -108,8 +108,7 @@ impl DispatcherParts {
             workflows.discard(children.id()).await?;
         }
         if kind == StepKind::Wait {
-            let taken =
-                taken_signals(&self.writer, (&queue, &job)).await?.into_iter().find(|it| it.0 == name);
+            let taken = taken_signals(&self.writer, &queue, &job).await?.into_iter().find(|it| it.0 == name);
             let count = reset(step).await?;
             // A wait for the first of several signals would take the same one again.
             if let Some((_, signal)) = &taken {
@@ -117,7 +116,7 @@ impl DispatcherParts {
                 deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
             }
             let signal = taken.map_or(name, |it| it.1);
-            change_waits(&self.writer, (&queue, &job), &signal, StepAction::Reset(kind)).await?;
+            change_waits(&self.writer, &queue, &job, &signal, StepAction::Reset(kind)).await?;
             return Ok(Response::Done { count });
         }
         let count = reset(step).await?;

@@ -85,7 +85,7 @@ struct Waiting {
     parcels: VecDeque<(Parcel, Recipient, Option<Arc<Receipt>>)>,
 }
 
-fn count_duplicates((notices, queue): &(Arc<QueueNotices>, QueueName), reply: &Reply) {
+fn count_duplicates(notices: &QueueNotices, queue: &QueueName, reply: &Reply) {
     let Reply::Enqueued(jobs) = reply else { return };
     let mut known = jobs.iter().filter(|job| job.duplicate);
     if let Some(Enqueued { id, .. }) = known.next() {
@@ -99,7 +99,8 @@ impl Transfers {
         writer: StoreWriter,
         notices: Arc<QueueNotices>,
         streams: Arc<Streams>,
-        (clock, rng): (Clock, Rng),
+        clock: Clock,
+        rng: Rng,
     ) -> Transfers {
         Transfers {
             writer,
@@ -158,7 +159,7 @@ impl Transfers {
         let now = self.clock.now().wall;
         let new_id = || JobId::v7(now, self.rng.u128());
         let mut appends = Vec::new();
-        let appended = match self.streams.append(messages.take_appends(), (now, new_id), &mut appends) {
+        let appended = match self.streams.append(messages.take_appends(), now, new_id, &mut appends) {
             Ok(appended) => appended,
             Err(error) => {
                 receipt.result = Err(error);
@@ -212,7 +213,7 @@ impl Transfers {
 
     /// Posts jobs to a queue, after any messages that are already waiting for it.
     pub(super) fn hand_over(self: &Arc<Self>, to: Recipient, origin: Origin, new: NewJobs, then: Published) {
-        let parcel = Parcel::Ops(self.ops((origin, to.queue.name()), new, then));
+        let parcel = Parcel::Ops(self.ops(origin, to.queue.name(), new, then));
         self.push(to, parcel, None);
     }
 
@@ -241,12 +242,7 @@ impl Transfers {
 
     /// Returns the operations that enqueue `new`. If the queue is deleted first, the writes in
     /// `new.alongside` are committed without the jobs.
-    fn ops(
-        self: &Arc<Self>,
-        (origin, queue): (Origin, &QueueName),
-        new: NewJobs,
-        then: Published,
-    ) -> Vec<Op> {
+    fn ops(self: &Arc<Self>, origin: Origin, queue: &QueueName, new: NewJobs, then: Published) -> Vec<Op> {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
         let is_published = matches!(origin, Origin::Message | Origin::Transfer | Origin::Progress);
         let notices = is_published.then(|| (Arc::clone(&self.notices), queue.clone()));
@@ -259,7 +255,10 @@ impl Transfers {
                     None => then(Ok(())),
                 },
                 result => {
-                    then(result.map(|reply| notices.iter().for_each(|it| count_duplicates(it, &reply))));
+                    if let (Ok(reply), Some((notices, queue))) = (&result, &notices) {
+                        count_duplicates(notices, queue, reply);
+                    }
+                    then(result.map(drop));
                 }
             }),
         )]
@@ -274,7 +273,8 @@ impl Transfers {
             (Arc::clone(self), key, copying)
         });
         self.ops(
-            (origin, &queue.clone()),
+            origin,
+            &queue.clone(),
             new,
             Box::new(move |result| match (result, shared) {
                 (Err(error), _) => {

@@ -60,7 +60,8 @@ impl Router {
     pub(crate) fn connect_event_reader(
         &self,
         stream: StreamNo,
-        (from, consumer): (&str, Option<String>),
+        from: &str,
+        consumer: Option<String>,
         offset: u64,
     ) -> ConnectedReader {
         let name = format!("events: {from} #{:08x}", self.inner.rng.u64() >> 32);

@@ -29,6 +29,13 @@ fn reader(name: &str) -> Result<Reader, ApiError> {
     Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
+/// What a request to set a position does if the consumer already has one.
+#[derive(Clone, Copy)]
+pub(crate) enum ExistingConsumer {
+    Keep,
+    Move,
+}
+
 impl Router {
     /// Returns the stored offset of a consumer, if it has one. This postpones its expiry.
     ///
@@ -47,11 +54,13 @@ impl Router {
     /// [`stream_offset`](Router::stream_offset), or the store's error.
     pub(crate) async fn set_consumer(
         &self,
-        (stream, name): (StreamNo, &str),
+        stream: StreamNo,
+        name: &str,
         start: StreamStart,
-        if_new: bool,
+        existing: ExistingConsumer,
     ) -> Result<StreamConsumer, ApiError> {
-        let offset = match self.consumer_offset(stream, name)?.filter(|_| if_new) {
+        let is_kept = matches!(existing, ExistingConsumer::Keep);
+        let offset = match self.consumer_offset(stream, name)?.filter(|_| is_kept) {
             Some(offset) => offset,
             None => self.stream_offset(stream, start).await?,
         };
@@ -61,7 +70,7 @@ impl Router {
             let bounds = logs.bounds(stream).ok_or_else(deleted)?;
             let named = || logs.positions(stream).filter(|(reader, _)| matches!(reader, Reader::Consumer(_)));
             let position = match logs.position(stream, &reader) {
-                Some(known) if if_new => known,
+                Some(known) if is_kept => known,
                 Some(known) => known.moved(offset, bounds.first.offset, now),
                 None if named().count() >= STREAM_CONSUMERS_MAX => {
                     let text =

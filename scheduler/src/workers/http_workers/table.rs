@@ -176,7 +176,8 @@ impl HttpTable {
         queue: QueueHandle,
         lease: &LeaseRef,
         about: HttpLease,
-        (now, lease_ms): (Mono, u64),
+        now: Mono,
+        lease_ms: u64,
     ) {
         let until = Some(about.until(now, lease_ms));
         let held = Held { queue, id: lease.id, token: lease.token, holder, until, with: about };
@@ -189,7 +190,8 @@ impl HttpTable {
         &mut self,
         worker: WorkerId,
         lease: &LeaseRef,
-        (now, lease_ms): (Mono, u64),
+        now: Mono,
+        lease_ms: u64,
     ) -> Option<LeaseStatus> {
         let key = key(lease);
         let held = self.leases.get(&key).filter(|held| held.holder == worker && held.id == lease.id)?;
@@ -244,7 +246,7 @@ mod tests {
         let mut table = HttpTable::default();
         for (lease, timeout_ms) in leases {
             let about = HttpLease::new(Mono(0), *timeout_ms);
-            table.hold(WORKER, QueueHandle::unconnected(1), lease, about, (Mono(0), 100));
+            table.hold(WORKER, QueueHandle::unconnected(1), lease, about, Mono(0), 100);
         }
         table
     }
@@ -258,10 +260,10 @@ mod tests {
     #[test]
     fn heartbeat_extends_only_the_leases_that_it_lists() {
         let mut table = holding(&[(lease(1, 1), None), (lease(2, 2), None)]);
-        assert_eq!(table.renew(WORKER, &lease(1, 1), (Mono(60), 100)), Some(LeaseStatus::Held));
+        assert_eq!(table.renew(WORKER, &lease(1, 1), Mono(60), 100), Some(LeaseStatus::Held));
         assert_eq!(overdue(&mut table, 99), []);
         assert_eq!(overdue(&mut table, 100), [(2, None)]);
-        assert_eq!(table.renew(WORKER, &lease(2, 2), (Mono(101), 100)), None);
+        assert_eq!(table.renew(WORKER, &lease(2, 2), Mono(101), 100), None);
         assert_eq!(overdue(&mut table, 160), [(1, None)]);
     }
 
@@ -269,20 +271,19 @@ mod tests {
     fn request_with_the_wrong_token_or_job_id_or_worker_id_does_not_affect_a_lease() {
         let mut table = holding(&[(lease(1, 2), None)]);
         table.cancel(&key(&lease(1, 1)));
-        let at = (Mono(0), 100);
-        assert_eq!(table.renew(WORKER, &lease(1, 1), at), None);
-        assert_eq!(table.renew(WORKER, &lease(3, 2), at), None);
-        assert_eq!(table.renew(WorkerId([8; 16]), &lease(1, 2), at), None);
-        assert_eq!(table.renew(WORKER, &lease(1, 2), at), Some(LeaseStatus::Held));
+        assert_eq!(table.renew(WORKER, &lease(1, 1), Mono(0), 100), None);
+        assert_eq!(table.renew(WORKER, &lease(3, 2), Mono(0), 100), None);
+        assert_eq!(table.renew(WorkerId([8; 16]), &lease(1, 2), Mono(0), 100), None);
+        assert_eq!(table.renew(WORKER, &lease(1, 2), Mono(0), 100), Some(LeaseStatus::Held));
         table.cancel(&key(&lease(1, 2)));
-        assert_eq!(table.renew(WORKER, &lease(1, 2), at), Some(LeaseStatus::Cancelled));
+        assert_eq!(table.renew(WORKER, &lease(1, 2), Mono(0), 100), Some(LeaseStatus::Cancelled));
     }
 
     #[test]
     fn job_attempt_times_out_even_if_the_worker_sends_heartbeats() {
         let mut table = holding(&[(lease(1, 1), Some(150))]);
-        assert_eq!(table.renew(WORKER, &lease(1, 1), (Mono(90), 100)), Some(LeaseStatus::Held));
-        assert_eq!(table.renew(WORKER, &lease(1, 1), (Mono(150), 60_000)), Some(LeaseStatus::Cancelled));
+        assert_eq!(table.renew(WORKER, &lease(1, 1), Mono(90), 100), Some(LeaseStatus::Held));
+        assert_eq!(table.renew(WORKER, &lease(1, 1), Mono(150), 60_000), Some(LeaseStatus::Cancelled));
         assert_eq!(overdue(&mut table, 149 + TIMEOUT_GRACE_MS), []);
         assert_eq!(overdue(&mut table, 150 + TIMEOUT_GRACE_MS), [(1, Some(150))]);
     }
