@@ -49,10 +49,10 @@ pub use crate::renamed::access::*;
 /// A cheap handle for authentication, usable from any thread.
 #[derive(Clone)]
 pub struct Access {
-    inner: Arc<Inner>,
+    inner: Arc<AccessState>,
 }
 
-struct Inner {
+struct AccessState {
     writer: StoreWriter,
     clock: Clock,
     rng: Rng,
@@ -133,7 +133,7 @@ impl Access {
         let state = Mutex::new(TokenTable { tokens, open: scope.catalog.closed().child_token() });
         let change_lock = tokio::sync::Mutex::default();
         let (refusals, changes) = (Refusals::default(), AtomicU64::new(0));
-        let inner = Inner {
+        let inner = AccessState {
             writer,
             connections: Arc::default(),
             clock,

@@ -34,10 +34,10 @@ const STEP_BACK_MS_MAX: u64 = 10_000;
 /// A cheap handle to the node's clock. Defaults to the system clock.
 #[derive(Clone)]
 pub struct Clock {
-    inner: Arc<Inner>,
+    inner: Arc<ClockState>,
 }
 
-struct Inner {
+struct ClockState {
     origin: Instant,
     /// The latest wall time returned, in milliseconds. Used to keep the node's clock from going back when the
     /// system clock is set back slightly.
@@ -151,8 +151,8 @@ impl Clock {
     /// that clients may advance.
     pub(crate) fn for_tests() -> Clock {
         let time = ManualTime { wall: Clock::system().system_wall(), mono_extra_ms: 0, skipped_ms: 0 };
-        let inner = Inner::new(Source::Manual(watch::Sender::new(time)));
-        Clock { inner: Arc::new(Inner { test_lock: Some(tokio::sync::Mutex::default()), ..inner }) }
+        let inner = ClockState::new(Source::Manual(watch::Sender::new(time)));
+        Clock { inner: Arc::new(ClockState { test_lock: Some(tokio::sync::Mutex::default()), ..inner }) }
     }
 
     /// Returns a clock for another thread. It shows the same time now, but detects the stalls of that thread,
@@ -164,7 +164,7 @@ impl Clock {
             Source::Manual(time) if self.is_for_tests() => Source::Manual(watch::Sender::new(*time.borrow())),
             Source::Manual(_) | Source::Given(_) => return self.clone(),
         };
-        let inner = Inner {
+        let inner = ClockState {
             origin: self.inner.origin,
             floor: AtomicU64::new(self.inner.floor.load(Ordering::Relaxed)),
             source,
@@ -187,7 +187,7 @@ impl Clock {
     }
 
     fn with(source: Source) -> Clock {
-        Clock { inner: Arc::new(Inner::new(source)) }
+        Clock { inner: Arc::new(ClockState::new(source)) }
     }
 
     fn manual(&self) -> Option<&watch::Sender<ManualTime>> {
@@ -334,9 +334,9 @@ impl Clock {
     }
 }
 
-impl Inner {
-    fn new(source: Source) -> Inner {
-        Inner {
+impl ClockState {
+    fn new(source: Source) -> ClockState {
+        ClockState {
             origin: Instant::now(),
             floor: AtomicU64::new(0),
             source,

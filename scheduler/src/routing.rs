@@ -67,10 +67,10 @@ use crate::store::writer::StoreWriter;
 /// A cheap handle to the routing topology.
 #[derive(Clone)]
 pub struct Router {
-    inner: Arc<Inner>,
+    inner: Arc<RouterShared>,
 }
 
-struct Inner {
+struct RouterShared {
     registry: QueueRegistry,
     writer: StoreWriter,
     clock: Clock,
@@ -194,7 +194,7 @@ impl Router {
         ));
         crate::task::guarded("hand over messages", Arc::clone(&transfers).retry());
         let (change_lock, lost_consumers) = (tokio::sync::Mutex::default(), watch::Sender::default());
-        let inner = Inner {
+        let inner = RouterShared {
             registry,
             writer,
             clock,

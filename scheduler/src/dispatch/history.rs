@@ -48,14 +48,14 @@ pub(super) struct Rates {
 /// A cheap handle to the history.
 #[derive(Clone, Default)]
 pub struct History {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<HistoryState>>,
     /// The long-term history. The wrapper keeps this type `UnwindSafe`, as it is in released versions.
     pub(crate) series: Arc<AssertUnwindSafe<Series>>,
     pub(crate) alerts: Arc<AssertUnwindSafe<crate::alerts::Alerts>>,
 }
 
 #[derive(Default)]
-struct Inner {
+struct HistoryState {
     points: VecDeque<HistoryPoint>,
     all: VecDeque<TotalsSample>,
     queues: HashMap<QueueName, VecDeque<TotalsSample>>,
@@ -165,7 +165,7 @@ impl History {
     }
 }
 
-impl Inner {
+impl HistoryState {
     /// Returns, for each sample time, the sum over the queues that the caller may see.
     fn sums(&self, grant: &Grant) -> VecDeque<TotalsSample> {
         // Take the sample times from the node-wide series. A queue contributes zero at times before it was
@@ -261,7 +261,7 @@ mod tests {
     /// There are two queues, and the caller may only see the newer one.
     #[test]
     fn rate_history_includes_only_queues_that_the_caller_may_see() {
-        let mut inner = Inner::default();
+        let mut inner = HistoryState::default();
         for second in 0..30_u64 {
             let sample = |enqueued| TotalsSample {
                 at: Mono(second * 1_000),

@@ -38,10 +38,10 @@ pub struct FaktoryStateParts {
 /// A cheap handle to the state that all Faktory connections share, usable from any thread.
 #[derive(Clone)]
 pub struct FaktoryState {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Arc<FaktoryShared>,
 }
 
-pub(super) struct Inner {
+pub(super) struct FaktoryShared {
     parts: FaktoryStateParts,
     pub(super) started_at: Timestamp,
     pub(super) connection_limit: Arc<ConnectionLimit>,
@@ -76,7 +76,7 @@ impl FaktoryState {
         let started_at = parts.clock.now().wall;
         let connection_limit = Arc::new(ConnectionLimit::new(parts.connections_max));
         FaktoryState {
-            inner: Arc::new(Inner {
+            inner: Arc::new(FaktoryShared {
                 parts,
                 started_at,
                 connection_limit,

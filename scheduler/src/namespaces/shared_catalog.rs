@@ -12,10 +12,10 @@ use crate::mutex::lock;
 
 /// A cheap handle to the node's catalog, usable from any thread.
 #[derive(Clone, Default)]
-pub(crate) struct SharedCatalog(Arc<Inner>);
+pub(crate) struct SharedCatalog(Arc<CatalogState>);
 
 #[derive(Default)]
-struct Inner {
+struct CatalogState {
     current: watch::Sender<Arc<Catalog>>,
     /// For each cluster token in use, the signal that is cancelled when it is revoked.
     revoked: Mutex<LiteMap<AccessTokenId, CancellationToken>>,

@@ -59,7 +59,7 @@ struct Step {
     permits: Vec<Permit>,
 }
 
-struct Page<'a> {
+struct RowPage<'a> {
     router: &'a Router,
     namespace: &'a NamespaceName,
     waiting: &'a mut Waiting,
@@ -76,7 +76,7 @@ pub(super) async fn enqueue(
     rows: Vec<OutboxRow>,
     now: Timestamp,
 ) -> Outcome {
-    let mut page = Page { router, namespace, waiting, later: Vec::new(), outcome: Outcome::default() };
+    let mut page = RowPage { router, namespace, waiting, later: Vec::new(), outcome: Outcome::default() };
     for row in rows {
         match page.parse(&row, now) {
             Ok(entry) => page.later.push(entry),
@@ -90,7 +90,7 @@ pub(super) async fn enqueue(
     page.outcome
 }
 
-impl Page<'_> {
+impl RowPage<'_> {
     fn parse(&mut self, row: &OutboxRow, now: Timestamp) -> Result<Entry, String> {
         let json = row.job.as_ref().map_err(String::clone)?;
         let inserted_at = Timestamp(now.0.saturating_sub(millis(row.age)));

@@ -87,10 +87,10 @@ pub struct HttpWorkersParts {
 /// A cheap handle to the HTTP workers, usable from any thread.
 #[derive(Clone)]
 pub struct HttpWorkers {
-    inner: Arc<Inner>,
+    inner: Arc<HttpWorkersShared>,
 }
 
-struct Inner {
+struct HttpWorkersShared {
     parts: HttpWorkersParts,
     inboxes: Addr<InboxOpener>,
     opened_at: Mono,
@@ -133,7 +133,7 @@ impl HttpWorkers {
     pub fn open(parts: HttpWorkersParts) -> HttpWorkers {
         let (clock, lease_ms) = (parts.clock.clone(), parts.lease_ms);
         let (table, registration_lock) = (Mutex::default(), tokio::sync::Mutex::default());
-        let inner = Arc::new(Inner {
+        let inner = Arc::new(HttpWorkersShared {
             parts,
             inboxes: InboxOpener.start(),
             opened_at: clock.now().mono,

@@ -43,10 +43,10 @@ impl DbError {
 /// A handle to a PostgreSQL database and to the thread that drives all connections to it.
 #[derive(Debug, Clone)]
 pub struct Database {
-    inner: Arc<Inner>,
+    inner: Arc<DatabaseState>,
 }
 
-struct Inner {
+struct DatabaseState {
     url: DatabaseUrl,
     login: Arc<Mutex<Login>>,
     primary: Arc<KnownPrimary>,
@@ -57,13 +57,13 @@ struct Inner {
     runtime: Option<tokio::runtime::Runtime>,
 }
 
-impl std::fmt::Debug for Inner {
+impl std::fmt::Debug for DatabaseState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Inner").field("url", &self.url).finish_non_exhaustive()
     }
 }
 
-impl Drop for Inner {
+impl Drop for DatabaseState {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // The last handle may be dropped inside another runtime, where blocking is not allowed.
@@ -111,7 +111,8 @@ impl Database {
             .build()
             .map_err(|error| format!("cannot start a thread for PostgreSQL: {error}"))?;
         let primary = parent.as_ref().map_or_else(Arc::default, |parent| Arc::clone(&parent.inner.primary));
-        let inner = Inner { url, login, primary, parent, settings: Mutex::default(), runtime: Some(runtime) };
+        let inner =
+            DatabaseState { url, login, primary, parent, settings: Mutex::default(), runtime: Some(runtime) };
         Ok(Database { inner: Arc::new(inner) })
     }
 
