@@ -13,7 +13,7 @@ use windlass_core::step::suspended_at;
 use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
-use super::usage::why_short_of_space;
+use super::usage::describe_shortage;
 use crate::queue::{Op, Purpose, QueueHandle, Wanted, next_request, stopping};
 
 /// How long a wait goes on after its timeout if the job has ended, but that is not yet durable.
@@ -67,8 +67,8 @@ impl DispatcherParts {
         if paused {
             return Some(format!("queue {} is paused", job.queue));
         }
-        if let Some(why) = why_short_of_space(&self.registry, &job.queue) {
-            return Some(why);
+        if let Some(shortage) = queue.shortage() {
+            return Some(describe_shortage(&job.queue, shortage, &self.writer));
         }
         if let Some(name) = job.awaited(now) {
             return Some(suspended_at(name));

@@ -7,7 +7,6 @@ use windlass_core::requests::Usage;
 use windlass_core::store::Room;
 
 use super::DispatcherParts;
-use crate::queue::QueueRegistry;
 use crate::store::writer::StoreWriter;
 
 impl DispatcherParts {
@@ -41,17 +40,14 @@ impl DispatcherParts {
     }
 }
 
-/// Explains why the jobs of a queue wait, if the cause is a lack of space.
-pub(super) fn why_short_of_space(registry: &QueueRegistry, name: &QueueName) -> Option<String> {
-    let (effect, cause) = match registry.find(name)?.shortage()? {
+/// Explains how a lack of space affects the jobs of a queue.
+pub(super) fn describe_shortage(name: &QueueName, shortage: Shortage, writer: &StoreWriter) -> String {
+    let (effect, cause) = match shortage {
         Shortage::Outcomes => ("delivers no jobs", "record the outcomes of its jobs"),
         Shortage::Children => ("delays its parent jobs", "store more child jobs"),
         _ => ("holds back jobs", "store more steps"),
     };
-    Some(format!(
-        "queue {name} {effect}, because there is no space to {cause}; {}",
-        advice_on_space(registry.writer())
-    ))
+    format!("queue {name} {effect}, because there is no space to {cause}; {}", advice_on_space(writer))
 }
 
 /// Says what waits if the allowance for accepted work is used up.
@@ -78,5 +74,44 @@ pub(super) fn advice_on_space(writer: &StoreWriter) -> String {
         false => format!(
             "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, or shorten a retention"
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use windlass_core::limits::QUOTA_ALLOWANCE_BYTES_MIN;
+    use windlass_core::store::memory::MemoryStore;
+
+    use super::*;
+
+    fn writer() -> StoreWriter {
+        StoreWriter::start(std::sync::Arc::new(MemoryStore::new())).unwrap()
+    }
+
+    #[tokio::test]
+    async fn allowance_is_reported_only_when_it_is_used_up() {
+        let writer = writer();
+        writer.quota().set_limit(Some((100, String::new())));
+        writer.quota().set_streams(100);
+        assert_eq!(allowance_problem(&writer), None);
+        writer.quota().set_streams(100 + QUOTA_ALLOWANCE_BYTES_MIN);
+        let problem = allowance_problem(&writer).unwrap();
+        assert!(problem.contains("no space left") && problem.contains("raise the limit"), "{problem}");
+    }
+
+    #[tokio::test]
+    async fn shortage_names_its_effect_and_the_data_that_uses_the_space() {
+        let writer = writer();
+        let describe = |shortage| describe_shortage(&QueueName::default(), shortage, &writer);
+        for (shortage, effect) in [
+            (Shortage::Outcomes, "delivers no jobs"),
+            (Shortage::Children, "delays its parent jobs"),
+            (Shortage::Steps, "holds back jobs"),
+        ] {
+            let text = describe(shortage);
+            assert!(text.contains(effect) && text.contains("free some disk space, purge a queue"), "{text}");
+        }
+        writer.quota().set_workflows(100);
+        assert!(describe(Shortage::Steps).contains("workflow delete --finished"));
     }
 }

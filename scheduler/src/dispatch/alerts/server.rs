@@ -8,7 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{Alert, AlertCode};
 
 use crate::dispatch::DispatcherParts;
-use crate::dispatch::usage::{advice_on_space, allowance_problem, why_short_of_space};
+use crate::dispatch::usage::{advice_on_space, allowance_problem, describe_shortage};
 use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
 
@@ -70,10 +70,8 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
             .stopped
             .load(Ordering::Relaxed)
             .then(|| describe_stop(queue.name(), &parts.writer));
-        for text in stopped
-            .into_iter()
-            .chain(queue.shortage().and_then(|_| why_short_of_space(&parts.registry, queue.name())))
-        {
+        let shortage = queue.shortage().map(|it| describe_shortage(queue.name(), it, &parts.writer));
+        for text in stopped.into_iter().chain(shortage) {
             alerts.push(
                 Alert { queue: Some(queue.name().clone()), ..Alert::new(AlertCode::Server, text) }
                     .keyed("store"),
