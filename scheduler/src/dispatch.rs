@@ -147,9 +147,14 @@ impl Dispatcher {
         Dispatcher { parts: Weak::clone(&self.parts), caller }
     }
 
+    /// Returns the parts of the node, unless it is stopping or has stopped.
+    fn running(&self) -> Option<Arc<DispatcherParts>> {
+        self.parts.upgrade().filter(|parts| !parts.stopping.load(Ordering::Relaxed))
+    }
+
     /// Executes a request. Dropping the future stops waiting, but does not cancel the request.
     pub fn call(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send + use<> {
-        let parts = self.parts.upgrade().filter(|parts| !parts.stopping.load(Ordering::Relaxed));
+        let parts = self.running();
         let caller = Arc::clone(&self.caller);
         async move {
             match parts {
@@ -176,7 +181,7 @@ impl Dispatcher {
         request: WorkRequest,
         options: WorkOptions,
     ) -> impl Future<Output = Result<WorkResponse, ApiError>> + Send + use<> {
-        let parts = self.parts.upgrade().filter(|parts| !parts.stopping.load(Ordering::Relaxed));
+        let parts = self.running();
         let caller = Arc::clone(&self.caller);
         async move {
             let Some(parts) = parts else { return Err(stopping()) };

@@ -34,7 +34,7 @@ impl DispatcherParts {
         }
         // The job may have been delivered again before the last step of its previous run became durable.
         queue.ask::<u64>(Op::Flush).await?;
-        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+        let owner = owner_of(&queue, &job);
         let page =
             self.writer.read(move |store| owner.page(store, cursor.as_deref().unwrap_or_default(), limit));
         page.await.map(Response::Steps).map_err(unreadable)
@@ -106,6 +106,10 @@ impl DispatcherParts {
     }
 }
 
+fn owner_of(queue: &QueueHandle, job: &JobView) -> StepOwner {
+    StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at }
+}
+
 /// Applies an action to the waits for the first of several signals that have a copy of this signal.
 async fn change_waits(
     writer: &StoreWriter,
@@ -140,7 +144,7 @@ async fn pick_steps<T>(
     job: &JobView,
     pick: impl Fn(StepView) -> Option<T>,
 ) -> Result<Vec<T>, ApiError> {
-    let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+    let owner = owner_of(queue, job);
     let (mut cursor, mut picked) = (Some(String::new()), Vec::new());
     while let Some(from) = cursor {
         let page = writer.read(move |store| owner.page(store, &from, limits::PAGE_MAX as usize));

@@ -41,8 +41,8 @@ impl QueueRegistry {
         purpose: Purpose,
     ) -> Result<(QueueHandle, Box<JobView>), ApiError> {
         let Wanted { id, queue: named, grant } = wanted;
-        let mut queues = self.all();
-        queues.retain(|queue| grant.covers(queue.name()) && named.is_none_or(|name| name == queue.name()));
+        let mut queues = self.visible_to(grant);
+        queues.retain(|queue| named.is_none_or(|name| name == queue.name()));
         let (mut found, mut failed) = (Vec::new(), None);
         for some in queues.chunks(SEARCH_CONCURRENCY) {
             let answers = join_all(some.iter().map(|queue| queue.job(id))).await;
@@ -93,8 +93,8 @@ impl QueueRegistry {
         let ids: Arc<BTreeSet<_>> =
             Arc::new(jobs.iter().filter(|job| job.1.is_none()).map(|job| job.0).collect());
         let mut found = BTreeMap::new();
-        let queues = if ids.is_empty() { Vec::new() } else { self.all() };
-        for queue in queues.iter().filter(|queue| grant.covers(queue.name())) {
+        let queues = if ids.is_empty() { Vec::new() } else { self.visible_to(grant) };
+        for queue in &queues {
             let ids = Arc::clone(&ids);
             let possible = queue.read(move |queue, _| -> Vec<JobId> {
                 ids.iter().copied().filter(|id| queue.holds(id) || queue.may_store(id)).collect()

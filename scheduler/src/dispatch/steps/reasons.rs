@@ -4,9 +4,10 @@ use windlass_core::access::Grant;
 use windlass_core::job::waits_in;
 use windlass_core::limits;
 use windlass_core::requests::JobView;
-use windlass_core::step::{StepFailure, StepOwner, suspended_at};
+use windlass_core::step::{StepFailure, suspended_at};
 use windlass_core::workflow::END_SIGNAL_PREFIX;
 
+use super::owner_of;
 use crate::dispatch::DispatcherParts;
 
 /// The maximum number of waits in a job's reason. Its list of steps has all of them.
@@ -16,7 +17,7 @@ impl DispatcherParts {
     /// Explains the wait between two tries of a step, which the libraries name in the step's value.
     async fn why_backing_off(&self, job: &JobView, wait: &str) -> Option<String> {
         let queue = self.registry.find(&job.queue).filter(|_| wait.starts_with("retry-"))?;
-        let owner = StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at };
+        let owner = owner_of(&queue, job);
         let page =
             self.writer.read(move |store| owner.page(store, "", limits::PAGE_MAX as usize)).await.ok()?;
         page.steps.iter().find_map(|step| {
