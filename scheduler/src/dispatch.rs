@@ -234,7 +234,8 @@ impl DispatcherParts {
         self.router.stop_stream_readers();
     }
 
-    /// Returns the [`obstacles`](DispatcherParts::obstacles) unless jobs are still delivered.
+    /// Returns the [`obstacles`](DispatcherParts::obstacles) that also stop deliveries. A lack of space is
+    /// not among them, because it only makes the node refuse new jobs.
     fn obstacles_to_delivery(&self) -> Vec<String> {
         let mut reasons = self.obstacles();
         if matches!(self.writer.room(), Room::Low | Room::Exhausted) && !has_failed(&self.writer) {

@@ -96,7 +96,8 @@ impl Access {
         Err(ApiError::new(ErrorCode::Denied, text))
     }
 
-    /// Keeps a team in `default` from hiding the alerts about the whole server, which that namespace has.
+    /// Checks that the caller may silence an alert. The alerts about the whole server appear in `default`,
+    /// and a team that is confined to that namespace must not hide them.
     pub(crate) fn check_silence(&self, caller: &Caller, key: &str) -> Result<(), ApiError> {
         let mut parts = key.split(':');
         let is_of_server =

@@ -27,16 +27,17 @@ use windlass_core::store::Room;
 pub(super) use self::queues::acceptable_delays;
 use super::DispatcherParts;
 
-/// A queue that does not respond in this time must not hold back the alerts, which may say why.
+/// How long the alerts wait for one queue. They must not wait longer, because they may explain why the queue
+/// does not respond.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for all queues and the store together.
+/// How long the alerts wait for all queues and the store together.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of alerts with the same code. Further ones are only counted.
 const NAMED_MAX: usize = 5;
-/// The same in the list with keys.
+/// The maximum number of alerts with the same code in the list that has keys.
 const LISTED_MAX: usize = 100;
 
-/// Returns the form without keys, which has no silenced alerts.
+/// Converts alerts to the short list, which has neither keys nor silenced alerts.
 fn short_list(mut alerts: Vec<KeyedAlert>) -> Vec<Alert> {
     alerts.retain(|alert| alert.silenced_until.is_none());
     abridged(&alerts, NAMED_MAX).into_iter().map(Alert::from).collect()
@@ -158,8 +159,8 @@ impl<'a> Gathering<'a> {
                 self.facts.unrouted_letters.push((queue.name().clone(), target.exchange.clone(), count));
             }
         }
-        // Celery publishes whether or not anybody listens. Bindings may select some job events, but somebody
-        // has turned them on in order to get them.
+        // Celery publishes its events even if no client consumes them. Job events may match no binding on
+        // purpose, but an exchange without any binding drops all of the events that a user has turned on.
         let is_bound = |name: &str| router.with_table(|table| table.bindings().any(|it| it.exchange == name));
         let is_optional =
             |name: &str| crate::amqp::is_celery_control(name) || name == EVENTS_EXCHANGE && is_bound(name);

@@ -48,8 +48,9 @@ pub struct BulkOperations {
     access: Access,
     clock: Clock,
     audit: Audit,
-    /// Each start has an audit entry, so the ids from before a restart are lower. A client that waits for one
-    /// of those must not get the outcome of another operation.
+    /// The id of the first operation, which is the number of audit entries. Each start adds an entry, so ids
+    /// are not reused after a restart, and a client that waits for an old operation cannot get the outcome of
+    /// a new one.
     first_id: u64,
     known: Arc<Mutex<BTreeMap<u64, BulkEntry>>>,
 }
@@ -288,7 +289,8 @@ impl BulkRun {
         if has_deferred {
             self.pass(pace, &mut next_at, |job| may_block_group(job, self.began)).await?;
         }
-        // A job whose attempt fails moves behind the cursor.
+        // A job whose attempt fails during a pass can move to a position that the cursor has already passed,
+        // so a cancellation makes further passes.
         for _ in (0..CANCEL_SWEEPS_MAX).filter(|_| self.act == BulkAct::Cancel) {
             let mut has_found = false;
             let is_left = |job: &JobView| {

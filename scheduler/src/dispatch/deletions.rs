@@ -17,7 +17,8 @@ use windlass_core::workflow::read;
 use super::DispatcherParts;
 use crate::queue::{QueueHandle, unreadable};
 
-/// The maximum number of jobs of one state that a count looks at, so that the question comes soon.
+/// The maximum number of jobs of one state that a count reads, so that the user does not wait long for the
+/// confirmation prompt.
 const SCANNED_MAX: u64 = 50_000;
 /// The maximum number of workflows that a count looks up.
 const WORKFLOWS_MAX: usize = 1_000;

@@ -92,11 +92,12 @@ impl DispatcherParts {
         }
         let mut outcomes = Vec::new();
         for object in objects {
-            // They go first, so that a repeated request finishes an interrupted one.
+            // The objects that the policies affect are changed before the policies are stored, so that
+            // repeating an interrupted request completes it.
             let table = matches!(object, Declaration::Policies { .. }) && !caller.grant.is_limited();
             let table = table.then(|| self.router.with_table(Topology::clone));
             for affected in table.iter().flat_map(|table| affected_by(table, object)) {
-                // The dry run reports an object that cannot follow.
+                // A refusal is ignored here. The dry run reports the objects that cannot adopt the policies.
                 declare_one(&self.router, caller, &affected).await?;
             }
             outcomes.push(declare_one(&self.router, caller, object).await?);

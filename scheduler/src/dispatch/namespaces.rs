@@ -37,7 +37,8 @@ impl Dispatcher {
     /// Fails if the namespace is stopping, or a queue is too busy to respond.
     pub(crate) async fn namespace_figures(&self) -> Result<NamespaceFigures, ApiError> {
         let parts = self.parts.upgrade().ok_or_else(stopping)?;
-        // The figures of a closing namespace decide whether it is deleted, so no job may follow them.
+        // The figures of a closing namespace decide whether it is deleted, so it must refuse new jobs before
+        // they are measured.
         parts.follow_closing();
         let queues = parts.list_queues(&Grant::ALL).await?;
         let count = |is_counted: fn(JobState) -> bool| -> u64 {
@@ -155,7 +156,7 @@ pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) ->
     scope.places()?.restores().end(id);
     let checked = catalog.active().find(|record| record.shard == shard && !force);
     if let Some(record) = checked {
-        // This first check spares a namespace that is in use from being closed.
+        // Check before closing the namespace, so that one that is in use does not refuse jobs meanwhile.
         check_empty(access, record).await?;
     }
     let (wanted, closes) = (name.clone(), checked.is_some());

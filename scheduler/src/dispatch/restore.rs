@@ -16,7 +16,8 @@ const DONE: Reply = Ok(Response::Done { count: 1 });
 pub(super) async fn start(access: &Access, mut spec: RestoreSpec) -> Reply {
     let scope = access.scope();
     let (editor, places) = (scope.editor()?, scope.places()?);
-    // The node of the original's pin may not exist here, which is harmless in a cluster.
+    // The pin is not checked. The original namespace may be pinned to a node that does not exist here, which
+    // is harmless in a cluster.
     let mut checked = NamespaceChange::clone(&spec.settings);
     checked.pin = None;
     places.check(&checked)?;

@@ -23,7 +23,8 @@ impl DispatcherParts {
     ) -> Result<QueueDefaults, ApiError> {
         for queue in self.registry.all() {
             if queue.is_vacant() && self.router.is_declared(queue.name()) {
-                // Unlike other settings, this one is written even if it does not change.
+                // Setting `group_by` stores the queue, because unlike other settings it is written even if it
+                // does not change.
                 set_group_by(&self.registry, queue.name(), None).await?;
             }
         }

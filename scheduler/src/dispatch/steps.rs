@@ -40,8 +40,8 @@ impl DispatcherParts {
         page.await.map(Response::Steps).map_err(unreadable)
     }
 
-    /// Asks for a job to be woken by a cancellation. A job that has been woken is suspended until its earlier
-    /// children have ended.
+    /// Makes a cancellation wake the job. If a cancellation has already woken it, the job is suspended until
+    /// the children that were cancelled with it have ended.
     pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Response, ApiError> {
         let (id, token) = (lease.id, lease.token);
         let step = step_command(ON_CANCEL.to_owned(), StepAction::WakeOnCancel(token))?;
@@ -53,7 +53,8 @@ impl DispatcherParts {
             let wait = StepAction::Wait { token, timeout_ms: None };
             match self.registry.under_lease(lease, end_signal_name(children), wait).await? {
                 Response::Step(step) if step.state == StepState::Suspended => return Err(stale_lease(id)),
-                // Somebody has sent this signal by hand to end the wait.
+                // The wait has ended although these children have not, so a user has sent the signal to end
+                // it.
                 _ if last.replace(children) == Some(children) => break,
                 _ => {}
             }
@@ -110,7 +111,8 @@ fn owner_of(queue: &QueueHandle, job: &JobView) -> StepOwner {
     StepOwner { queue: queue.keys_no(), job: job.id, enqueued_at: job.enqueued_at }
 }
 
-/// Applies an action to the waits for the first of several signals that have a copy of this signal.
+/// Applies an action to each wait that has taken `signal` as the first of several signals. Such a wait stores
+/// a copy of the signal, which must change with the original.
 async fn change_waits(
     writer: &StoreWriter,
     queue: &QueueHandle,

@@ -1,4 +1,4 @@
-//! Reports what a namespace stores, and says what to do when it runs out of room.
+//! Reports how much a namespace stores, and gives advice when it runs out of space.
 
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
@@ -16,7 +16,7 @@ impl DispatcherParts {
     }
 
     /// Returns the sizes, the quota and the free space, without the sizes of single queues and streams. The
-    /// size of the store would not do for a quota, because it falls only after a compaction.
+    /// quota is not based on the size of the store, because that falls only after a compaction.
     pub(super) fn total_usage(&self) -> Usage {
         self.measure_streams();
         let (mut usage, quota) = (Usage::default(), self.writer.quota());
@@ -50,7 +50,7 @@ pub(super) fn describe_shortage(name: &QueueName, shortage: Shortage, writer: &S
     format!("queue {name} {effect}, because there is no space to {cause}; {}", advice_on_space(writer))
 }
 
-/// Says what waits if the allowance for accepted work is used up.
+/// Returns the text of the alert if accepted work has used up its allowance beyond the size limit.
 pub(super) fn allowance_problem(writer: &StoreWriter) -> Option<String> {
     (writer.room() == Room::Exhausted).then(|| {
         format!(

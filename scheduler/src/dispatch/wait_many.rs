@@ -21,8 +21,9 @@ use crate::queue::{Op, QueueHandle, Wanted, next_request, no_job};
 
 /// No further job is added to a response of this size, in bytes.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// After a job has ended, the response waits this long for each job that has not. Registering a job again
-/// takes time, and the server may forget a result between two requests.
+/// After a job has ended, the response is delayed by this much for each unfinished job, so that it can
+/// include more outcomes. The next request takes time to register the jobs again, and the server may delete a
+/// result between the two requests.
 const PAUSE_PER_JOB: Duration = Duration::from_micros(100);
 /// The longest time for which a response is held back after the first job has ended.
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
@@ -146,7 +147,8 @@ impl DispatcherParts {
         let registered = collector.register(by_queue.into_values().collect()).await?;
         let mut ended = gather(received, jobs.len(), &bytes, deadline).await;
         drop(registered);
-        // The client asks again for a job whose queue was busy. It must pause if there is nothing else.
+        // A job whose queue was busy is left out, so that the client asks for it again. If no other outcome
+        // remains, the error is returned, so that the client pauses first.
         let is_retryable =
             |(_, outcome): &mut EndedJob| outcome.as_ref().is_err_and(|e| e.code.is_retryable());
         let refusal = ended.extract_if(.., is_retryable).last().and_then(|(_, outcome)| outcome.err());
@@ -162,7 +164,8 @@ impl DispatcherParts {
     }
 }
 
-/// Waits for the first outcome until `deadline`, and then for those that follow closely and fit.
+/// Waits for the first outcome until `deadline`, and then briefly for further ones that fit into the
+/// response.
 async fn gather(
     mut received: mpsc::Receiver<EndedJob>,
     jobs: usize,

@@ -35,7 +35,8 @@ impl DispatcherParts {
         let _changing = limits.changing.lock().await;
         let (workers, id) = (self.list_workers(&Grant::ALL).await?, worker_from_text(text).ok());
         let is_chosen = |it: &WorkerView| {
-            // JSON has only the beginning of an id, which is the same for all AMQP connections.
+            // JSON shows only the beginning of a worker's id. That cannot select an AMQP connection, because
+            // all of their ids begin alike.
             let has_id = Some(it.id) == id || connection_of(&it.id).is_none() && it.id.to_string() == text;
             has_id || !text.is_empty() && (it.name == text || it.host == text)
         };
@@ -50,7 +51,8 @@ impl DispatcherParts {
         let limit_of = |it: &WorkerView| if is_chosen(it) { call.concurrency } else { limits.of(&it.id) };
         let mut new: BTreeMap<_, _> =
             workers.iter().filter_map(|it| Some((key_of(&it.id), limit_of(it)?))).collect();
-        // A worker that is not listed may only be suspended or cut off.
+        // Keep the limits of workers that are not listed, because they may be suspended or disconnected only
+        // for a while.
         let mut absent = limits.all.borrow().clone();
         absent.retain(|id, _| connection_of(id).is_none() && !keys.contains(id) && !new.contains_key(id));
         new.extend(absent.into_iter().take(ABSENT_LIMITS_MAX));

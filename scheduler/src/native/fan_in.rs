@@ -16,7 +16,7 @@ use crate::workers::outbound::Outbound;
 
 const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
 
-/// The way back to a worker.
+/// The connection on which a worker gets its response.
 pub(super) struct ReplyTo {
     link: Arc<Outbound>,
     /// The writer, if the store is shared with other nodes.

@@ -17,7 +17,8 @@ use super::Workflows;
 use crate::mutex::lock;
 use crate::queue::{Act, Op, next_request, retry_while_busy, step_command};
 
-/// The maximum number of chores that are running or waiting. Others are dropped, and come back later.
+/// The maximum number of chores that are running or waiting. Further ones are dropped, and the coordinator
+/// requests them again later.
 const STARTED_MAX: usize = 20_000;
 /// The maximum number of cancellations that run at once.
 const CANCELS_MAX: usize = 16;
@@ -30,8 +31,8 @@ const SIGNALS_MAX: usize = 16;
 /// The number of jobs that are changed at once.
 const JOBS_AT_ONCE: usize = 128;
 
-/// The states in which a scan looks for jobs to cancel. Running jobs come after the waiting ones, to which
-/// their workers would otherwise go on.
+/// The states in which a scan looks for jobs to cancel. Waiting jobs are cancelled first, because the workers
+/// of cancelled running jobs would otherwise start them.
 const SCANNED_STATES: [JobState; 5] =
     [JobState::Scheduled, JobState::Retrying, JobState::Ready, JobState::Running, JobState::Dead];
 
@@ -152,7 +153,8 @@ impl Workflows {
                 return Ok(!page.is_unknown);
             }
             from += page.jobs.len() as u64;
-            // The first jobs are likely to be running. Their workers would go on to the later ones.
+            // Cancel the later jobs first. The first ones are likely to be running, and their workers would
+            // otherwise start the later ones.
             page.jobs.reverse();
             self.send_to_each(&page.jobs, |job| cancellation(job, ending)).await?;
         }

@@ -32,7 +32,7 @@ impl Gathering<'_> {
         lock(known).retain(|name, _| parts.registry.find(name).is_some_and(|it| count_of(&it) > 0));
         for queue in parts.registry.visible_to(self.grant).into_iter().filter(|it| count_of(it) > 0) {
             let name = queue.name();
-            // Such a queue forwards its dead jobs.
+            // A queue with a dead-letter exchange forwards its dead jobs, so they raise no alert here.
             if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {
                 continue;
             }

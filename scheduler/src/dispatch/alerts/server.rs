@@ -49,7 +49,7 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
         let cut_off = parts.cut_off_nodes().into_iter().map(|node| {
             format!("node {node} cannot reach the database, so it cannot take over; check its log")
         });
-        // These share the key, so that an outage of the database is one alert.
+        // These problems use the key of the store, so that an outage of the database raises only one alert.
         alerts.extend(of_server("store", cut_off.chain(parts.registry.background().problems())));
         let scope = parts.access.scope();
         let backup = scope.backup.as_ref().filter(|_| scope.name().is_default());

@@ -91,7 +91,8 @@ impl DispatcherParts {
     ) -> Result<Response, ApiError> {
         let step = step_command(name.clone(), StepAction::Reset(kind))?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
-        // The next run would find its finished children, which signal it only once.
+        // The children must be deleted too. Otherwise the next run would find them finished and wait for
+        // ever, because they signal their parent only once.
         let children = match kind {
             _ if !job.state.can_be_corrected() => Vec::new(),
             StepKind::Wait => Vec::from_iter(self.workflows().children_of(&job, &name).await),
@@ -104,13 +105,14 @@ impl DispatcherParts {
         let reset =
             |step| queue.request::<u64>(|reply| Command::Step { reply, id: job.id, known: None, step });
         for children in children.iter().filter(|it| kind == StepKind::Wait || it.is_unfinished()) {
-            // This refuses the reset while they can run.
+            // Deleting the children fails while their jobs can still run, and the reset is then refused.
             workflows.discard(children.id()).await?;
         }
         if kind == StepKind::Wait {
             let taken = taken_signals(&self.writer, &queue, &job).await?.into_iter().find(|it| it.0 == name);
             let count = reset(step).await?;
-            // A wait for the first of several signals would take the same one again.
+            // Delete the signal too, because a wait for the first of several signals would otherwise take it
+            // again.
             if let Some((_, signal)) = &taken {
                 let deleted = reset(step_command(signal.clone(), StepAction::Reset(kind))?).await;
                 deleted.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
