@@ -38,7 +38,6 @@ pub mod clock;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 pub mod config;
-mod counted_bytes;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod dispatch;
 mod dropped;
@@ -47,13 +46,11 @@ pub mod faktory;
 mod http;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod listener;
-mod mailbox;
 mod namespaces;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod native;
 pub mod node;
 mod outbox;
-mod poll;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
 mod renamed;
@@ -62,8 +59,7 @@ pub mod routing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod schedules;
 mod series;
-mod system;
-mod task;
+mod support;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod telemetry;
 pub mod testing;
@@ -71,6 +67,7 @@ pub mod testing;
 pub mod workers;
 mod workflows;
 
+use support::{counted_bytes, mailbox, poll, system, task};
 #[doc(inline)]
 pub use windlass_store as store;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
