@@ -52,7 +52,7 @@ tokio::task_local! {
 }
 
 /// Steps and waits. After a failed attempt, a crash or a wait, the handler runs again from the top, and these
-/// methods return what they returned before. So any code with an effect belongs into a step.
+/// methods return what they returned before. So any code with an effect belongs in a step.
 ///
 /// A name has 1 to 128 bytes without control characters, and a run can use it for one step and one wait. A
 /// job can have 10,000 steps and waits with 64 MiB in total, and 4 MiB in one value. All methods return
@@ -86,10 +86,9 @@ impl JobCtx {
     /// Returns [`Error::Step`] if `work` fails. Its source is the error of `work`, which
     /// [`on_error`](crate::WorkerBuilder::on_error) can match. Errors are not saved, and the name can be used
     /// again. In a [strict](crate::IntoVerdict) job, a value that is itself a `Result::Err`, or a list with
-    /// one, counts as such an error. Steps that run beside this one can finish before the error is returned.
-    /// To end the job from a step, return
-    /// [`Verdict::into_error`](crate::Verdict::into_error). Returns [`Error::ValueNotSaved`] if `work` has
-    /// succeeded with a value that is too large or is not JSON.
+    /// one, counts as such an error. Concurrent steps can finish before the error is returned. To end the job
+    /// from a step, return [`Verdict::into_error`](crate::Verdict::into_error). Returns
+    /// [`Error::ValueNotSaved`] if `work` has succeeded with a value that is too large or is not JSON.
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,
@@ -135,7 +134,7 @@ impl JobCtx {
             }
         };
         claim.keep();
-        // The first run also gets the value through JSON, so that it sees the same as all later runs.
+        // The first run also decodes the value from JSON, so that it gets the same value as all later runs.
         outcome_in(state, name, &value)
     }
 
@@ -158,7 +157,7 @@ impl JobCtx {
         self.check_not_cancelled(state, name)?;
         state.replay().is_over = true;
         self.yield_if(state, &state.is_cancelled).await?;
-        // A stopping worker might have to interrupt the step.
+        // A stopping worker returns the job instead of beginning a step that it might have to interrupt.
         self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
             state.let_loaded_outcomes_return().await;
@@ -176,7 +175,8 @@ impl JobCtx {
         self.yield_after_last_step(state).await.and(outcome)
     }
 
-    /// Saves a value that has no function of its own.
+    /// Saves a value that no step function has produced. The save counts as a running step, so that the job
+    /// is not suspended during it.
     async fn store_as_step(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
         state.activity.run_step(&save.name.clone(), is_inside_step(), self.store(state, save)).await?;
         self.yield_after_last_step(state).await
@@ -205,12 +205,14 @@ impl JobCtx {
         state.finished(name).map(|value| outcome_in(state, name, &loops::without_cursor(value))).transpose()
     }
 
-    /// Releases a cancelled job. A step that still runs may need this one's value, or a lock of its caller.
+    /// Returns a cancelled job to its queue, but only if no step is running. A running step may need the
+    /// value of the step that has just ended, or a lock that its caller holds.
     async fn yield_after_last_step(&self, state: &RunState) -> Result<(), Error> {
         if state.activity.has_steps() { Ok(()) } else { self.yield_if(state, &state.is_cancelled).await }
     }
 
-    /// Returns the job to its queue once the running steps have finished.
+    /// If `condition` is set, waits for the running steps to finish and then returns the job to its queue. It
+    /// does nothing inside a step.
     async fn yield_if(&self, state: &RunState, condition: &AtomicBool) -> Result<(), Error> {
         let stop = &self.running().stop;
         if !condition.load(Ordering::Acquire) || is_inside_step() {
@@ -234,7 +236,8 @@ impl JobCtx {
         let is_progress = save.forget.is_some() || state.saved(&save.name).is_none();
         save.keep_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
         if save.forget.is_some() {
-            // A check that is in flight could register a deleted wait again.
+            // A check of the open waits that is in flight could register a wait again after this save has
+            // deleted it.
             Box::pin(state.finish_check()).await;
         }
         save.not_before_ms = state.order(|order| order.next_save());
@@ -338,8 +341,8 @@ impl JobCtx {
         self.running().client.member(self.running().steps.member)
     }
 
-    /// Returns the idempotency key for an addition to a batch. It is the same in every run in which the same
-    /// step makes an addition with this `content` for the same time.
+    /// Returns the idempotency key for an addition to a batch. The key is derived from the job, the step, the
+    /// `content` and the number of equal earlier additions, so a replay gets the same key.
     pub(crate) fn addition_key(&self, content: String) -> JobId {
         let step = CURRENT_STEP.try_with(String::clone).unwrap_or_default();
         let addition = derived_id(&format!("{} {} {step:?} {content}", self.queue(), self.id()));
@@ -378,7 +381,8 @@ where
     F: Future<Output = Result<T, E>>,
 {
     job.running().steps.state().free_nested(name);
-    // Each enclosing future would hold a copy of the function's, so nested steps would overflow the stack.
+    // The function's future is boxed. Otherwise each enclosing future would hold a copy of it, and nested
+    // steps would overflow the stack.
     let work = CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await });
     let source = match threads::with_timeout(timeout, work).await {
         Ok(Ok(value)) => return encode_outcome(job, name, &value),

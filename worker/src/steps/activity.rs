@@ -1,5 +1,5 @@
-//! Lets the steps and waits of one run take turns. A suspension or an error would otherwise interrupt a step
-//! between its effect and its save.
+//! Coordinates the steps, waits and errors of one run. A suspension or an error must wait for the running
+//! steps, because it would otherwise interrupt a step between its effect and its save.
 
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -15,9 +15,9 @@ use super::open_waits::{Move, OpenWaits};
 
 /// The interval at which a wait checks whether it has ended, and whether the steps are still being polled.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A step counts as neglected if it has been ready to go on for this many checks.
+/// A step counts as neglected if it was woken, and the handler has not polled it for this many checks.
 const NEGLECTED_CHECKS: u32 = 6;
-/// How long the error of a step waits for the steps beside it.
+/// How long the error of a step is held back so that concurrent steps can finish.
 const SIBLINGS_WAIT: Duration = Duration::from_secs(60);
 /// How long the runtime may take to drop a task that the handler has aborted.
 const ABORT_WAIT: Duration = Duration::from_millis(100);
@@ -50,8 +50,9 @@ impl InProgress {
 #[derive(Debug, Default)]
 struct RunningStep {
     name: String,
-    /// Locked during a wake. A [probe](super::order::Order::probe) would otherwise have no effect while
-    /// another thread is in the middle of one.
+    /// The waker of the task that polls the step. It stays locked during a wake, because a
+    /// [probe](super::order::Order::probe) would otherwise have no effect while another thread is waking the
+    /// task.
     task: Mutex<Option<Waker>>,
     is_woken: AtomicBool,
     /// How often the step has been polled.
@@ -78,7 +79,8 @@ impl RunningStep {
     }
 }
 
-/// Gives a wait a waker like that of a step, so that it can be probed.
+/// Polls a wait through the same kind of waker as a step, so that the wait can be
+/// [probed](super::order::Order::probe).
 pub(super) async fn run_wait<F: Future>(wait: Pin<&mut F>) -> F::Output {
     Arc::<RunningStep>::default().run(wait).await
 }
@@ -101,8 +103,9 @@ pub(super) async fn let_other_branches_run() {
 }
 
 impl Activity {
-    /// Runs a step once no wait is in flight, and holds back waits until it has ended. A step inside another
-    /// one must not wait for an error, which waits for the outer step.
+    /// Runs a step once no request about waits is in flight and no error is held back. The job is not
+    /// suspended until the step has ended. A nested step does not wait for a held error, because that error
+    /// waits for the enclosing step.
     pub(super) async fn run_step<T>(&self, name: &str, is_nested: bool, work: impl Future<Output = T>) -> T {
         let step = Arc::new(RunningStep { name: name.to_owned(), ..RunningStep::default() });
         let may_begin = |now: &InProgress| !now.is_waiting && (is_nested || now.errors.is_empty());
@@ -112,8 +115,9 @@ impl Activity {
         step.run(pin!(work)).await
     }
 
-    /// Waits until no step runs and no other wait is in flight, and holds back both until the guard is
-    /// dropped. Returns the name of a step that will never end, because the handler does not poll it.
+    /// Waits until no step runs, no request about waits is in flight and no error is held back. New steps and
+    /// requests are then blocked until the guard is dropped. The error is the name of a step that will never
+    /// end, because the handler does not poll it.
     pub(super) async fn begin_wait(&self) -> Result<impl Sized, String> {
         tokio::select! {
             biased;
@@ -127,7 +131,7 @@ impl Activity {
         self.0.send_modify(|now| change(&mut now.waits));
     }
 
-    /// Like [`Activity::change_waits`], but notifies no call that waits for a change.
+    /// Like [`Activity::change_waits`], but does not wake the calls that are waiting for a change.
     pub(super) fn with_waits<T>(&self, access: impl FnOnce(&mut OpenWaits) -> T) -> T {
         self.quietly(|now| access(&mut now.waits))
     }
@@ -145,8 +149,9 @@ impl Activity {
         self.0.subscribe()
     }
 
-    /// Returns the waits and the time for a check, if one is needed. The flag is set under the lock, so that
-    /// it is seen by every call that finds one of these waits closed, or begins to suspend the job.
+    /// Returns the open waits and the `not_before` time for a request that checks them, if such a request is
+    /// needed. It sets `is_checking` while it holds the lock, so that a call that later closes one of these
+    /// waits, or begins to suspend the job, sees that the request is in flight.
     pub(super) fn begin_check(
         &self,
         is_due: bool,
@@ -158,9 +163,9 @@ impl Activity {
         })
     }
 
-    /// Waits until an open wait must act, and the other branches of the handler have come to rest. Returns
-    /// the waits that it must send, with a guard like that of [`Activity::begin_wait`], or `None` if it may
-    /// return.
+    /// Waits until it is the turn of `wait` to act, and the handler's other branches have had time to run.
+    /// Returns `None` if the wait may return to the handler. Otherwise returns the waits that the caller must
+    /// send to the server, with a guard like that of [`Activity::begin_wait`].
     pub(super) async fn next_request(
         &self,
         wait: &str,
@@ -201,7 +206,8 @@ impl Activity {
         let place = |now: &InProgress| now.errors.partition_point(|other| *other < rank);
         self.0.send_modify(|now| now.errors.insert(place(now), rank));
         let _held = Active(self, |now: &mut InProgress| _ = now.errors.remove(place(now)));
-        // Another branch may learn a turn later that the steps are loaded.
+        // Concurrent steps may still be waking up after the records were loaded. Let them begin first, so
+        // that this error waits for them too.
         tokio::task::yield_now().await;
         tokio::task::yield_now().await;
         tokio::select! {
@@ -216,22 +222,22 @@ impl Activity {
         !self.0.borrow().steps.is_empty()
     }
 
-    /// Returns `true` after `time` if steps have been running all along, and `false` once none is.
+    /// Returns `false` as soon as no step is running, or `true` if steps are still running after `time`.
     pub(super) async fn has_steps_for(&self, time: Duration) -> bool {
         tokio::task::yield_now().await;
         tokio::time::timeout(time, self.begin(|now| now.steps.is_empty(), |_| {})).await.is_err()
     }
 
-    /// Returns the name of a step that goes on in another task after the handler has returned.
+    /// Returns the name of a step that is still running in another task after the handler has returned.
     pub(super) async fn leftover_step(&self) -> Option<String> {
         let _ = tokio::time::timeout(ABORT_WAIT, self.begin(|now| now.steps.is_empty(), |_| {})).await;
         self.0.borrow().steps.first().map(|step| step.name.clone())
     }
 
-    /// Returns if the wait whose turn it is does not act, for example in a stream that the handler has
-    /// paused.
+    /// Removes the ended waits from the queue if the first of them does not return in time, and then returns.
+    /// This happens if the handler does not poll that wait, for example in a paused stream.
     async fn skip_neglected_waits(&self) {
-        // After one long interval, the cause could be a blocked thread.
+        // Wait two intervals before the first check, because a blocked thread could use up a single one.
         tokio::time::sleep(CHECK_INTERVAL).await;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;

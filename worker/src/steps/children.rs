@@ -29,7 +29,8 @@ struct ChildrenOutcome<R> {
     error: Option<String>,
 }
 
-/// The part of that value which says which jobs were started. Older versions have stored none.
+/// The member of [`ChildrenOutcome`]'s JSON that identifies the started jobs. Batches that older versions
+/// have started have no digest.
 #[derive(Deserialize)]
 struct Started {
     digest: Option<String>,
@@ -79,7 +80,8 @@ impl JobCtx {
     ) -> Result<Vec<R>, Error> {
         check_outside_step(name)?;
         let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>()?;
-        // The server names the children after the wait, and keeps them longer than the turn of a loop.
+        // The server names the children after the wait, and keeps them after the turn of a loop has ended.
+        // Each turn therefore needs a different name.
         let (name, digest) = (&name_in_turn(&self.own_name(name)), digest_of(&jobs));
         let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
@@ -93,7 +95,7 @@ impl JobCtx {
                     let batch = self.start_children(name, on, &digest).await?;
                     match batch.add_once(CHILDREN, jobs).await {
                         Ok(_) => self.outlast_outage(|| batch.close()).await.map(drop),
-                        // The batch was cancelled, and the signal will say so.
+                        // The batch was cancelled. The wait below gets a signal that reports this.
                         Err(error) if error.code() == Some(ErrorCode::Conflict) => Ok(()),
                         Err(error) => Err(error),
                     }

@@ -16,7 +16,8 @@ const PARTS_MAX: usize = DIGEST_BYTES_MAX / 16;
 
 pub(super) fn digest_of(jobs: &[Job]) -> String {
     let mut parts = BTreeMap::from([("count".to_owned(), Sha256::new_with_prefix(jobs.len().to_string()))]);
-    // A renamed kind changes the name of this part, and another order changes its value.
+    // The kinds are in the name of this part, so it is not compared after a kind was renamed. Its value
+    // detects a change in the order of the jobs.
     let kinds: BTreeSet<&str> = jobs.iter().map(Job::kind).collect();
     let order = parts.entry(format!("kinds {kinds:?}")).or_default();
     jobs.iter().for_each(|job| order.update(format!("{:?}", job.kind())));
@@ -28,13 +29,14 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
         collect(&payload, ranks.entry(job.kind()).or_insert(next_rank).to_string(), &mut fields);
         for (path, mut values) in fields {
             if parts.len() < PARTS_MAX || parts.contains_key(&path) {
-                // A `HashSet` has another order in each run.
+                // An array may come from a `HashSet`, whose order differs between runs.
                 values.sort_unstable();
                 parts.entry(path).or_default().update(format!("{index} {values:?}"));
             }
         }
     }
-    // Each library writes values in its own way, so their parts have different names.
+    // The libraries of other languages encode values differently. The prefix keeps their parts from being
+    // compared with these.
     let name = |path: &str| hex(&Sha256::digest(format!("rust {path}"))[..3]);
     let parts: BTreeMap<_, _> =
         parts.into_iter().map(|(path, hash)| (name(&path), hash.finalize())).collect();

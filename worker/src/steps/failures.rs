@@ -72,7 +72,8 @@ impl From<u32> for StepRetries {
     }
 }
 
-/// Returns what to save after a step's function has returned this error, unless the error ends the attempt.
+/// Returns the record to save after a step's function has failed with `error`. Returns the error itself if it
+/// must end the job's attempt instead.
 fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<StepFailure, Error> {
     let Error::Step { source, .. } = &error else { return Err(error) };
     let delay = match verdict_in(Some(&**source)) {
@@ -136,10 +137,12 @@ impl JobCtx {
                     return Err(failed);
                 }
                 Some(Ok(StepFailure { failures: before, wait: Some(wait), due, .. })) => {
-                    // Another step may have suspended the job first, and that time counts for this step too.
+                    // The backoff counts from the failure, so time for which another step has suspended the
+                    // job is subtracted.
                     let until = |due: u64| Duration::from_millis(due.saturating_sub(now().0));
                     let left = || due.map_or(retries.delay_after(before), until);
-                    // The job cannot be suspended while steps run, and they may be waiting for this one.
+                    // The job cannot be suspended while other steps run, and they may be waiting for this
+                    // one. The backoff then passes in the worker.
                     if state.ended_wait(&wait).is_some() || !state.activity.has_steps_for(left()).await {
                         self.wait(state, within(&wait, left())).await?;
                     }
@@ -238,8 +241,8 @@ impl JobCtx {
         Some(OnCancel::of(&view.headers) == Some(OnCancel::Requested))
     }
 
-    /// Notes a cancellation that has come before a failure. The server then runs the compensation instead of
-    /// a retry, so the failure must not be logged as the job's death.
+    /// Asks the server whether a job whose handler has failed was cancelled meanwhile. The server then runs
+    /// the compensation instead of a retry, so the failure must not be logged as the job's death.
     pub(crate) async fn notice_cancellation(&self, verdict: &Verdict) {
         if matches!(verdict, Verdict::Retry { .. } | Verdict::Dead { .. })
             && self.running().steps.has_compensation()
@@ -271,8 +274,8 @@ impl JobCtx {
         if has_own_names { format!("undo:{name}").into() } else { name.into() }
     }
 
-    /// Keeps a cancelled job from going on with its work, for example after a deployment has removed or moved
-    /// its call of [`on_cancel`](JobCtx::on_cancel).
+    /// Fails if a cancelled job reaches new work before it has called [`on_cancel`](JobCtx::on_cancel). That
+    /// happens if a deployment has removed or moved the call.
     pub(super) fn check_not_cancelled(&self, state: &RunState, name: &str) -> Result<(), Error> {
         if state.has_on_cancel.load(Ordering::Acquire)
             || OnCancel::of(self.headers()) != Some(OnCancel::Woken)
@@ -298,7 +301,7 @@ async fn stop_when_cancelled(running: Weak<RunningJob>) {
         }
         let Some(is_cancelled) = job.is_cancel_requested().await else { return };
         if is_cancelled {
-            // This comes first, so that no step begins after the check.
+            // The flag is set before the check for running steps, so that no step can begin after that check.
             state.is_cancelled.store(true, Ordering::Release);
             if !state.activity.has_steps() {
                 return stop.raise(StopLevel::Cancelled);

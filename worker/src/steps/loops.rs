@@ -34,14 +34,16 @@ struct Turn {
     name: String,
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
-    /// The number of these loops.
+    /// The number of loops in `suffix`.
     depth: usize,
     used: Mutex<Forgotten>,
-    /// The waits that the turn has begun, and whether each has signals with other names.
+    /// The waits that the turn has begun. The flag says whether a wait is for signals whose names differ from
+    /// its own.
     opened: Mutex<BTreeMap<String, bool>>,
     /// The start of the turn. Steps and waits that an earlier run stored before it belong to another turn.
     began: Timestamp,
-    /// A signal that the turn has taken, and that it may not delete because a wait outside it has that name.
+    /// A signal that the turn has received but cannot delete, because a wait outside the turn has the same
+    /// name.
     kept_signal: OnceLock<String>,
 }
 
@@ -85,7 +87,7 @@ pub(super) fn current_name() -> Option<String> {
     TURN.try_with(|turn| turn.name.clone()).ok()
 }
 
-/// Returns the state in the record of a loop, or any other value as it is.
+/// Returns the application's state if `value` is the record of a loop, and otherwise `value` itself.
 pub(super) fn without_cursor(value: Payload) -> Payload {
     let cursor = serde_json::from_slice::<Cursor>(&value.data);
     cursor.map_or(value, |cursor| Payload::json(cursor.state.get().to_owned()))
@@ -103,7 +105,7 @@ impl Turn {
             state.abandon(&name);
             if has_signals { &mut used.waits } else { &mut save.abandon }.push(name);
         }
-        // A step is noted again after each failure.
+        // A step that has failed and was called again is in the list more than once.
         used.steps.sort_unstable();
         used.steps.dedup();
         let (name, max) = (&save.name, limits::FORGOTTEN_STEPS_MAX);
@@ -116,7 +118,8 @@ impl Turn {
     }
 }
 
-/// Notes that a wait for several signals has returned this one.
+/// Records that a wait for several signals has returned `signal`. The turn deletes the signal at its end,
+/// unless a wait outside the turn has the same name.
 pub(super) fn note_taken(state: &RunState, signal: &str) {
     if !state.is_claimed(signal, StepKind::Wait) {
         return note_used(signal, StepKind::Wait);
@@ -132,7 +135,8 @@ fn turn_began() -> Timestamp {
     TURN.try_with(|turn| turn.began).unwrap_or(Timestamp(0))
 }
 
-/// Whether an earlier turn has left a record behind, because it was interrupted or its code has changed.
+/// Whether a record is left from before the current turn. An earlier turn leaves records behind if it was
+/// interrupted or its code has changed.
 pub(super) fn is_older_than_turn(stored: &Stored) -> bool {
     stored.is_loaded && stored.at < turn_began()
 }
@@ -152,14 +156,16 @@ pub(super) fn name_in_turn(name: &str) -> String {
     }
 }
 
-/// Returns the name under which a step is saved. A run that skips a finished step does not see the steps
-/// inside it, so the turn may not delete them, and the next turn must not find them.
+/// Returns the name under which a step is saved. A step inside another step gets a different name in each
+/// turn: a run that skips the finished outer step never sees the inner one, so the turn cannot delete it, and
+/// the next turn must not reuse its value.
 pub(super) fn name_of_step(name: &str) -> Cow<'_, str> {
     if is_inside_step() { name_in_turn(name).into() } else { name.into() }
 }
 
 impl JobCtx {
-    /// Lets a wait begin again that would otherwise have the deadline of one from before the current turn.
+    /// Deletes a wait with this name that is left from before the current turn, so that the new wait does not
+    /// inherit its deadline or timeout.
     pub(super) async fn delete_left_over_wait(
         &self,
         state: &RunState,
@@ -171,13 +177,13 @@ impl JobCtx {
             .filter(|wait| is_older_than_turn(wait) && !state.is_claimed(name, StepKind::Wait));
         match left_over.map(|wait| wait.state) {
  None | Some(StepState::Signalled) => Ok(()),
- // The deletion could take a signal with it that is just arriving.
+ // Deleting the wait could also delete a signal that arrives at the same moment.
  Some(StepState::Suspended) if is_signal => Err(state.misuse(format!(
                 "the wait {name:?} began before this turn of the loop; give it another name, or delete the old \
                  wait with `windlass job reset ID --wait NAME`"
  ))),
  Some(_) => {
- // The server deletes only together with the save of a new value.
+ // The server deletes records only as part of a save, so this saves a random value.
  let mut save = self.new_save(CLEANUP_STEP, Payload::json(format!("\"{}\"", random_id())));
  save.forget = Some(Forgotten { steps: Vec::new(), waits: vec![name.to_owned()] });
  note_used(CLEANUP_STEP, StepKind::Step);
@@ -234,7 +240,8 @@ impl JobCtx {
             Some(saved) => decode(name, Some(&saved))?,
             None => {
                 let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
-                // The record keeps the first state, and keeps earlier steps out of the first turn.
+                // This record stores the initial state. Its time also marks the start of the first turn, so
+                // that earlier steps do not count as part of that turn.
                 let value = encode(state, name, &first)?;
                 self.store_cursor(state, self.new_save(name, value)).await?;
                 first
@@ -266,7 +273,8 @@ impl JobCtx {
                      loop has that name; use a series or another name"
                 )));
             }
-            // The last turn may take such a signal, unless an enclosing loop goes on.
+            // The last turn may receive a signal that it cannot delete. If this loop is inside another one,
+            // the enclosing turn must make the same check.
             scope.kept_signal.get().inspect(|signal| note_taken(state, signal));
             cursor = Cursor {
                 turn: cursor.turn + 1,

@@ -13,19 +13,21 @@ use super::order::{Order, Stage};
 use super::run_state::Stored;
 use crate::job::now;
 
-/// The time of an end, whether it was a signal, and the name of the wait. The server sorts ends in this way.
+/// The sort key of an ended wait: the time of its end, whether a signal has ended it, and its name. The
+/// server sorts ended waits in the same way.
 type End = (Timestamp, bool, String);
 
 #[derive(Debug, Default)]
 pub(super) struct OpenWaits {
     /// The waits without a known end.
     undecided: BTreeMap<String, OpenWait>,
-    /// Those of them that this run has not sent. They may have ended before a wait whose end is known.
+    /// The undecided waits that this run has not sent to the server yet. They may have ended before a wait
+    /// whose end is known.
     unsent: BTreeSet<String>,
     /// The waits that are about to return.
     ends: BTreeSet<End>,
     ended: BTreeMap<String, End>,
-    /// In an ordered run, this decides when an ended wait returns.
+    /// In a run that also orders its steps, this queue decides when an ended wait returns.
     pub(super) order: Order,
 }
 
@@ -62,8 +64,8 @@ impl OpenWaits {
         }
     }
 
-    /// Lets the other waits go on without those that have ended, because the handler does not poll the first.
-    /// Returns whether there are any.
+    /// Removes the ended waits from the queue, so that the other waits can act although the handler does not
+    /// poll the first ended one. Returns whether it has removed any.
     pub(super) fn skip_ended(&mut self) -> bool {
         if self.order.has_outcome() {
             return false;
@@ -80,7 +82,7 @@ impl OpenWaits {
         self.order.latest.is_some() && !self.is_undecided(name)
     }
 
-    /// Returns `None` while another wait or a step must act first.
+    /// Returns the next action of the wait `name`, or `None` while another wait or a step must act first.
     pub(super) fn next_move(&self, name: &str, is_idle: bool) -> Option<Move> {
         match self.ends.first() {
             _ if !self.undecided.contains_key(name) && !self.ended.contains_key(name) => Some(Move::Return),
@@ -91,7 +93,8 @@ impl OpenWaits {
         }
     }
 
-    /// Returns the waits for the next request. The first ended one keeps the job from being suspended.
+    /// Returns the waits for the next request. If a wait has already ended, the request includes it, so that
+    /// the server does not suspend the job.
     pub(super) fn to_send(&self) -> Vec<OpenWait> {
         let first = self.ends.first().map(|(.., name)| OpenWait::new(name.clone(), Vec::new(), None));
         let (mut waits, now) = (Vec::from_iter(self.undecided.values()), now());
@@ -100,7 +103,8 @@ impl OpenWaits {
         first.into_iter().chain(waits.into_iter().cloned()).take(OPEN_WAITS_MAX).collect()
     }
 
-    /// Returns the waits and the time for a request that does not suspend the job, if one is needed.
+    /// Returns the open waits and the `not_before` time for a request that checks them without suspending the
+    /// job, or `None` if no check is needed.
     pub(super) fn to_check(&self, has_steps: bool, is_due: bool) -> Option<(Vec<OpenWait>, Timestamp)> {
         let latest = self.order.latest.filter(|_| !self.undecided.is_empty())?;
         if !(has_steps && (is_due || !self.unsent.is_empty()) || self.order.needs_check()) {

@@ -12,12 +12,14 @@ use tokio::time::Instant;
 use windlass_core::requests::{StepKind, StepState, StepView};
 use windlass_core::time::Timestamp;
 
-/// How long another task may take to poll a woken call. Within one task, a few yields are enough to tell.
+/// How long another task may take to poll a woken call before the call counts as paused. For a call of the
+/// same task, a few yields are enough to find that out.
 const OTHER_TASK_WAIT: Duration = Duration::from_secs(1);
-/// The longest queue that is probed for each new outcome. The total cost is quadratic in its length.
+/// A new outcome causes an immediate [probe](Order::probe) only in a queue of at most this length, because
+/// the total cost of these probes is quadratic in the length.
 const PROBED_AT_ONCE_MAX: usize = 256;
 
-/// How far a call has come. Entries with the same time are sorted by this.
+/// The state of a queued call. Entries with the same time are sorted in the order of these variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Open,
@@ -40,7 +42,7 @@ type Position = (Timestamp, Stage, String);
 struct Caller {
     waker: Option<Waker>,
     task: Option<task::Id>,
-    /// When it was [probed](Order::probe), unless it has been polled since.
+    /// When the call was [probed](Order::probe), or `None` if it has been polled since.
     probed_at: Option<Instant>,
 }
 
@@ -50,7 +52,8 @@ impl Caller {
     }
 }
 
-/// The queue of a run. It stays empty unless the run is ordered.
+/// The queue in which the calls of one run wait to return. It stays empty unless the run is ordered, which
+/// means that its steps and waits return in the order of their stored times.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     /// The time of the newest outcome, or `None` if the run is not ordered.
@@ -80,9 +83,10 @@ impl Order {
         (self.latest, self.queue, self.positions) = Default::default();
     }
 
-    /// Returns the earliest time for a save. Sequential steps may share one, so that they do not get ahead
-    /// of the clock. The loser of an earlier run's race can be saved before the winner is called, so loaded
-    /// records always come first.
+    /// Returns the earliest time that the server may give to the next saved record. Sequential steps may
+    /// share a millisecond, so that their times do not run ahead of the clock. A new record is always later
+    /// than the loaded ones, because a step that lost a race in an earlier run can be saved in this run
+    /// before the handler has called the winner.
     pub(super) fn next_save(&self) -> Option<Timestamp> {
         let next = self.latest?.plus_ms(self.has_branches.into());
         Some(next).max(self.loaded.map(|at| at.plus_ms(1)))
@@ -132,7 +136,9 @@ impl Order {
         }
     }
 
-    /// Returns whether all earlier calls are paused. Those of the same task must have been so `since` a time.
+    /// Returns whether this call may return, because all calls before it in the queue are paused. A call of
+    /// the same task is paused if it has not been polled since a probe at or before `since`. Any call is
+    /// paused once it has ignored a probe for [`OTHER_TASK_WAIT`].
     pub(super) fn is_first(&self, name: &str, kind: StepKind, since: Instant) -> bool {
         let Some(position) = self.positions[kind as usize].get(name) else { return true };
         let task = self.queue[position].task;

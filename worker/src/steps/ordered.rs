@@ -18,7 +18,7 @@ use super::{is_inside_step, loops};
 use crate::context::{JobCtx, RunningJob, lease_of};
 use crate::error::Error;
 
-/// How long a queue with an outcome may stand still before its calls are [probed](Order::probe).
+/// How long a queue that holds an outcome may stay unchanged before its calls are [probed](Order::probe).
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Calls its function when it is dropped.
@@ -40,12 +40,14 @@ impl RunState {
         self.activity.with_waits(|waits| access(&mut waits.order))
     }
 
-    /// Steps inside a step have no place in the order, because a later run may skip them.
+    /// Returns whether the caller's step takes part in the order. A step inside another step does not,
+    /// because a later run may skip it.
     fn is_ordered_here(&self) -> bool {
         !is_inside_step() && self.order(|order| order.latest.is_some())
     }
 
-    /// Counts a step or loop as unfinished until the guard is dropped. The guard must outlive the claim.
+    /// Counts a step or loop as unfinished until the guard is dropped. Drop the guard after the claim of the
+    /// name, because it checks whether the name is still claimed.
     pub(super) fn begin_call<'a>(&'a self, name: &'a str) -> Option<impl Sized + 'a> {
         self.is_ordered_here().then(|| {
             self.order(|order| {
@@ -54,7 +56,8 @@ impl RunState {
             });
             OnDrop(move || {
                 self.order(|order| order.calls -= 1);
-                // The loser of a race may have been saved, and must not win in the next turn.
+                // A step that was dropped after losing a race may still have been saved. The turn must delete
+                // its record, or it would win the race in the next turn.
                 if !self.is_claimed(name, StepKind::Step) {
                     loops::note_used(name, StepKind::Step);
                 }
@@ -62,7 +65,8 @@ impl RunState {
         })
     }
 
-    /// Waits until a queued outcome is the first, and the other branches have come to rest.
+    /// Waits until this call is the first in the queue, and the handler's other branches have run without
+    /// changing the queue.
     pub(super) async fn become_first(&self, name: &str, kind: StepKind) {
         let version_if_first = |since| self.order(|it| it.is_first(name, kind, since).then_some(it.version));
         while self.order(|order| order.latest.is_some()) {
@@ -77,8 +81,8 @@ impl RunState {
         }
     }
 
-    /// Holds back a new step until the stored outcomes beside it have returned. It may have lost a race
-    /// against one of them, and would otherwise begin again in every run.
+    /// Holds back a new step until the queued outcomes of earlier runs have returned. The step may have lost
+    /// a race against one of them, and would otherwise begin again in every run.
     pub(super) async fn let_loaded_outcomes_return(&self) {
         while !is_inside_step() && self.order(|order| order.is_replay()) {
             let_other_branches_run().await;
@@ -89,7 +93,7 @@ impl RunState {
         }
     }
 
-    /// Waits until no check is in flight.
+    /// Waits until no request that checks the open waits is in flight.
     pub(super) async fn finish_check(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.is_checking.subscribe().wait_for(|is_checking| !is_checking).await;
@@ -97,7 +101,8 @@ impl RunState {
 }
 
 impl JobCtx {
-    /// Runs the rest of a queued call, and then removes the call from the queue.
+    /// Awaits `rest` on behalf of a call in the queue, records each poll of it, and finally removes the call
+    /// from the queue.
     pub(super) async fn while_queued<F: Future + Unpin>(
         &self,
         name: &str,
@@ -120,7 +125,8 @@ impl JobCtx {
         .await
     }
 
-    /// Saves the record of a step or loop, and returns at its place in the order.
+    /// Saves the record of a step or loop, and then waits until that record is the next outcome for the
+    /// handler.
     pub(super) async fn store_in_order(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
         if !state.is_ordered_here() {
             return self.store(state, save).await;
@@ -138,7 +144,8 @@ impl JobCtx {
         self.while_queued(name, StepKind::Step, rest).await
     }
 
-    /// Returns at the place of a step's or loop's record in the order, or at once if there is no record.
+    /// Waits until the stored record of a step or loop is the next outcome for the handler. Returns at once
+    /// if there is no record.
     pub(super) async fn replay_in_order(&self, state: &RunState, name: &str) {
         if state.is_ordered_here() && state.saved(name).is_some() {
             let queued = async {
@@ -157,7 +164,7 @@ impl JobCtx {
                 state.is_cancelled.fetch_or(checked.cancelled, Ordering::Release);
                 state.note_ends(&waits, checked.ended, Some(latest));
             }
-            // If a wait is invalid, it gets the error from its own request.
+            // Stop checking. If one of the waits is invalid, it gets the error when it sends its own request.
             Err(error) if error.retry() == RetryAdvice::Never => {
                 state.activity.change_waits(|open| open.order.stop());
             }

@@ -23,17 +23,18 @@ const PATCH: &str = "windlass:patch:";
 #[derive(Debug, Default)]
 pub(super) struct Replay {
     ahead: [HashMap<String, Place>; 2],
-    /// The place of the newest record that it has reached. An older record has been skipped, as a step inside
-    /// a finished one is.
+    /// The position of the newest record that this run has reached. Older records in `ahead` were skipped,
+    /// like the steps inside a finished step.
     reached: Option<Place>,
-    /// The ended waits that it has reached since the last step began or wait returned.
+    /// The ended waits that this run has reached since the last step began or the last wait returned.
     awaited: HashMap<String, Place>,
-    /// Whether the run has begun new work, or has read a cursor from which it continues.
+    /// Whether the run has begun new work, or has read a saved value, which may be a cursor from which the
+    /// handler continues.
     pub(super) is_over: bool,
 }
 
-/// When a record was stored, and whether it is an open wait. A run that ends at a wait has saved its steps
-/// first.
+/// The position of a record in the job's history: when it was stored, and whether it is an open wait. An open
+/// wait sorts after steps of the same time, because a run saves its steps before it is suspended.
 type Place = (Timestamp, bool);
 
 impl Replay {
@@ -43,8 +44,8 @@ impl Replay {
 
     pub(super) fn visit(&mut self, name: &str, kind: StepKind) {
         let place = self.ahead[kind as usize].remove(name);
-        // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps
-        // after them.
+        // Two kinds of records do not advance `reached`, because they can be newer than the steps that follow
+        // them in the code: the answer of `patched`, and an ended wait, which may have lost a race.
         let is_in_order =
             |(_, is_open): &Place| *is_open || kind == StepKind::Step && !name.starts_with(PATCH);
         self.reached = self.reached.max(place.filter(is_in_order));
@@ -55,13 +56,15 @@ impl Replay {
         }
     }
 
-    /// Moves to the end of a wait that returns, unless the handler has gone on without it.
+    /// Advances `reached` to the end of a wait that is returning to the handler. It does not if another step
+    /// or wait has come in between, because the handler has then continued without this one.
     pub(super) fn pass_wait(&mut self, name: &str) {
         self.reached = self.reached.max(self.awaited.remove(name));
         self.awaited.clear();
     }
 
-    /// Passes the handler's records and the wait for its children, which a compensation never reaches.
+    /// Marks the records from before the cancellation, and the wait for the job's earlier children, as
+    /// passed. A compensation never reaches them.
     pub(super) fn pass_handler(&mut self, cancelled_at: Timestamp) {
         self.reached = self.reached.max(Some((cancelled_at.plus_ms(1), false)));
         self.ahead[StepKind::Wait as usize].retain(|name, _| !name.starts_with(END_SIGNAL_PREFIX));
@@ -83,7 +86,7 @@ impl JobCtx {
     /// Loads the steps before the handler starts, if [`JobCtx::is_replaying`] needs them.
     pub(crate) async fn prepare_replay(&self) {
         if self.header(PROGRESS).is_some() && steps_in(self.headers()).is_some() {
-            // The first step repeats a request that has failed.
+            // An error can be ignored here, because the first step tries to load the records again.
             let _ = Box::pin(self.run_state()).await;
         }
     }
@@ -125,7 +128,8 @@ impl JobCtx {
         decode(name, state.saved(name).as_ref())
     }
 
-    /// Warns once for each kind if a job is about to stop at a new wait, before steps that it has finished.
+    /// Warns once per job kind if a job is about to be suspended at a new wait that comes before steps that
+    /// it has already finished.
     pub(super) fn warn_of_new_wait(&self, state: &RunState, waits: &[OpenWait]) {
         static WARNED: WarnedKinds = WarnedKinds::new();
         let (job, wait) = (self, &waits[0].name);

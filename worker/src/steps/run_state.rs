@@ -21,7 +21,8 @@ use super::series::{Backlog, Series, numbered, positions};
 use crate::error::Error;
 use crate::verdict::Verdict;
 
-/// The number of remembered errors. A handler may return the first of many parallel failures.
+/// The number of messages that [`RunState::misuse`] remembers. The latest is not enough, because a handler
+/// may return the first of many concurrent errors.
 const MISUSES_MAX: usize = 1_000;
 
 /// The steps of a running job. A job that uses none allocates nothing.
@@ -37,8 +38,9 @@ impl Steps {
         Steps { member, state: OnceLock::new() }
     }
 
-    /// Corrects a handler's verdict. An error that a retry would only repeat makes the job dead, and a
-    /// compensation decides the outcome of its run. A job does not succeed while one of its steps runs.
+    /// Corrects a handler's verdict. An error that every retry would repeat makes the job dead. In a run with
+    /// a compensation, the result of the compensation decides. A handler that returns success while one of
+    /// its steps is still running is retried.
     pub(crate) async fn review(&self, verdict: Verdict) -> Verdict {
         let Some(state) = self.state.get() else { return verdict };
         if matches!(verdict, Verdict::Done(_))
@@ -59,7 +61,8 @@ impl Steps {
         }
     }
 
-    /// Keeps the later steps and waits of this run from resetting the attempts, unless a step has reset them.
+    /// Keeps the later steps and waits of this run from resetting the job's attempts. It has no effect if a
+    /// step has already reset them.
     pub(crate) fn keep_attempts(&self) {
         self.state().keeps_attempts.get_or_init(|| true);
     }
@@ -88,7 +91,8 @@ pub(super) struct Stored {
     pub(super) value: Option<Payload>,
     pub(super) at: Timestamp,
     pub(super) deadline: Option<Timestamp>,
-    /// Whether an earlier run has stored it. Only then is `at` always a time of the server's clock.
+    /// Whether the record was loaded from an earlier run. Otherwise `at` may be a time of the worker's clock
+    /// instead of the server's.
     pub(super) is_loaded: bool,
 }
 
@@ -118,12 +122,14 @@ pub(super) struct RunState {
     pub(super) has_watcher: AtomicBool,
     /// Whether a request of that task is in flight.
     pub(super) is_checking: watch::Sender<bool>,
-    /// Whether a compensation with names of its own is running.
+    /// Whether the compensation of `on_cancel_with_own_names` is running, whose names get the prefix `undo:`.
     pub(super) has_own_names: AtomicBool,
     pub(super) has_on_cancel: AtomicBool,
-    /// Decided by the first new step, or by an earlier call of `is_last_attempt` that returns true.
+    /// Whether the steps of this run leave the job's attempts as they are. The first new step sets it to
+    /// `false`, unless an earlier call of `is_last_attempt` has returned true and set it to `true`.
     pub(super) keeps_attempts: OnceLock<bool>,
-    /// Whether a save has shown that the job must be released for its compensation.
+    /// Whether the server has reported that the job was cancelled. The job must then return to its queue, so
+    /// that its compensation can run.
     pub(super) is_cancelled: AtomicBool,
     /// The number of calls of `try_step`.
     pub(super) tried_steps: AtomicU64,
@@ -144,9 +150,10 @@ struct Names {
     bytes: usize,
     /// The names that this run has used or is using.
     claimed: [HashSet<String>; 2],
-    /// The steps that have finished inside each other step.
+    /// For each step, the names of the steps that have finished inside it.
     nested: HashMap<String, Vec<String>>,
-    /// How often this run has made each addition to a batch. An entry stands for up to 1,000 jobs.
+    /// How often this run has made each addition to a batch, by the hash of the addition. One addition has up
+    /// to 1,000 jobs, so the map stays small.
     additions: HashMap<JobId, u64>,
 }
 
@@ -175,7 +182,8 @@ impl RunState {
     ) -> Result<(), Error> {
         let init = async {
             for step in load.await? {
-                // Any other signal may have arrived before the job has reached its wait.
+                // A signal proves that an earlier run has reached its wait only if it has woken the job.
+                // Other signals may have arrived early.
                 if step.state != StepState::Signalled || woken_by == Some(&step.name) {
                     self.replay().expect(&step.name, step.state, step.at);
                 }
@@ -205,7 +213,7 @@ impl RunState {
         self.get(name, StepKind::Step).map(|step| step.value.unwrap_or_else(|| Payload::json("null")))
     }
 
-    /// Like [`RunState::saved`], but not for a step whose function has failed.
+    /// Like [`RunState::saved`], but returns `None` if the record is a failure of the step's function.
     pub(super) fn finished(&self, name: &str) -> Option<Payload> {
         self.saved(name).filter(|value| StepFailure::of(value).is_none_or(|it| it.unsaved))
     }
@@ -263,7 +271,8 @@ impl RunState {
         Ok(Claim { state: self, name: Some(name), kind })
     }
 
-    /// Frees the names of the steps inside one that begins another try, which gets their values again.
+    /// Frees the names of the steps inside `outer`, whose function is about to be called again. That call
+    /// repeats the inner steps, and gets their saved values.
     pub(super) fn free_nested(&self, outer: &str) {
         let mut names = self.names();
         for name in names.nested.remove(outer).unwrap_or_default() {
@@ -281,7 +290,7 @@ impl RunState {
         self.names().series.clone()
     }
 
-    /// Returns the positions of the series that the stored waits and loops show.
+    /// Returns the position of each series according to the stored waits and loops.
     pub(super) fn stored_series(&self) -> Series {
         positions(&self.names().stored)
     }
@@ -305,7 +314,8 @@ impl RunState {
         }
     }
 
-    /// Drops a wait that has lost a race. If it had taken a signal of a series, that one is unread again.
+    /// Removes a wait that has lost a race. If the wait had received a signal of a series, that signal counts
+    /// as unread again.
     pub(super) fn abandon(&self, name: &str) {
         let mut names = self.names();
         names.remove(name, StepKind::Wait);
@@ -335,8 +345,8 @@ impl Names {
     }
 }
 
-/// The signals of a series do not count towards the limits, because their backlog must not stop the job that
-/// reads them. The server limits their size.
+/// Returns whether a record counts towards the job's limits. The signals of a series do not, because a
+/// backlog of them must not stop the job that reads them. The server limits their size instead.
 fn is_counted(name: &str, step: &Stored) -> bool {
     step.state.kind() == StepKind::Step || numbered(name, '#').is_none()
 }

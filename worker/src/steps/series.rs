@@ -35,7 +35,7 @@ pub(super) fn raise(all: &mut Series, series: &str, (waits, received): (u64, u64
     *known = (known.0.max(waits), known.1.max(received));
 }
 
-/// Returns the positions of the series that the stored loops and waits show.
+/// Returns the position of each series according to the stored loops and waits.
 pub(super) fn positions([steps, waits]: &[HashMap<String, Stored>; 2]) -> Series {
     let mut all = Series::new();
     for Loop { series } in steps.values().filter_map(Stored::read) {
@@ -49,8 +49,9 @@ pub(super) fn positions([steps, waits]: &[HashMap<String, Stored>; 2]) -> Series
     all
 }
 
-/// The signals of one series that no wait had taken when a run first used the series. The calls of the run do
-/// not tell that, because a loop that has been renamed or reset may have taken and deleted signals.
+/// The signals of one series that were unread when this run first used the series. They are found in the
+/// stored records. Counting the run's calls of `receive` would be wrong, because a loop that was later
+/// renamed or reset may have received and deleted signals.
 #[derive(Debug)]
 pub(super) struct Backlog {
     unread: BTreeSet<u64>,

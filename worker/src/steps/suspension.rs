@@ -24,17 +24,20 @@ impl Drop for Opened<'_> {
 }
 
 impl RunState {
-    /// Stores the response to a request about `waits` that had the time `latest`.
+    /// Records the server's response to a request about `waits`. `latest` is the `not_before` time of that
+    /// request.
     pub(super) fn note_ends(&self, waits: &[OpenWait], ended: Vec<StepView>, latest: Option<Timestamp>) {
-        // The response may have been cut off after its last end.
+        // The response may omit later ends, so the other waits are only known to be open until the last end
+        // in it.
         let checked = ended.last().map(|last| last.at).or(latest).unwrap_or_default();
         if ended.is_empty() {
-            // A notification would restart the search for a neglected step.
+            // Do not notify the waiting calls, because that would restart their timer for detecting a
+            // neglected step.
             return self.activity.with_waits(|open| open.note_sent(waits, checked));
         }
         self.activity.change_waits(|open| {
             for step in ended {
-                // The turn of a loop may have abandoned a wait during a check.
+                // Ignore a wait that the turn of a loop has abandoned while the check was in flight.
                 if latest.is_none() || open.is_undecided(&step.name) {
                     let name = step.name.clone();
                     open.end(&name, &self.insert(&name, step.into()));
@@ -135,8 +138,8 @@ impl JobCtx {
             Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
             answer => return Ok(answer?.ended),
         }
-        // A server before 0.1.3 takes one wait: one whose signal is there, or that with the earliest
-        // deadline.
+        // A server before 0.1.3 accepts only one wait per request. Send a wait whose signal has arrived, or
+        // else the first one, which has the earliest deadline.
         let has_signal = |wait: &&OpenWait| {
             wait.signals.iter().chain([&wait.name]).any(|it| state.ended_wait(it).is_some())
         };
@@ -151,7 +154,8 @@ impl JobCtx {
     }
 }
 
-/// Version 0.1.2 has stored concurrent waits as one. Their timeouts count from the start of that one.
+/// Version 0.1.2 stored concurrent waits as one joint wait. If the job has such a record, this makes the
+/// timeouts of `waits` count from the start of the joint wait.
 fn continue_joint_wait(state: &RunState, waits: &mut [OpenWait]) {
     let mut names = Vec::from_iter(waits.iter().map(|wait| wait.name.as_str()));
     names.sort_unstable();

@@ -12,9 +12,10 @@ use crate::log::{self, WarnedKinds};
 use crate::worker::BLOCKING_GRACE_DEFAULT;
 
 tokio::task_local! {
-    /// The place from which this thread was started.
+    /// The step and loop that have started the blocking work on this thread.
     static INHERITED: Place;
-    /// Each thread of a step with a timeout holds a clone.
+    /// Each thread that a step with a timeout starts holds a clone, so the channel closes when all of them
+    /// have ended.
     static THREADS: mpsc::Sender<()>;
 }
 
@@ -29,8 +30,8 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    /// Returns the caller's place. Warns if the caller may be a task that a running step has spawned, because
-    /// tokio does not pass on the step.
+    /// Returns the step and loop in which the caller runs. Warns if the caller may be a task that a running
+    /// step has spawned, because a spawned task does not inherit the task-local name of the step.
     pub(crate) fn of(job: &JobCtx) -> Place {
         static WARNED: WarnedKinds = WarnedKinds::new();
         let place = Place::current();

@@ -38,7 +38,8 @@ pub(super) fn within(name: &str, timeout: Duration) -> OpenWait {
     OpenWait::new(name.to_owned(), Vec::new(), Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX))
 }
 
-/// A wait lets the running steps finish first, so it would wait for its own step for ever.
+/// Refuses a wait inside a step. A wait lets the running steps finish first, so it would wait for the
+/// enclosing step for ever.
 pub(super) fn check_outside_step(name: &str) -> Result<(), Error> {
     let refusal = |step: &String| {
         Error::Invalid(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
@@ -100,7 +101,8 @@ impl JobCtx {
         self.value_of(within(name, timeout), true).await
     }
 
-    /// `is_signal` says whether applications send signals to the name of the wait.
+    /// Waits, and returns the value of the signal, or `None` after the timeout. `is_signal` says whether
+    /// applications send signals to the name of the wait itself.
     async fn value_of<T: DeserializeOwned>(
         &self,
         wait: OpenWait,
@@ -154,7 +156,8 @@ impl JobCtx {
         }
         let [following, unread] =
             [received + 1, state.next_signal(series, received)].map(|it| format!("{series}#{it}"));
-        // The steps are loaded in pages, which can miss a signal and include a later one.
+        // The records are loaded in pages while signals arrive, so a signal can be missing although a later
+        // one was loaded. The wait then asks for both.
         let may_be_missed = following != unread && state.get(&following, StepKind::Wait).is_none();
         let signals = [&*unread, &following];
         let signals = &signals[..=usize::from(may_be_missed)];
@@ -164,8 +167,9 @@ impl JobCtx {
         Ok(first.map(|first| first.value))
     }
 
-    /// Returns how far each series had come when the job was cancelled. A compensation does not replay the
-    /// calls that have led there.
+    /// Returns the position of each series at the time of the job's cancellation, or nothing outside a
+    /// compensation. A compensation needs these positions because it does not replay the handler's calls of
+    /// `receive`.
     async fn series_before_cancellation(&self, state: &RunState) -> Result<Series, Error> {
         if OnCancel::of(self.headers()) != Some(OnCancel::Woken)
             || !state.has_on_cancel.load(Ordering::Acquire)
