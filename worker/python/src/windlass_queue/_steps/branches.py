@@ -1,6 +1,7 @@
-"""Finds out whether a task or thread of a handler is working, or is blocked by other branches.
+"""Finds out whether a branch of a handler is working, or is only waiting for other branches.
 
-Python has no event for this, so these functions read the branch's stack as a debugger does.
+A branch is one of the handler's tasks or threads. Python has no event for a blocked branch, so these
+functions read its stack as a debugger does.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from .._core import has_event_loop, log
 
 Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 
-#: The modules in which one branch waits for another.
+#: A branch whose innermost frame is in one of these modules is waiting for another branch.
 _JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
 _LOCKS = ("asyncio.locks", "anyio.")
 #: How long the consumers of a queue may clean up after a suspension, in seconds.
@@ -27,7 +28,11 @@ def current_branch() -> Branch:
 
 
 def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
-    """With `has_waiting_thread`, a branch that may be awaiting that thread counts as blocked."""
+    """Whether a branch is doing work of its own, such as I/O, instead of waiting for another branch.
+
+    `has_waiting_thread` says that a thread of the handler is in a wait. A branch that may be awaiting that
+    thread then counts as blocked.
+    """
     if isinstance(branch, threading.Thread):
         frame = branch.is_alive() and sys._current_frames().get(branch.ident or 0)
         joins = (*_JOINS, "selectors") if has_waiting_thread else _JOINS
@@ -35,7 +40,8 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
     frames, future = _awaited_by(branch)
     if future is None or future.done():
         return not branch.done()
-    # A task and the result of `gather` are instances of subclasses. The result of `shield` shows its callback.
+    # Awaiting a task, `gather` or `shield` means waiting for other branches. The first two are subclasses of
+    # `Future`, and the future of `shield` is recognised by the callback in its `repr`.
     if type(future) is not asyncio.Future or not frames or "shield." in repr(future):
         return False
     modules = [it.f_globals.get("__name__", "") for it in frames]
@@ -43,7 +49,8 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
         return False
     if not modules[-1].startswith(_JOINS):
         return not has_waiting_thread
-    # anyio, on which httpx is built, waits for its sockets with events. Its memory streams connect tasks.
+    # anyio, on which httpx is built, uses events to wait for its sockets, so a wait inside anyio counts as
+    # work. Its memory streams are the exception, because they connect tasks.
     is_socket = any(it.startswith("anyio.") for it in modules) and "anyio.streams.memory" not in modules
     return is_socket or frames[-1].f_code.co_name == "sleep"
 
@@ -62,7 +69,10 @@ def joins_queue(branch: Branch) -> bool:
 
 
 def is_in_wait_for(coroutine: Any) -> bool:
-    """Whether this running coroutine was passed to `asyncio.wait_for`, which gives it a task before Python 3.12."""
+    """Whether this running coroutine was passed to `asyncio.wait_for`.
+
+    Before Python 3.12, `wait_for` runs the coroutine in a new task. Later versions await it directly.
+    """
     task, caller = asyncio.current_task(), coroutine.cr_frame.f_back
     if task and task.get_coro() is coroutine:
         return "_release_waiter" in repr(task)
@@ -91,14 +101,18 @@ def _awaited_by(task: asyncio.Task[Any]) -> tuple[list[FrameType], asyncio.Futur
 
 
 def join_of(branch: Branch) -> object:
-    """Returns the future that a task awaits. It changes when the task goes on."""
+    """Returns the future that a task is awaiting.
+
+    A different result later shows that the task has continued.
+    """
     return _awaited_by(branch)[1] if isinstance(branch, asyncio.Task) else None
 
 
 def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
-    """Cancels `parent` if it is about to go on after these tasks, as after `asyncio.wait` or `return_exceptions`.
+    """Cancels `parent` if it would otherwise continue after `tasks` have ended with `Suspended`.
 
-    An earlier cancellation would interrupt their clean-up.
+    That happens after `asyncio.wait`, or `gather` with `return_exceptions`. The cancellation comes only when
+    the tasks have ended, because an earlier one would interrupt their clean-up.
     """
     if isinstance(parent, asyncio.Task) and not is_working(parent) and (join := _awaited_by(parent)[1]):
 
@@ -113,12 +127,16 @@ def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
         for task in tasks:
             task.add_done_callback(cancel)
         if joins_queue(parent):
-            # The remaining items have no consumer any more, so the call might never return.
+            # The suspended tasks consume no further items, so `Queue.join` might never return.
             parent.get_loop().call_later(_QUEUE_TIME, lambda: join.done() or parent.cancel())
 
 
 def _group_fails(task: asyncio.Task[Any]) -> bool:
-    """A `TaskGroup` raises the suspension itself. Since Python 3.13, a cancellation would stay pending after that."""
+    """Whether the task is in a `TaskGroup` that is about to raise the errors of its tasks.
+
+    The group then raises `Suspended` itself. The task must not also be cancelled, because since Python 3.13
+    that cancellation would stay pending.
+    """
     return any(
         it.f_globals.get("__name__") == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self"))
         for it in _awaited_by(task)[0]

@@ -33,7 +33,7 @@ from .unfinished import encode_or_convert, find_unfinished
 F = TypeVar("F", bound=Callable[..., Any])
 
 ERROR_CHARACTERS_MAX = 2_000
-#: Returns the record to save for an error of a step's function.
+#: A function that turns the error of a step's function into the record to save.
 OnError = Callable[[Exception], dict[str, Any]]
 
 
@@ -100,15 +100,18 @@ class StepCall:
                 yield
         except BaseException as error:
             self._scope.is_over = True
-            # A job that is stopped keeps its partial output until it runs again.
+            # Discard the output of the failed call. A job that is being stopped keeps it until the job runs
+            # again.
             if self._scope.has_emitted and not (job := steps.job).stop.is_set():
                 job.send_output(encode_json({"discard": self._key.name}))
             if not isinstance(error, Exception):
-                # It has lost a race. Later runs get the winner first, and cancel this step before it begins.
+                # If another outcome has returned since this call began, the step was cancelled as the loser
+                # of a race. That needs no warning: later runs get the winner first, and cancel this step
+                # before it begins.
                 if steps.table.is_ordered and steps.waits.last_outcome[0] > began_in:
                     steps.unsaved.discard(self._key.name)
                 raise
-            # The next call of the function passes its inner steps again.
+            # A retry calls the function again, and its inner steps then use the same names.
             steps.free(self._scope.used)
             if self._on_error is None:
                 raise
@@ -120,10 +123,12 @@ class StepCall:
     def _save(self) -> None:
         self._steps.unsaved.discard(self._key.name)
         if not self._steps.app.strict_values and not is_built_in(self._value):
-            # The errors and writes of a generator in the value count as those of the function.
+            # Generators in the value run only now. Their errors and writes count as those of the step's
+            # function.
             with self._calling():
                 self._value, failure = try_read_iterators(self._value)
-                # An invalid item or a closed cursor would fail every attempt, so `_encode` reports it.
+                # An invalid item or a closed cursor would fail in every attempt. Such an error is not raised
+                # here, so that `_encode` fails and the step is recorded as having run.
                 if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
                     raise failure.error
         self._scope.is_over = True
@@ -147,12 +152,14 @@ class StepCall:
 
     def _store(self, plain: Any) -> None:
         forget = self._steps.table.backoffs([self._key])
-        # A later run skips the function, so the end of the turn would miss the inner steps.
+        # Delete the inner steps with this save. A later run skips the function and never learns their names,
+        # so the end of the turn could not delete them.
         if self._scope.turns and not self._failure.get("wait"):
             forget |= self._scope.used
         with ignoring("unsupported"):
             return self._steps.store(self._key, plain, forget or None)
-        # The function has had its effect, so its result must be saved on an older server too.
+        # An older server does not support `forget`. The function has had its effect, so save its result
+        # without deleting anything.
         self._steps.store(self._key, plain)
 
 
@@ -191,7 +198,11 @@ def _log_late_success(jobs: Sequence[RunningJob], step: str | None, call: future
 
 
 async def call_in(scope: Scope, async_method: str, function: Callable[..., Any], *args: Any) -> Any:
-    """Awaits the call of an async function. Any other runs in a thread, where it may use the blocking methods."""
+    """Calls the function of a turn or compensation, and returns its result.
+
+    With an event loop, a function that is not async runs in a thread, where it may use the blocking methods
+    of `Job`.
+    """
 
     def call() -> Any:
         scope.owner = current_branch()

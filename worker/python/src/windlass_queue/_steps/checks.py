@@ -30,7 +30,9 @@ class Checks:
 
     @contextlib.contextmanager
     def around_work(self, subject: str) -> Iterator[Callable[[], None]]:
-        """Encloses the function of a step or turn. Yields the check to call before its result is saved."""
+        """Surrounds the call of a step's or turn's function, and yields a check to call before its result is
+        saved.
+        """
 
         def check() -> None:
             if any(transaction.is_active for transaction in written):
@@ -57,14 +59,20 @@ class Checks:
 
 
 def uses_django() -> bool:
-    """A handler may use Django's models without the Windlass application."""
+    """Whether Django is set up in this process.
+
+    This does not look for Windlass in `INSTALLED_APPS`, because a handler may use Django's models without it.
+    """
     is_ready = getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False)
-    # Older versions cannot list only the connections that exist.
+    # Versions before 4.1 cannot list the existing connections without creating the others.
     return bool(is_ready and "django.db" in sys.modules and sys.modules["django"].VERSION >= (4, 1))
 
 
 def is_autocommit(connection: Any) -> bool:
-    """SQLAlchemy keeps a transaction object in autocommit mode too."""
+    """Whether the driver's connection is in autocommit mode.
+
+    This asks the driver, because SQLAlchemy has a transaction object in that mode too.
+    """
     driver = getattr(connection.connection, "dbapi_connection", None)
     return getattr(driver, "autocommit", None) is True or getattr(driver, "in_transaction", None) is False
 

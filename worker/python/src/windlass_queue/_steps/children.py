@@ -16,7 +16,7 @@ from .table import Key
 #: The name of the batch.
 _NODE = "jobs"
 _ADVICE = "it must get the same jobs in the same order in every run, so compute the list in a step"
-#: The server's errors for a batch that has ended as it should, but whose results do not fit into a signal.
+#: Matches the server's errors for a batch that has finished, but whose results do not fit into a signal.
 _UNUSABLE_RESULTS = re.compile(r"the result of \S+ cannot be passed on|the results of the earlier jobs exceed")
 
 
@@ -36,8 +36,9 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
     with steps.claim(key):
         with await steps.run.working():
             await steps.reach(key)
-            # A job waits only after it has closed the batch, so a stored wait shows that nothing is left to add. The
-            # exception is a wait that a cancellation has interrupted, because its jobs must start again.
+            # The wait is stored only after the batch was closed, so a stored wait means that all jobs were
+            # added. The exception is a wait that a cancellation has interrupted: a compensation must start
+            # its jobs again.
             if not (wait := steps.table.get(key)) or (wait["state"] == "suspended" and steps.is_compensating()):
                 if not jobs:
                     return [] if results else None
@@ -70,10 +71,11 @@ def _read(signal: dict[str, Any], name: str, total: int, digest: str, wants_resu
             raise failed(error)
         if wants_results:
             raise failed(error, "if the handler needs no results, pass results=False; ")
-        # A deployment has added the option after the batch had started.
+        # The batch was started before a deployment added `results=False`, and its results are no longer
+        # needed.
         return None
     results = signal.get("result")
-    # A batch that keeps no results sends the numbers of its jobs instead.
+    # A batch that keeps no results sends counts of its jobs instead.
     count = len(results) if isinstance(results, list) else None
     if isinstance(results, dict) and "total" in results:
         if wants_results:

@@ -14,12 +14,15 @@ from typing import Any
 from .._core import OutgoingJob
 from .._workflows import sorted_json
 
-#: With the pairs for the number and the kinds of the jobs, these fill the 1,024 bytes that the server accepts.
+#: The number of payload paths that get a pair. Together with the pairs for the number and the kinds of the
+#: jobs, they fill the 1,024 bytes that the server accepts.
 _PATHS_MAX = 62
-#: Another language may encode the same jobs differently, so its names must differ.
+#: The libraries of other languages may encode the same jobs differently. The salt gives their pairs other
+#: names, so that they are not compared with these.
 _SALT = b"py"
 
-#: The rank of a job's kind, and the names of the members that lead to a scalar.
+#: The location of a scalar in the payloads: the index of the job's kind in order of first appearance,
+#: followed by the names of the members that lead to the scalar.
 _Path = tuple[object, ...]
 
 
@@ -45,7 +48,10 @@ def digest_of(jobs: Sequence[OutgoingJob[Any]]) -> str:
 
 
 def digests_agree(stored: str | None, new: str) -> bool:
-    """A batch that an older version has started has no digest, or one without pairs."""
+    """Whether the two digests have the same values for the names that they share.
+
+    A batch that an older version has started has no digest, or one without pairs, and agrees with any digest.
+    """
     values = _pairs(stored or "")
     return all(values.get(name, value) == value for name, value in _pairs(new).items())
 
@@ -59,7 +65,10 @@ def _hash(value: object) -> str:
 
 
 def _with_named_arguments(payload: Any) -> Any:
-    """A Django task has its positional arguments in an array, but their order matters."""
+    """Turns the positional arguments of a Django task into a dict.
+
+    The digest ignores the order within an array, but the order of these arguments matters.
+    """
     match payload:
         case {"args": list(args), "kwargs": dict()}:
             return {**payload, "args": dict(enumerate(args))}

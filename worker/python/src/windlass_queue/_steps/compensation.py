@@ -1,4 +1,7 @@
-"""Runs `on_cancel`, which asks for a run after a cancellation, and compensates in that run."""
+"""Implements `on_cancel`, which asks the server to run the job again if it is cancelled.
+
+In that run, `on_cancel` calls the compensation.
+"""
 
 import contextlib
 import threading
@@ -51,7 +54,10 @@ async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) 
 
 
 def _stop_when_cancelled(steps: Steps, finished: threading.Event) -> None:
-    """The server does not interrupt a job with a compensation, because it cannot know whether a step is running."""
+    """Polls for a cancellation, and then stops the handler if it is in no step.
+
+    The server does not interrupt a job with a compensation, because it cannot know whether a step is running.
+    """
     job, run = steps.job, steps.run
 
     def is_over() -> bool:

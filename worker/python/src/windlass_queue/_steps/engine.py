@@ -1,4 +1,7 @@
-"""Gives the calls of one run their names, and loads and saves their records. `Job` has the public methods."""
+"""Reserves the names of one run's steps and waits, and loads and saves their records.
+
+The public methods are those of `Job`.
+"""
 
 import asyncio
 import contextlib
@@ -46,16 +49,20 @@ T = TypeVar("T")
 #: The limits of one job. Every run loads all of its steps.
 STEPS_MAX = 10_000
 STEP_BYTES_MAX = 64 * 1024 * 1024
-#: How long a branch holds back `Suspended` for running steps, in seconds. One of them may need a lock that it holds.
+#: How long a branch delays `Suspended` so that running steps can finish, in seconds. The delay is limited
+#: because a step may need a lock that this branch holds.
 _BRANCH_WAIT = 60.0
 
 
 class WaitInStep(Dead, RuntimeError):
-    """A suspension inside a step would repeat the step's effect."""
+    """A step has tried to wait.
+
+    That is refused, because a suspension inside a step would repeat its effect.
+    """
 
 
 class TooLarge(Dead):
-    """The job or a proxy has no room for a value."""
+    """A value exceeds the job's limit for steps, or the request size that the server or a proxy accepts."""
 
 
 class Steps:
@@ -69,25 +76,27 @@ class Steps:
         job.uses_steps, job.expects_lost_lease, job.on_stop = True, self.run.expects_lost_lease, self.run.notify
         #: The names that this run has used, and whether `save` used them.
         self.claimed: dict[Key, bool] = {}
-        #: The steps that have no final outcome yet.
+        #: The calls of `step` and `try_step` that have neither succeeded nor finally failed.
         self.undecided: Calls = {}
         #: The calls of `try_step` that have not returned.
         self.tried: Calls = {}
-        #: The turns in progress of the loops that were called in the handler's context.
+        #: The running turns of loops. A loop in a thread that lacks the handler's context is not included.
         self.turns: Calls = {}
         self.unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
-        #: The plain steps whose last call has raised an error or was cancelled.
+        #: The names of the steps whose function was called, but has not produced a record because it raised
+        #: an error or was cancelled.
         self.unsaved: set[str] = set()
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
         self.has_compensation = self.has_own_names = False
-        #: Whether the handler was in `Queue.join` when a task got `Suspended`. It then goes on without an exception.
+        #: Whether the handler was in `Queue.join` when one of its tasks got `Suspended`. The join does not
+        #: pass on that exception, so the handler continues without seeing it.
         self.misses_suspension = False
         #: Called when the handler has ended.
         self.on_finish: Callable[[], object] = bool
 
     def tracked(self, call: str, start: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
-        """Returns a coroutine that `check_awaited` reports unless it has started."""
+        """Wraps a call in a coroutine, which `check_awaited` reports if the handler never starts it."""
 
         async def run() -> T:
             self.unstarted.pop(key, None)
@@ -113,7 +122,8 @@ class Steps:
             return
         others = set() if scope.is_unwinding else tasks_of(self.job)
         owners = [it.owner for it in (self.run.root, *scope.chain())]
-        # A task that awaits this one gets the exception too, as that of `wait_for` does before Python 3.12.
+        # A task that awaits this one gets the exception too, such as the task that `wait_for` creates before
+        # Python 3.12. asyncio must not log it for any of them.
         for receiver in {task} | {it for it in others if it not in owners and not is_working(it)}:
             receiver.remove_done_callback(retrieve_suspension)
             receiver.add_done_callback(retrieve_suspension)
@@ -123,7 +133,7 @@ class Steps:
         scope.is_unwinding = True
 
     def check_awaited(self) -> None:
-        """Called when the handler has returned."""
+        """Raises `TypeError` if the handler has returned without awaiting one of its calls."""
         self.run.root.has_returned = True
         unstarted, self.unstarted = self.unstarted.values(), {}
         if calls := {it: call for call, it in unstarted if inspect.getcoroutinestate(it) == inspect.CORO_CREATED}:
@@ -134,7 +144,11 @@ class Steps:
             raise TypeError(f"the handler never awaited {call}, so that call did nothing; write await before it")
 
     async def finish(self) -> None:
-        """A step that outlives its handler would be repeated by the next attempt, or act after the job's success."""
+        """Refuses new steps after the handler has ended, and waits for the running ones.
+
+        A step that outlived its handler would be repeated by the next attempt, or act after the job's
+        success.
+        """
         run = self.run
         run.close()
         self.on_finish()
@@ -152,7 +166,10 @@ class Steps:
 
     @contextlib.contextmanager
     def claim(self, key: Key, *, by_save: bool = False, may_wait: bool = False) -> Iterator[None]:
-        """Refuses a name that this run has used. After an error the name is free again, for a retry loop."""
+        """Reserves a name, and refuses one that this run has already used.
+
+        If the enclosed code raises, the name is freed, so that the handler can try the step again.
+        """
         check_name(name := key.name)
         run, scope, branch = self.run, self.scope(), current_branch()
         if run.root.has_returned and not run.ending and not scope.step:
@@ -160,7 +177,8 @@ class Steps:
         run.check_alive()
         self.checks.before_step(name)
         if self.turns and not by_save and not running.get():
-            # It would outlast its turn, and every later turn would get its value.
+            # If the call belongs to the loop, its turn would not delete the record, and every later turn
+            # would get the same value.
             advice = "start the thread with contextvars.copy_context().run"
             raise Dead(f"the thread of {name!r} cannot tell whether it belongs to the running loop; {advice}")
         if scope.step and (may_wait or key.space == "waits"):
@@ -169,7 +187,8 @@ class Steps:
         with run.lock:
             if key in self.claimed and not (by_save and self.claimed[key]):
                 advice = f'give steps and waits different names, also in concurrent loops, such as f"{name}-{{n}}"'
-                # A retry could succeed by skipping the work that this name stands for.
+                # The job becomes dead, because a retry would find the first call's record and could succeed
+                # without doing the second call's work.
                 raise Dead(f"the name {name!r} is used twice in this job; {advice}")
             if not by_save:
                 scope.use(key)
@@ -184,7 +203,8 @@ class Steps:
             raise
         finally:
             with run:
-                # Later runs skip the calls inside a step, so those must not affect the order.
+                # Later runs skip the calls inside a step, so these calls must not affect the order of
+                # outcomes.
                 if not (scope.step and self.table.is_ordered):
                     self.waits.last_outcome = run.version, branch
                 scope.add_active(-1)
@@ -208,7 +228,10 @@ class Steps:
             raise Dead(f"a job may have at most {STEPS_MAX} steps; use loop, or enqueue another job")
 
     def is_stale(self, key: Key) -> bool:
-        """Whether an entry is from before the caller's turn, as after a deployment or in a compensation."""
+        """Whether an entry was stored before the caller's turn began.
+
+        Such entries are left after a deployment has changed a loop, and in a compensation.
+        """
         return self.table.is_older(key, self.scope().began_at)
 
     def has(self, key: Key) -> bool:
@@ -268,14 +291,19 @@ class Steps:
         if (membership := self.job.headers.get("windlass-workflow")) is None:
             raise RuntimeError(f"job {self.job.id} is not part of a batch; use jobs.enqueue_many or run_all")
         workflow, node, _ = membership.split("/")
-        # A finished step or turn is skipped, so its additions must not shift the keys of the others.
+        # Each step and turn has its own keys. A later run skips the finished ones, and the keys of the
+        # remaining additions must not change because of that.
         scope = self.scope()
         with self.run.lock:
             keys = scope.additions = scope.additions or ContentKeys(f"{self.job.id} {scope.step or ''}{scope.turns}")
         return Addition(self.app, self.flows, workflow, node, keys, WorkflowHandle(self.app, self.flows, workflow))
 
     def advance_series(self, name: str, calls: int, received: int) -> None:
-        """Never moves back. A call that a deployment has added before a loop may be ahead of the loop's record."""
+        """Moves the position of a series forward, but never back.
+
+        If a deployment has added a `receive` before a loop, the position may be ahead of that in the loop's
+        record.
+        """
         known = self.series.get(name, (0, 0))
         self.series[name] = max(known[0], calls), max(known[1], received)
         for scope in self.scope().chain():
@@ -291,7 +319,10 @@ class Steps:
             raise Dead(f"the job was cancelled, but has reached the unfinished step or wait {name!r}; {advice}")
 
     async def commit(self, key: Key, plain: Any, forget: Collection[Key] | None = None, **members: Any) -> None:
-        """Like `store`, outside a step."""
+        """Calls `store` for a value that no step function has produced.
+
+        The job is not suspended during the save.
+        """
         with await self.run.working():
             await offload(lambda: self.store(key, plain, forget, **members))
 
@@ -333,7 +364,10 @@ class Steps:
         self.table.put(key, {"state": "saved", "value": plain, "ended_at": at}, len(data), removed)
 
     def request(self, name: str, send: Callable[[], T]) -> T:
-        """Sends a request with the job's lease. Stops the handler if that is lost, so that it runs no further step."""
+        """Sends a request that needs the job's lease.
+
+        If the lease is lost, this ends the run, so that the handler begins no further step.
+        """
 
         def send_after_output() -> T:
             self.flows.flush(self.job, with_progress=False)
@@ -342,7 +376,8 @@ class Steps:
         with ignoring("stale_lease"):
             return persist(self.job, send_after_output)
         if self.has_compensation or ON_CANCEL_HEADER in self.job.headers:
-            # This is how the server wakes a cancelled job, which must not be interrupted.
+            # The server ends the lease of a cancelled job in order to run its compensation. Treat that as a
+            # suspension, so that the running steps are not interrupted.
             self.run.end("suspended", name)
             raise Suspended(name)
         self.job.ask_to_stop("lease_lost")
@@ -350,12 +385,14 @@ class Steps:
 
     async def wait(self, key: Key, **members: Any) -> dict[str, Any]:
         await self.reach(key)
-        # A signal may arrive before its turn. Any other entry has the deadline or the timeout of another wait.
+        # A signal may arrive before the turn that waits for it. Any other entry from before the turn belongs
+        # to an earlier wait, whose deadline or timeout this one must not inherit.
         if self.is_stale(key) and self.table.get(key)["state"] != "signalled":
             advice = f"reach the wait in every run of a turn, give it another name, or run {self.reset_command(key)}"
             raise Dead(f"the wait {key.name!r} began before this turn of its loop; {advice} and retry")
         if not self.table.end_of(key):
             self.check_not_cancelled(key.name)
-        # A backoff has no claim. It is part of a step, which the end of a turn does not cancel.
+        # The wait for a backoff is not claimed. It belongs to a `try_step`, so it gets the handler's scope,
+        # where the end of a turn does not cancel it.
         scope = self.scope() if key in self.claimed else self.run.root
         return await self.waits.wait(without_none({"name": key.name, **members}), scope)

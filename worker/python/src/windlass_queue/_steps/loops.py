@@ -19,12 +19,13 @@ from .unfinished import refuse_unfinished
 async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> Any:
     check_function(function, f"loop({name!r}, turn, 0)")
     key, codec = Key("steps", name := steps.own_name(name)), result_codec(function, steps.app.strict_values)
-    # `series` has the positions of the series that the finished turns have read.
+    # The member `series` stores how far the finished turns have read each series of signals.
     record: Any = {"turn": 0, "state": encode(codec, start), "done": False, "series": {}}
     with steps.claim(key), steps.order.calling(key):
         await steps.reach(key)
         if not steps.has(key):
-            # This marks the start of the first turn, so that it inherits no earlier step.
+            # The time of this record marks the start of the first turn, so that earlier steps do not count as
+            # part of that turn.
             steps.check_not_cancelled(name)
             await steps.commit(key, record)
         await steps.waits.deliver(key)
@@ -57,11 +58,13 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
 
 async def _run_turn(steps: Steps, name: str, scope: Scope, function: Callable[[Any], Any], state: Any) -> Any:
     with await steps.run.working(name):
-        # A turn that follows a save of this run has queued behind the loaded outcomes already.
+        # Only a turn that an earlier run began must wait here. If this run has saved the loop's record, the
+        # loaded outcomes have already returned before it.
         if scope.began_at < math.inf:
             await steps.waits.wait_for_replay(is_turn=True)
         steps.check_not_cancelled(name)
-    # Loops may run side by side in plain threads, which have no context to pass on.
+    # Do not count a loop in a thread that lacks the handler's context. `Steps.claim` would otherwise refuse
+    # the loop's own steps, and those of loops in other such threads.
     counted = steps.run.counting(steps.turns if running.get() else {})
     with counted, scope.entered(), steps.checks.around_work(f"a turn of {name!r}") as check:
         following = await call_in(scope, "aloop", function, state)
@@ -77,7 +80,10 @@ async def _run_turn(steps: Steps, name: str, scope: Scope, function: Callable[[A
 
 
 async def _save_turn(steps: Steps, key: Key, scope: Scope, record: Any) -> None:
-    """Deletes the records of the turn. The signals of the waits that have lost a race stay for the next one."""
+    """Saves the loop's new record, and deletes the turn's steps and waits in the same commit.
+
+    If a wait has lost a race, its signal is kept for the next turn.
+    """
     table, abandoned = steps.table, {it for it, is_signal in scope.losers.items() if is_signal}
     for loser in scope.losers.keys() - abandoned:
         table.unread.restore(table.get(loser).get("value"))
@@ -90,7 +96,10 @@ async def _save_turn(steps: Steps, key: Key, scope: Scope, record: Any) -> None:
 
 
 def _with_unknown_fields(new: Any, stored: Any, known: Any) -> Any:
-    """Adds the fields of the `stored` state that its type lacks. `known` is that state as the type has read it."""
+    """Copies the fields that the state's type does not have from `stored` to `new`.
+
+    `known` is `stored` after it was decoded to that type and encoded again, so it lacks exactly these fields.
+    """
     match new, stored, known:
         case _ if stored == known:
             pass

@@ -1,4 +1,4 @@
-"""Makes the times of a job's records show the order in which the handler has got their outcomes."""
+"""Chooses the times of new records, so that their order is the order in which the handler got the outcomes."""
 
 import contextlib
 import math
@@ -17,17 +17,20 @@ T = TypeVar("T")
 class Order:
     def __init__(self, run: Run, table: StepTable) -> None:
         self._run, self._table = run, table
-        #: Held during a request about waits, and during a save that deletes waits, which that request would restore.
+        #: Held during a request about waits, and during a save that deletes waits. If the two overlapped, the
+        #: request could register a deleted wait again.
         self.changing_waits = threading.Lock()
-        #: The unfinished steps and loops outside steps, and whether two of them have ever run side by side.
+        #: The unfinished calls of steps and loops, without those inside a step. `_has_branches` says whether
+        #: two of them have ever run concurrently.
         self._calls: set[Key] = set()
         self._has_branches = False
-        #: The version of the run at which each of them has sent a save whose outcome is not queued yet, ascending.
+        #: The calls that have sent a save and have not queued its outcome yet. Each has the version of the
+        #: run at which it sent the save, in ascending order.
         self.saving: dict[Key, int] = {}
 
     @contextlib.contextmanager
     def calling(self, key: Key) -> Iterator[None]:
-        """Encloses the call of a step or loop."""
+        """Counts a step or loop as unfinished while the enclosed code runs."""
         with self._run.lock:
             if (scope := self._run.root.current()).step is None:
                 self._has_branches |= len(self._calls) > len([*scope.chain()])
@@ -40,18 +43,26 @@ class Order:
                 self.saving.pop(key, None)
 
     def is_saving_since(self, version: int) -> bool:
-        """Whether a save from before this version is in flight. It may get an earlier time than a known outcome."""
+        """Whether a save that began at or before this version of the run is still in flight.
+
+        Such a save may get an earlier time than an outcome that is already known, so that outcome must wait.
+        """
         return next(iter(self.saving.values()), math.inf) <= version
 
     def save(self, key: Key, send: Callable[[dict[str, Any]], T]) -> T:
         with self._run.lock:
             if key in self._calls and self._table.is_ordered:
                 self.saving.setdefault(key, self._run.version)
-        # Sequential steps may share a time, or fast ones would push the times ahead of the clock.
+        # Sequential steps may share a millisecond. Otherwise fast steps would push the times ahead of the
+        # server's clock.
         return self.request(send, self._table.latest + self._has_branches)
 
     def request(self, send: Callable[[dict[str, Any]], T], not_before_ms: float) -> T:
-        """Passes further members of the body to `send`. If the server is too old, the run continues without an order."""
+        """Calls `send` with the members that an ordered run adds to the request's body.
+
+        If the server is too old for them, this calls `send` again without them, and the run continues
+        unordered.
+        """
         if self._table.is_ordered:
             try:
                 return send({"not_before_ms": not_before_ms})

@@ -14,9 +14,10 @@ from .engine import Steps, WaitInStep
 from .run import Calls
 from .table import Key
 
-#: Doubling stops here. A longer delay that the handler has asked for is kept.
+#: The backoff stops doubling at this delay. A longer delay that the handler has asked for is kept.
 _BACKOFF_MS_MAX = 3_600_000
-#: How long one run holds back `StepFailed` for other steps, in seconds. One of them may wait for that error.
+#: How long `StepFailed` is held back so that concurrent steps can finish, in seconds. The delay is limited
+#: because one of these steps may be waiting for that error.
 _SIBLINGS_WAIT = 60.0
 
 
@@ -34,7 +35,8 @@ async def try_step(
         return max(backoff_ms, min(backoff_ms << min(failures - 1, 32), _BACKOFF_MS_MAX))
 
     def record_of(raised: Exception) -> dict[str, Any]:
-        # An error after a stop is probably its consequence, such as that of a killed subprocess.
+        # These errors end the run, and do not count as a failed try. An error after a stop request was
+        # probably caused by the stop, for example by a killed subprocess.
         if is_snooze(job, raised) or job.stop.is_set() or isinstance(run.error, WaitInStep):
             raise raised
         error, number = unwrapped(raised), failure.failures + 1 if failure else 1
@@ -44,7 +46,8 @@ async def try_step(
         if number >= attempts or isinstance(error, Dead):
             return record
         delay_ms = error.after_ms if isinstance(error, Retry) and error.after_ms is not None else backoff_after(number)
-        # A random name cannot meet the outcome of a wait from before a reset of the step.
+        # The name is random, so that after a reset of the step the new wait does not find the outcome of an
+        # old one.
         return record | {"wait": f"retry-{secrets.token_hex(4)}", "due": _now_ms() + delay_ms}
 
     with steps.claim(key, may_wait=attempts > 1), steps.order.calling(key), run.counting(steps.tried) as place:
@@ -61,7 +64,8 @@ async def try_step(
                         await StepCall(steps, key, codec, call, record_of).run()
                     except Exception as error:
                         await pause(0)  # The steps that were gathered with this one begin first.
-                        # The step has no outcome yet, so a handler that catches this must not undo its work.
+                        # A snooze leaves the step without an outcome. The run must end even if the handler
+                        # catches it, or the handler might undo its work as if the step had failed.
                         if is_snooze(job, error) and not run.is_in_step():
                             run.fail(error)
                         raise
@@ -72,7 +76,11 @@ async def try_step(
 
 
 async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
-    """The job cannot be suspended while steps run, and they may need this one, so the time may pass in the worker."""
+    """Waits until the next try is due, and suspends the job for that if it can.
+
+    The job cannot be suspended while other steps run, and they may be waiting for this one. The time then
+    passes in the worker.
+    """
     if steps.table.get(key := Key("waits", name)) or await steps.run.until(
         steps.run.is_idle, (due_ms - _now_ms()) / 1000
     ):
@@ -80,16 +88,17 @@ async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
 
 
 async def _wait_for_siblings(steps: Steps, place: int) -> None:
-    """Holds back a failure until the steps beside it have ended, so that the handler knows what to undo."""
+    """Holds back a failure until the concurrent steps have ended, so that the handler knows what to undo."""
     await pause(0)  # In a replay, the steps that were gathered with this one have not begun yet.
     now, own_turns = steps.run.version, f"{steps.scope().turns}@"
 
     def first_of(calls: Calls) -> int:
-        # Another loop deletes its steps after each turn, so a later run would not wait for them and get another order.
+        # In an ordered run, ignore the steps of other loops. Those loops delete their steps after each turn,
+        # so a later run could not wait for the same steps, and would get a different order.
         is_ordered = steps.table.is_ordered
         return next((it for it, turns in calls.items() if not is_ordered or own_turns.startswith(f"{turns}@")), now)
 
-    # Failures arrive in the order of the calls, so that every run catches the same one.
+    # Concurrent failures are raised in the order of their calls, so that every run catches the same one.
     await steps.run.until(lambda: first_of(steps.undecided) >= now and first_of(steps.tried) == place, _SIBLINGS_WAIT)
     steps.run.check_alive()
 

@@ -28,9 +28,11 @@ from .scopes import Scope
 #: How long a suspended handler may clean up before it is stopped like any other that has no lease, in seconds.
 _UNWIND_TIME = 5.0
 
-#: The server has ended the lease, the worker returns the job, or the function of `on_cancel` has returned.
+#: Why a run ends early. `suspended`: the server has ended the lease. `released`: the worker returns the job
+#: to its queue. `compensated`: the function of `on_cancel` has returned.
 Cause = Literal["suspended", "released", "compensated"]
-#: The calls of one kind that are in progress: their numbers in ascending order, each with its enclosing turns.
+#: A set of calls in progress. The key is the version of the run at which a call began, in ascending order,
+#: and the value is its `Scope.turns`.
 Calls = dict[int, str]
 
 
@@ -51,7 +53,8 @@ class Run:
         self.ending: Ending | None = None
         #: The number of transitions so far.
         self.version = 0
-        #: The number of steps and saves in progress. They could not be stored after a suspension.
+        #: The number of steps and saves in progress. The job is not suspended while there are any, because
+        #: their results could no longer be stored.
         self.running = 0
         #: The branches that are blocked until the next transition.
         self.blocked: dict[Branch, Future[None]] = {}
@@ -109,7 +112,10 @@ class Run:
             self.is_closed = True
 
     def expects_lost_lease(self) -> bool:
-        """A suspension ends the lease, and a heartbeat may learn that before the wait does."""
+        """Whether the end of the lease is expected, so that it must not stop the handler.
+
+        A suspension ends the lease, and a heartbeat may report that before the wait gets its response.
+        """
         if self.ending is None:
             return self.is_asking
         return bool(self.running) or time.monotonic() < self.ending.at + _UNWIND_TIME
@@ -118,7 +124,8 @@ class Run:
         return self.root.current().step is not None
 
     def check_alive(self) -> None:
-        # A job that is to be released still has its lease, so the running steps may go on with their inner ones.
+        # A job that is about to be released still has its lease, so a running step may still begin steps
+        # inside it.
         if self.ending and not (self.ending.cause == "released" and self.is_in_step()):
             raise Suspended(self.ending.name)
         if self.job.stop.is_set() or self.job.has_returned or (self.is_closed and not self.is_in_step()):
@@ -129,7 +136,10 @@ class Run:
             raise self.error
 
     def is_active(self) -> bool:
-        """Returns `False` while a request may suspend the job. Raises if the caller must not go on at all."""
+        """Whether a step may begin, which it may not while a request that can suspend the job is in flight.
+
+        Raises if the run has ended or failed.
+        """
         self.check_alive()
         if self.job.unsent:
             raise unsent_error(self.job.unsent)
@@ -140,11 +150,15 @@ class Run:
         return self.is_active() and not self.running
 
     async def working(self, step: str | None = None) -> contextlib.AbstractContextManager[None]:
-        """Returns a context inside which the job is not suspended. Before a `step`, a stopping worker ends the run."""
+        """Waits until work may begin, and returns a context inside which the job is not suspended.
+
+        If `step` is given and the worker is stopping or the job has expired, this ends the run instead.
+        """
         scope = self.root.current()
 
         def begin() -> bool:
-            # The worker might have to interrupt the step, which would then run twice.
+            # A stopping worker begins no step, because it might have to interrupt the step, which would then
+            # run twice.
             if step and (self.job.is_worker_stopping or self.job.has_expired) and not self.is_in_step():
                 if self.is_idle():
                     self.end("released", step)
@@ -163,7 +177,8 @@ class Run:
             yield
         finally:
             self._add_work(scope, -1)
-        # A step that still runs may need this one's value, or a lock of its caller.
+        # Raise `Suspended` only after the last running step. Until then, another step may need this one's
+        # value, or a lock that its caller holds.
         if self.ending and not self.running:
             self.check_alive()
 

@@ -44,7 +44,8 @@ class Scope:
     losers: dict[Key, bool] = dataclasses.field(default_factory=dict)
     #: The series that were read here and in inner scopes.
     series: set[str] = dataclasses.field(default_factory=set)
-    #: A signal that was taken here or in an inner scope, and that a wait outside this scope keeps from being deleted.
+    #: A signal that this scope or an inner one has received but cannot delete, because a wait outside this
+    #: scope has the same name.
     kept_signal: str | None = None
     #: The number of steps and waits in progress, here and in inner scopes.
     active: int = 0
@@ -61,7 +62,10 @@ class Scope:
     has_emitted: bool = False
 
     def current(self) -> Scope:
-        """Given the handler's scope, returns that of the caller. A context may have been copied from another job."""
+        """Returns the caller's scope. Call it on the handler's scope.
+
+        If the caller's context was copied from another job, this returns the handler's scope.
+        """
         root = inner = _current.get()
         while root is not None and root.parent is not None:
             root = root.parent
@@ -74,7 +78,11 @@ class Scope:
         return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at, loop=loop)
 
     def record_output(self) -> dict[str, str] | None:
-        """Returns the members that attribute a value to its step or loop, or `None` if that step is over."""
+        """Notes that the scope has emitted output, and returns the members that name the step or loop as its
+        source.
+
+        Returns `None` if the step has already ended.
+        """
         if self.step is None:
             return {"loop": self.loop} if self.loop else {}
         step = next(it for it in self.chain() if not it.loop)

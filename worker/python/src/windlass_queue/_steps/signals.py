@@ -68,17 +68,21 @@ async def wait_for_first(steps: Steps, name: str, signals: Iterable[str], codec:
 
 
 async def receive(steps: Steps, name: str, codec: Codec, timeout_ms: int | None) -> Any:
-    """Call number k is the wait `NAME@k` for the oldest signal `NAME#m` that is unread."""
+    """Receives the next signal of a series.
+
+    The k-th call uses the wait `NAME@k`, which waits for the oldest unread signal `NAME#m`.
+    """
     check_series_name(name)
     await pause(0)  # A call that the handler has just cancelled frees its name first.
     await steps.load()
     calls, received = steps.series.get(name, (0, 0))
     if steps.is_compensating():
-        # A compensation does not replay the earlier calls. It saves their end, because its own calls move that.
+        # A compensation does not replay the handler's calls, so it takes their last position from the stored
+        # records. It saves that position, because its own calls change these records.
         if not steps.table.get(_SERIES_STEP):
             await steps.commit(_SERIES_STEP, steps.table.series_positions())
         calls, received = map(max, (calls, received), steps.table.get(_SERIES_STEP)["value"].get(name, (0, 0)))
-    # Another loop has left these waits behind, with its own signals and deadlines.
+    # Skip the waits that another loop has left behind, because they have that loop's signals and deadlines.
     while steps.is_stale(key := Key("waits", f"{name}@{calls + 1}")):
         calls += 1
     if key in steps.claimed:
@@ -94,16 +98,20 @@ async def receive(steps: Steps, name: str, codec: Codec, timeout_ms: int | None)
 
 
 async def _wait(steps: Steps, name: str, is_signal: bool, **members: Any) -> Any:
-    """Returns a plain value or `TIMED_OUT`. `is_signal` says whether applications send signals to `name` itself."""
+    """Waits, and returns the signal's value without decoding it, or `TIMED_OUT`.
+
+    `is_signal` says whether applications send signals to `name` itself.
+    """
     key, scope = Key("waits", name), steps.scope()
     with steps.claim(key):
         scope.losers[key] = is_signal
         await steps.load()
         state = steps.is_stale(key) and steps.table.get(key)["state"]
-        # An earlier turn has left the wait, and deleting it cannot lose a signal that is just arriving.
+        # Delete a wait that an earlier turn has left, unless that could also delete a signal that arrives at
+        # the same moment.
         if state == "timed_out" or (state == "suspended" and not is_signal):
             scope.use(_CLEANUP_STEP)
-            # The server deletes only together with the save of a new value.
+            # The server deletes records only as part of a save, so this saves a random value.
             await steps.commit(_CLEANUP_STEP, secrets.token_hex(8), {key})
         answer = await steps.wait(key, **members)
         del scope.losers[key]
@@ -111,7 +119,7 @@ async def _wait(steps: Steps, name: str, is_signal: bool, **members: Any) -> Any
 
 
 def _take(steps: Steps, wait: str, first: Any) -> str:
-    """Returns the name of the signal that has ended a wait for other names."""
+    """Returns the name of the signal that has ended a `wait_for_first` or `receive`, and marks it as used."""
     if not isinstance(first, dict) or first.keys() != {"signal", "value"} or not isinstance(first["signal"], str):
         problem = f"a signal was sent to the wait {wait!r} itself, and not to a name that it waits for"
         raise ValueError(f"{problem}; delete it with {steps.reset_command(Key('waits', wait))}")

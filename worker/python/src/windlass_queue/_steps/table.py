@@ -22,12 +22,12 @@ FAILED = "windlass_failed"
 #: The prefix of the steps that hold the answers of `patched`.
 PATCH = "windlass:patch:"
 _LOOP_MEMBERS = {"turn", "state", "done", "series"}
-#: The order of the outcomes that have the same time.
+#: The states of finished entries, in the order in which outcomes with the same time return.
 _ENDS = ("timed_out", "signalled", "saved")
 
 
 class Key(NamedTuple):
-    """Steps have their own names. Waits and signals share theirs."""
+    """Identifies an entry. Steps have their own name space, and waits share theirs with signals."""
 
     space: Literal["steps", "waits"]
     name: str
@@ -47,34 +47,43 @@ class Failure(NamedTuple):
 
 
 class StepTable:
-    """The entries have the form of the HTTP API, but only the loaded ones have `at`. It is safe across threads."""
+    """The entries of one job, in the format of the HTTP API. Several threads may use the table.
+
+    Only the entries that were loaded from earlier runs have the time `at`. Those of this run have `ended_at`.
+    """
 
     def __init__(self, job: RunningJob, prefers_order: bool) -> None:
         self._job, self._lock = job, threading.RLock()
         self.is_loaded = "windlass-steps" not in job.headers
-        #: Whether steps and waits return in the order of their times. A job keeps the rule with which it has begun.
+        #: Whether steps and waits return in the order of their stored times. This is decided when a job
+        #: stores its first record, and does not change if the worker's `defaults` do.
         self.is_ordered = prefers_order or STEP_ORDER_HEADER in job.headers
         #: The highest time of the known entries, except for the signals that no wait of this run has asked for.
         self.latest: float = 0
-        #: Its value at the start of the run.
+        #: The value of `latest` when the entries were loaded.
         self.latest_loaded: float = 0
-        #: The times of the loaded steps and ends that this run has not reached, and the highest of all loaded ones.
+        #: The times of the loaded steps and ended waits that this run has not reached yet. `last_loaded_end`
+        #: is the highest time of all loaded ones, reached or not.
         self.unreached_ends: dict[Key, float] = {}
         self.last_loaded_end: float = 0
         #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
-        #: Like `_bytes`, it omits the signals of series, whose backlog must not stop the job that reads them.
+        #: The number of entries that count towards the job's limit. Like `_bytes`, it omits the signals of
+        #: series, because a backlog of them must not stop the job that reads them.
         self.count = 0
         self.unread = UnreadSignals(())
-        #: The entries of earlier runs that this run has not reached, with their time and whether they are open waits.
-        #: A run that ends at a wait has saved its steps first.
+        #: The entries of earlier runs that this run has not reached, each with its time and whether it is an
+        #: open wait. An open wait sorts after steps of the same time, because a run saves its steps before it
+        #: is suspended.
         self._unvisited: dict[Key, tuple[float, bool]] = {}
-        #: The newest entry that it has reached. An older one has been skipped, as a step inside a finished one is.
+        #: The position of the newest entry that this run has reached. Older entries in `_unvisited` were
+        #: skipped, like the steps inside a finished step.
         self._reached = 0.0, False
-        #: The ended waits that it has reached since the last step began or wait returned.
+        #: The ended waits that this run has reached since the last step began or the last wait returned.
         self._awaited: dict[Key, tuple[float, bool]] = {}
-        #: Whether the run has begun new work, or has read a cursor from which it continues.
+        #: Whether the run has begun new work, or has read a saved value, which may be a cursor from which the
+        #: handler continues.
         self.is_replay_over = False
 
     def load(self) -> None:
@@ -89,7 +98,8 @@ class StepTable:
                     self.note_time(entry["at"])
                 if entry["state"] in _ENDS:
                     self.unreached_ends[key] = entry["at"]
-                # Any other signal may have arrived before the job has reached its wait.
+                # A signal proves that an earlier run has reached its wait only if it has woken the job. Other
+                # signals may have arrived early.
                 if entry["state"] != "signalled" or key.name == job.headers.get(WOKEN_BY_HEADER):
                     self._unvisited[key] = entry["at"], entry["state"] == "suspended"
             self.unread = UnreadSignals((key, entry) for key, (entry, _) in self._entries.items())
@@ -105,19 +115,28 @@ class StepTable:
         place = self._unvisited.pop(key, None)
         if key.space == "steps":
             self._awaited.clear()
-        # The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+        # Two kinds of entries do not advance `_reached`, because they can be newer than the steps that follow
+        # them in the code: the answer of `patched`, and an ended wait, which may have lost a race.
         if place and (place[1] or (key.space == "steps" and not key.name.startswith(PATCH))):
             self._reached = max(self._reached, place)
         elif place:
             self._awaited[key] = place
 
     def pass_wait(self, key: Key) -> None:
-        """Moves to the end of a wait that returns, unless the handler has gone on without it."""
+        """Advances `_reached` to the end of a wait that is returning to the handler.
+
+        It does not if another step or wait has come in between, because the handler has then continued
+        without this one.
+        """
         self._reached = max(self._reached, self._awaited.get(key, self._reached))
         self._awaited.clear()
 
     def pass_handler(self) -> None:
-        """Passes the handler's entries and the wait for its children, which a compensation never reaches."""
+        """Marks the entries from before the cancellation, and the wait for the job's earlier children, as
+        passed.
+
+        A compensation never reaches them.
+        """
         cancelled_at = float(self._job.headers.get(CANCELLED_AT_HEADER, 0))
         for key, (at, _) in self._unvisited.copy().items():
             if at <= cancelled_at or (key.space == "waits" and key.name.startswith("end of ")):
@@ -141,7 +160,10 @@ class StepTable:
         return self._entries.get(key, ({}, 0))[0]
 
     def end_of(self, key: Key) -> tuple[float, int, str] | None:
-        """Returns the place of an ended wait or a saved step in the server's order."""
+        """Returns the sort key of an ended wait or a saved step, or `None` for any other entry.
+
+        The server sorts outcomes in the same way.
+        """
         if (entry := self.get(key)).get("state") in _ENDS:
             return entry.get("at") or entry["ended_at"], _ENDS.index(entry["state"]), key.name
         return None
@@ -170,7 +192,11 @@ class StepTable:
         return isinstance(value, dict) and value.keys() == _LOOP_MEMBERS and isinstance(value["series"], dict)
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
-        """Returns the calls of `receive` and the last signal that they have returned, as loops and waits show them."""
+        """Returns the position of each series according to the stored loops and waits.
+
+        A position is the number of calls of `receive`, and the number of the last signal that they have
+        returned.
+        """
         with self._lock:
             values = [(key, entry["value"]) for key, (entry, _) in self._entries.items()]
         positions: dict[str, tuple[int, int]] = {}
@@ -192,7 +218,8 @@ class StepTable:
             size = len(encode_json(entry["value"]))
         with self._lock:
             self.remove(removed)
-            # Another thread may be reading the entry, so it is replaced and never absent.
+            # Replace the entry instead of removing and adding it, because another thread may read it without
+            # the lock.
             old = self._entries.get(key)
             self._entries[key] = entry, size
             self._bytes += size - (0 if old is None else old[1])

@@ -1,6 +1,7 @@
 """Finds the asyncio tasks that a handler has created.
 
-Since Python 3.12, a task shows its context. Before that, a task factory notes the jobs for which each task is created.
+Since Python 3.12, `Task.get_context` shows which job a task belongs to. With older versions, a task factory
+records the jobs for which each task is created.
 """
 
 import asyncio
@@ -45,7 +46,10 @@ def track_tasks() -> None:
 
 
 def can_list_tasks() -> bool:
-    """Otherwise a task is known only once it has called a step or wait."""
+    """Whether `tasks_of` finds the handler's tasks.
+
+    If not, a task is known only once it has called a step or wait.
+    """
     return _SHOWS_CONTEXT or _own_factory() is not None
 
 

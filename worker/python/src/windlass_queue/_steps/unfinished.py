@@ -1,4 +1,4 @@
-"""Recognises results that stand for work which may not have been done, and converts the others."""
+"""Detects unfinished work in a result, such as a coroutine, and converts other results that cannot be stored."""
 
 import collections
 import contextlib
@@ -39,7 +39,10 @@ def describe_unfinished(value: Any) -> str | None:
 
 
 def find_unfinished(result: Any, *, is_strict: bool = True) -> str | None:
-    """Like `describe_unfinished`, at any depth. It is meant for a result that cannot be stored."""
+    """Like `describe_unfinished`, but also searches the parts of the value at any depth.
+
+    The search can be slow, and is meant for a result that could not be encoded.
+    """
     found = None
     for value in _walk(result):
         # The search goes on, so that every coroutine is closed.
@@ -50,14 +53,16 @@ def find_unfinished(result: Any, *, is_strict: bool = True) -> str | None:
 def encode_or_convert(
     value: Any, encode: Callable[[Any], Any], convert: Callable[[Any], Any], warn: Callable[[Exception], None]
 ) -> Any:
-    """Encodes a result, output or the value of a step. The work is done, so a conversion is better than its loss.
+    """Encodes a result, output or the value of a step, and falls back to `convert` if `encode` refuses it.
 
-    `convert` is `encode` without `strict_values`.
+    The work is already done, so a converted value is better than a lost one. `convert` is `encode` without
+    `strict_values`.
     """
     try:
         return encode(value)
     except (TypeError, UnicodeError) as error:
-        # An iterator that `encode` has read would now be stored as an empty list.
+        # Unfinished work is never converted. Nor is an iterator, because `encode` may have consumed it, and
+        # it would now be stored as an empty list.
         if find_unfinished(value) or any(isinstance(it, Iterator) and not isinstance(it, list) for it in _walk(value)):
             raise
         with contextlib.suppress(TypeError, ValueError):
@@ -84,7 +89,10 @@ def _describe_lazy(value: Any) -> str | None:
 
 
 def _describe_mistake(value: Any) -> str | None:
-    """A correct program may return these values, so by default they only cost the job its result."""
+    """Describes a value that is probably returned by mistake, such as an exception or a running thread.
+
+    A correct program may also return these values, so by default the job only loses its result.
+    """
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, BaseException):
         return f"the exception {name}, so a part of the work has failed; raise it, or return its text"
@@ -93,7 +101,7 @@ def _describe_mistake(value: Any) -> str | None:
     if isinstance(value, Workflow) and not value._has_started:
         return "a workflow that has not been started; call its start"
     if module == "contextlib" and hasattr(value, "args"):
-        # Entering it deletes `args`.
+        # A context manager of `contextlib` deletes its attribute `args` when it is entered.
         return "a context manager, whose body never ran; use it in a with statement"
     is_running = (
         (isinstance(value, (threading.Thread, BaseProcess)) and value.is_alive())

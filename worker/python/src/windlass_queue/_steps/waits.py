@@ -1,7 +1,8 @@
-"""Returns the open waits of a run in the order of their ends, and suspends the job once every branch waits.
+"""Returns the waits of a run in the order of their ends, and suspends the job once every branch waits.
 
-The waits form a queue, and only its head acts. Every run therefore has the same winner in a race. In an ordered run,
-saved steps join that queue, and the head asks the server about the open waits while the job cannot be suspended.
+The waits form a queue, and only the first of them, the head, returns or sends a request. Every run therefore
+has the same winner in a race. In an ordered run, saved steps also wait in that queue before they return, and
+while the job cannot be suspended, the head polls the server for the ends of the open waits.
 """
 
 import asyncio
@@ -30,25 +31,27 @@ from .tasks import can_list_tasks, tasks_of
 
 #: The server's limit for the waits of one request.
 _WAITS_MAX = 256
-#: How long an outcome may take to reach the branch that awaits it: in iterations of the event loop, of which each
-#: nested task needs two, or in seconds between threads.
+#: How long an outcome may take to reach the branch that awaits it. With an event loop, this is a number of
+#: iterations, and each level of nested tasks needs two. Between threads, it is a time in seconds.
 _SETTLE_ITERATIONS, _SETTLE_TIME = 16, 0.05
-#: The shorter delays of steps, which are far more frequent: the iterations in which new tasks begin, and the time for
-#: a thread of a pool.
+#: Shorter delays for steps, which are far more frequent than waits: the iterations of the event loop in which
+#: new tasks start, and the seconds in which a thread of a pool reacts.
 _START_ITERATIONS, _POOL_SETTLE_TIME = 4, 0.005
 #: How often a job that is not suspended asks about its open waits, in seconds.
 _POLL_TIME = 0.5
-#: How long work outside steps delays a wait, in seconds. The longer time applies if the wait may have lost a race.
+#: How long a wait is delayed while other branches work outside steps, in seconds. The longer time applies if
+#: the wait may have lost a race.
 _WORK_TIME, _WORK_TIME_AFTER_RACE = 2.0, 60.0
 #: How long a task that has queued at a lock delays the suspension of an ordered run, in seconds.
 _LOCK_TIME = 30.0
-#: The key under which an unsaved step or turn queues before it begins. Its `deadline` is its place in the order.
+#: The key under which a new step or turn waits in the queue before it begins. Such an entry has no record
+#: yet, so its `deadline` holds its position in the order.
 _UNSAVED = Key("steps", "")
 
 
 @dataclasses.dataclass(eq=False)
 class _Wait:
-    """A wait, a saved step that has not returned, or an unsaved one that has not begun."""
+    """An entry of the queue: a wait, a saved step that has not returned, or a new step that has not begun."""
 
     key: Key
     #: The wait as the HTTP API takes it.
@@ -58,9 +61,10 @@ class _Wait:
     #: The version of the run at which it was opened.
     since: int
     deadline: float = math.inf
-    #: The future that the owner of the scope was awaiting at that time.
+    #: The future that the owner of the scope was awaiting when this wait was opened.
     join: object = None
-    #: The monotonic time of the last response about it, and the server's time up to which it has not ended.
+    #: `asked_at` is the monotonic time of the last response about this wait. `open_until` is the server's
+    #: time up to which the wait is known not to have ended.
     asked_at: float = -math.inf
     open_until: float = -math.inf
     #: The version of the run at which its end became known, if that was after it was opened.
@@ -86,35 +90,46 @@ class Waits:
     def __init__(self, run: Run, table: StepTable, order: Order, request: Callable[..., Any]) -> None:
         self._run, self._job, self._table, self._order, self._request = run, run.job, table, order, request
         self._queue: list[_Wait] = []
-        #: The number of changes to the queue. Unlike the version of the run, it ignores what running steps do.
+        #: The number of changes to the queue. Unlike `Run.version`, it does not change when a step begins or
+        #: ends.
         self._changes = 0
-        #: Whether the next step passes the ended waits, because the first of them may have lost a race.
+        #: Whether saved steps sort before the ended waits until the next step has returned. This is set if
+        #: the first ended wait may have lost a race.
         self._steps_pass = False
-        #: The branches that the queue has returned to, and whether the last one was the owner of its scope.
+        #: The branches to which the queue has returned an outcome. `_has_served_owner` says whether the last
+        #: of them was the owner of its scope.
         self._served: weakref.WeakSet[Branch] = weakref.WeakSet()
         self._has_served_owner = True
         #: Whether the handler may still be reacting to an outcome of an earlier run.
         self._is_reacting = False
-        #: Whether a request about waits has made all further signals later than the loaded records.
+        #: Whether this run has had a response to an ordered request about waits. Signals that arrive after
+        #: that get later times than the loaded records.
         self._has_asked = False
-        #: The calls that are loading the job's steps. One of them may be the winner of a race.
+        #: The calls that are waiting for the job's steps to load. The head does not act meanwhile, because
+        #: one of these calls may be the winner of a race.
         self.loading: Calls = {}
         #: The branches that have called a step or wait.
         self.branches = weakref.WeakSet([run.root.owner])
-        #: The tasks that are older than the open waits. They may be background tasks that never end.
+        #: The tasks that already existed when the first of the open waits began. They may be background tasks
+        #: that never end, so they delay a wait only briefly.
         self._older_tasks: set[Branch] = set()
-        #: The tasks that were seen queued at a lock. They keep their time once they have acquired it.
+        #: The tasks that were seen waiting for a lock. They still delay a suspension after they have acquired
+        #: it.
         self._lock_users: weakref.WeakSet[asyncio.Task[Any]] = weakref.WeakSet()
         #: The version of the run at which the handler last got an outcome, and the branch that got it.
         self.last_outcome = 0, run.root.owner
 
     async def wait(self, body: dict[str, Any], scope: Scope) -> dict[str, Any]:
-        """Returns the entry of the wait once it has ended. It is cancelled when the turn `scope` returns."""
+        """Waits until the wait has ended and may return, and returns its entry.
+
+        Raises `CancelledError` if `scope` is a turn whose function returns first.
+        """
         run, key = self._run, Key("waits", body["name"])
         deadline = body.get("until_ms", time.time() * 1000 + body.get("timeout_ms", math.inf))
         deadline = (stored := self._table.get(key)).get("deadline") or deadline
         wait = _Wait(key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner))
-        # Its signal would have replaced this entry, so a replay of many branches needs no request for each of them.
+        # A signal would have replaced this entry, so the wait was still open when the steps were loaded. A
+        # replay of many branches thus needs no request for each of their waits.
         if self._has_asked and stored.get("state") == "suspended" and "signals" not in body:
             wait.open_until = min(self._table.latest_loaded, (stored.get("deadline") or math.inf) - 1)
             wait.asked_at = time.monotonic()
@@ -127,12 +142,15 @@ class Waits:
         return self._table.get(key)
 
     async def deliver(self, key: Key) -> None:
-        """Returns when the record of a step or loop is the next outcome for the handler."""
+        """Waits until the record of a step or loop is the next outcome that the handler may get."""
         if self._keeps_order() and (scope := self._run.root.current()).step is None:
             await self._pass_queue(_Wait(key, {}, scope, current_branch(), self._run.version))
 
     async def wait_for_replay(self, is_turn: bool = False) -> None:
-        """Holds back an unsaved step or turn until the handler has reacted to the loaded outcomes, and may cancel it."""
+        """Holds back a new step or turn until the handler has reacted to the outcomes of earlier runs.
+
+        The step may have lost a race against one of them, and the handler then cancels it before it begins.
+        """
         run, table, scope, branch = self._run, self._table, self._run.root.current(), current_branch()
         if not (table.last_loaded_end and self._keeps_order()) or scope.step:
             return
@@ -141,7 +159,8 @@ class Waits:
             await _settle(_START_ITERATIONS if branch is scope.owner else _SETTLE_ITERATIONS)
         elif table.unreached_ends and branch is not scope.owner:
             await pause(_POOL_SETTLE_TIME)
-        # Any unreached record may belong to the turn, and must then return before the later outcomes.
+        # A turn queues before the oldest unreached record. That record may belong to the turn, and must then
+        # return before the later outcomes.
         unreached = table.unreached_ends.copy().values() if is_turn else ()
         place = math.nextafter(min(unreached), -math.inf) if unreached else table.last_loaded_end
         await self._pass_queue(_Wait(_UNSAVED, {}, scope, branch, run.version, place))
@@ -194,7 +213,10 @@ class Waits:
             return list(itertools.takewhile(lambda it: not self._end_of(it), reversed(self._queue)))[::-1]
 
     def _keeps_order(self) -> bool:
-        """The order no longer matters once no further step can begin."""
+        """Whether outcomes must still return in order.
+
+        That no longer matters once no further step can begin.
+        """
         run = self._run
         return self._table.is_ordered and not (run.ending or run.error or run.is_closed or self._job.stop.is_set())
 
@@ -232,12 +254,16 @@ class Waits:
                 if has_ended and all(self._table.end_of(it.key) for it in reversed(others)):
                     return True
                 run.is_asking = True
-            # The request ends that state, so it must be sent even if this task is cancelled.
+            # `_send` resets `is_asking`, so it must run even if this task is cancelled.
             await offload(self._send, [wait, *others][:_WAITS_MAX], shielded=True)
         return False
 
     async def _is_next(self, head: _Wait, at: float, changes: int) -> bool:
-        """Returns whether the handler has reacted to the last outcome, and no earlier one than `head` can appear."""
+        """Returns whether `head`, whose outcome has the time `at`, may return now.
+
+        The handler must have reacted to the previous outcome, and no earlier outcome may still appear.
+        `changes` is the value of `_changes` when the caller found `head` at the front of the queue.
+        """
         run = self._run
         if any(it.open_until < at for it in self._open_waits()):
             await offload(self._check)
@@ -248,7 +274,8 @@ class Waits:
         elif not is_sequential:
             await pause(_POOL_SETTLE_TIME if head.is_step and head.branch in self._served else _SETTLE_TIME)
         elif has_event_loop() and self._table.is_older(head.key, math.inf):
-            # A replay has not yielded since the handler may have created tasks.
+            # Replayed steps return without yielding to the event loop, so tasks that the handler has created
+            # may not have started yet.
             await _settle(_START_ITERATIONS)
         if not head.is_step and changes == self._changes and not await self._give_way(head, True, run.version):
             return False
@@ -256,7 +283,9 @@ class Waits:
             return changes == self._changes and not self.loading and (head.is_step or run.is_active())
 
     async def _poll(self, version: int, timeout: float = math.inf) -> None:
-        """Waits for the next transition, or asks about the open waits if that is due."""
+        """Waits for the next transition of the run, or checks the open waits with the server if a check is
+        due.
+        """
         asked_at = min((it.asked_at for it in self._open_waits() if self._keeps_order()), default=math.inf)
         if (remaining := asked_at + _POLL_TIME - time.monotonic()) > 0:
             await self._run.until(lambda: self._run.version != version, min(timeout, remaining))
@@ -264,7 +293,9 @@ class Waits:
             await offload(self._check)
 
     async def _let_branches_run(self, wait: _Wait, has_ended: bool, version: int) -> None:
-        """Returns at the next transition, or once the other branches are blocked or have had their time."""
+        """Waits until the other branches are blocked or their time limit has passed, or until the next
+        transition.
+        """
         if has_event_loop():
             await _settle()
         elif len(self._queue) > 1 or wait.branch not in (wait.scope.owner, has_ended and self.last_outcome[1]):
@@ -272,7 +303,10 @@ class Waits:
         await self._give_way(wait, has_ended, version)
 
     async def _give_way(self, wait: _Wait, has_ended: bool, version: int) -> bool:
-        """Waits for the branches that work. Returns `False` if a transition comes first."""
+        """Waits while other branches work outside steps, up to a time limit.
+
+        Returns `False` if the run has changed meanwhile, so that the caller must decide again.
+        """
         run, began = self._run, time.monotonic()
 
         def time_for_others() -> float:
@@ -290,15 +324,18 @@ class Waits:
                 elif limit > _WORK_TIME and not has_ended:
                     warn_once(self._job.kind, "%s works outside a step beside the wait %r; use a step", wait.key.name)
                 return True
-            # The end of such work causes no transition unless a step or wait follows.
+            # Poll, because work outside steps causes no transition when it ends, unless a step or wait
+            # follows it.
             await self._poll(version, _SETTLE_TIME + elapsed / 4)
             if has_event_loop() and not time_for_others():
-                # No branch appears to work while the end of a task is on its way to the one that awaits it.
+                # If a task has just ended and the task that awaits it has not resumed yet, no branch appears
+                # to work. Let it resume before deciding.
                 await _settle()
         return run.version == version
 
     def _time_for_locks(self) -> float:
-        # The fake, which has no URLs, runs one job at a time, so no other job could release a lock.
+        # The fake server for tests, which has no URLs, runs one job at a time, so no other job could release
+        # a lock.
         if not (self._table.is_ordered and self._job.flows.urls):
             return 0
         tasks = tasks_of(self._job) - {current_branch()}
@@ -306,9 +343,12 @@ class Waits:
         return _LOCK_TIME if queued or any(is_working(it) for it in tasks if it in self._lock_users) else 0
 
     def _time_for_work(self, wait: _Wait, has_ended: bool) -> float:
-        """Returns how long the head must give way to branches that work outside steps, or 0 if there is none."""
+        """Returns how many seconds the head must wait for branches that work outside steps, or 0 if none
+        does.
+        """
         run, owner, may_have_lost = self._run, wait.scope.owner, wait.since < self.last_outcome[0]
-        # An ended wait gives way only if its turn has gone on without it, because it would take the next turn's signal.
+        # An ended wait is delayed only if its turn may have continued without it. If it returned, it would
+        # consume a signal that belongs to the next turn.
         if has_ended and not (may_have_lost and wait.scope.turns):
             return 0
         with run.lock:
@@ -332,7 +372,7 @@ class Waits:
 
     def _send(self, waits: list[_Wait]) -> None:
         run, job, table, ended = self._run, self._job, self._table, []
-        # An older server gets only the first wait.
+        # An older server gets only the first wait, so put the waits whose signals have arrived first.
         waits.sort(key=lambda it: not any(table.end_of(Key("waits", name)) for name in it.body.get("signals", ())))
         send = partial(job.flows.wait, job, [it.body for it in waits])
         with self._order.changing_waits:
@@ -348,14 +388,18 @@ class Waits:
             finally:
                 with run:
                     run.is_asking = False
-                    # All branches must get `Suspended` before the first of them ends the handler.
+                    # Wake all waits now, so that every branch gets `Suspended` before the first of them ends
+                    # the handler.
                     for wait in self._queue:
                         wait.wake()
 
     def _check(self) -> None:
-        """Registers the open waits and learns their ends, without suspending the job."""
+        """Registers the open waits with the server and records those that have ended, without suspending the
+        job.
+        """
         job, order = self._job, self._order
-        # The head learns from the state of the run that it has ended.
+        # `Suspended` can be ignored here, because the head finds out from `Run.ending` that the run has
+        # ended.
         with order.changing_waits, contextlib.suppress(Suspended):
             waits = sorted(self._open_waits(), key=lambda it: it.asked_at)[:_WAITS_MAX]
             if not (waits and self._keeps_order()):
@@ -371,8 +415,13 @@ class Waits:
                 self._record(waits, answer["ended"], latest)
 
     def _record(self, waits: list[_Wait], ended: list[dict[str, Any]], not_before_ms: float) -> None:
-        """Only an end is a transition, or each poll would restart the time that other work gets."""
-        # The response may be cut off after any end.
+        """Records the server's response about `waits`.
+
+        It notifies the run only if a wait has ended. Otherwise each poll would restart the time limit for
+        work outside steps.
+        """
+        # The response may omit later ends, so the other waits are only known to be open until the last end in
+        # it.
         open_until = max((it["at"] for it in ended), default=not_before_ms)
         with self._run.lock:
             self._has_asked = self._table.is_ordered
