@@ -49,7 +49,8 @@ class Watcher:
         self._unasked: collections.deque[Watch] = collections.deque()
         #: The watches of each request in flight. A superseded request has none.
         self._requests: dict[object, list[Watch]] = {}
-        #: The requests that have the shortest hold or have just ended. Their threads will soon take the unasked watches.
+        #: The requests that return soon or have just returned. Their threads then take the new watches, so no
+        #: further thread is needed.
         self._short: set[object] = set()
         self._is_starting = False
         self._refused_until = 0.0

@@ -1,6 +1,7 @@
-"""Decides the outcome that is reported for an attempt, and announces it in the log and to Sentry.
+"""Decides which outcome is reported for an attempt, and announces it in the log and to Sentry.
 
-The process that runs a handler does this when the handler ends. Otherwise the process that holds the lease does.
+If the handler ends by itself, the process that runs it does this. Otherwise the process that holds the lease
+does.
 """
 
 import contextlib
@@ -14,12 +15,17 @@ from .._errors import Dead, Retry, Snooze, WindlassError
 from . import endings, sentry
 from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, Outcome, failure
 
-#: How much later than a subprocess the worker may notice a stop signal that both have received, in seconds.
+#: How long the worker waits for a stop signal after a subprocess has failed, in seconds. If both get the
+#: signal, the subprocess may react first.
 _SIGNAL_LAG = 0.2
 
 
 def end_timeouts(jobs: Iterable[RunningJob]) -> None:
-    """A wait after the handler's end must not turn its error into a timeout."""
+    """Turns off the timeouts of these jobs, unless they have already passed.
+
+    Time that the worker spends waiting after the handler has ended must not turn the handler's error into a
+    timeout.
+    """
     for job in jobs:
         if not job.has_timed_out():
             job.first_deadline = math.inf
@@ -31,9 +37,13 @@ async def pause_despite_stop(seconds: float) -> None:
 
 
 async def until_stop_is_noticed(jobs: Sequence[RunningJob], outcomes: Sequence[Outcome]) -> None:
-    """Finds out whether a failure is due to a stop or is overtaken by a cancellation that the worker does not know yet."""
+    """Gives the worker a chance to learn of a cancellation or a stop signal before a failure is decided.
+
+    Either of them changes how the failure is reported.
+    """
     for job, outcome in zip(jobs, outcomes, strict=True):
-        # The server does not interrupt a job with a compensation, but runs that instead of a retry.
+        # The server does not interrupt a job with a compensation, so a failed handler may have been cancelled
+        # without knowing it. The server then runs the compensation instead of a retry.
         if job.may_compensate and not job.will_compensate and (outcome.action == "fail" or job.has_timed_out()):
             end_timeouts(jobs)
             with contextlib.suppress(WindlassError, CancelledError):
@@ -45,7 +55,10 @@ async def until_stop_is_noticed(jobs: Sequence[RunningJob], outcomes: Sequence[O
 
 
 def decide(job: RunningJob, own: Outcome, *, may_be_partial: bool = True) -> Outcome:
-    """Returns the outcome to report, with its `fate`. It changes nothing."""
+    """Returns the outcome to report, with its `fate`, given the handler's `own` outcome.
+
+    It has no side effects.
+    """
     outcome = own if own.action == "suspended" else _overrule(job, own, may_be_partial)
     if job.unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
         outcome = failure(job, unsent_error(job.unsent))
@@ -53,12 +66,16 @@ def decide(job: RunningJob, own: Outcome, *, may_be_partial: bool = True) -> Out
 
 
 def _overrule(job: RunningJob, own: Outcome, may_be_partial: bool) -> Outcome:
-    """A handler that was asked to stop may return with its work undone, so its own outcome does not count."""
+    """Replaces the handler's outcome after a timeout or an interruption.
+
+    A handler that was asked to stop may have returned with its work undone.
+    """
     if own.event:
         return own
     if job.has_timed_out() or job.stop_reason == "timed_out":
         return endings.timed_out(job.timeout_ms, str(own.error) if isinstance(own.error, endings.ProcessEnded) else "")
-    # systemd signals every process of a service, and Ctrl-C every process of a worker inside an application.
+    # The stop signal has probably killed the subprocess: systemd signals every process of a service, and
+    # Ctrl-C every process of an application that contains a worker.
     if own.is_from_subprocess and job.is_worker_stopping and not job.stop.is_set() and job.is_repeatable:
         return RELEASED._replace(event="was interrupted, because its subprocess failed during the stop,")
     if job.interruption and (own.action == "fail" or (own.action == "ack" and may_be_partial)):
@@ -67,7 +84,7 @@ def _overrule(job: RunningJob, own: Outcome, may_be_partial: bool) -> Outcome:
 
 
 def _fate(job: RunningJob, outcome: Outcome) -> Fate:
-    """Follows the server's rules for a report."""
+    """Predicts what the server will do with the job when it gets this outcome."""
     if job.stop_reason == "lease_lost" and not job.interruption and outcome.action != "suspended":
         return "lost" if job.attempt < job.max_attempts or REDELIVER_HEADER in job.headers else "lost for good"
     if outcome.action == "ack":
@@ -80,7 +97,10 @@ def _fate(job: RunningJob, outcome: Outcome) -> Fate:
 
 
 def announce(decided: Iterable[tuple[RunningJob, Outcome]], *, to_sentry: bool = True) -> None:
-    """Announces each job's outcome, unless that was done. Jobs that have ended in the same way share a line."""
+    """Logs each job's outcome and sends failures to Sentry, unless the job was already announced.
+
+    Jobs that have ended in the same way share one line of the log.
+    """
     alike: dict[object, tuple[Outcome, list[RunningJob]]] = {}
     for job, outcome in decided:
         if not job.is_announced:
@@ -94,7 +114,10 @@ def announce(decided: Iterable[tuple[RunningJob, Outcome]], *, to_sentry: bool =
 
 
 def _log(jobs: list[RunningJob], outcome: Outcome) -> None:
-    """The reporter logs a lost lease, when the server refuses the report."""
+    """Logs the common outcome of these jobs.
+
+    A lost lease is not logged here. The reporter logs it when the server refuses the report.
+    """
     subject = str(jobs[0]) + (f" and {len(jobs) - 1} more" if len(jobs) > 1 else "")
     if outcome.fate in FAILURES:
         _log_failure(subject, jobs[0], outcome)

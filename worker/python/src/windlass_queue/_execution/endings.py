@@ -1,4 +1,4 @@
-"""Defines the outcomes of attempts that the worker ends, as opposed to their handlers."""
+"""Defines the outcomes of attempts that the worker has ended, for example at a timeout or a stop."""
 
 import signal
 
@@ -42,7 +42,11 @@ def _with_note(outcome: Outcome, note: str) -> Outcome:
 
 
 def interrupted(is_repeatable: bool, cause: str = WORKER_STOPPED) -> Outcome:
-    """A job with one attempt and without `redeliver` may be unsafe to repeat, so it becomes dead."""
+    """Returns the outcome of a job that the worker has interrupted.
+
+    The job returns to its queue. If it has only one attempt and no `redeliver`, it may be unsafe to repeat,
+    and becomes dead instead.
+    """
     if is_repeatable:
         return RELEASED._replace(event=f"was interrupted, because {cause},")
     body = {"error": f"{cause}, and the job has only one attempt", "outcome": "dead"}

@@ -1,6 +1,6 @@
-"""Calls a handler and returns the outcome of each job. It sends no requests and raises nothing.
+"""Calls a handler and returns the outcome of each job. It neither reports the outcomes nor raises.
 
-Each call needs its own copy of the context variables.
+The caller must give each call its own copy of the context variables.
 """
 
 from __future__ import annotations
@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from .._client.spans import Spans
 
 
-#: The server turns the success of a job that it has woken for its compensation into a cancellation.
+#: The outcome for each way in which steps end a run. A finished compensation is reported as a success, which
+#: the server records as a cancellation.
 _OUTCOME_OF_ENDING = {"suspended": SUSPENDED, "released": RELEASED, "compensated": SUCCEEDED}
 
 
@@ -154,7 +155,11 @@ class _Call:
 
     @contextlib.contextmanager
     def _ending_as_reported(self, job: RunningJob) -> Iterator[None]:
-        """Keeps the `around` hooks from taking a stop for a failure, or an unfinished attempt for a success."""
+        """Makes the `around` hooks see the attempt end in the way in which it will be reported.
+
+        An error that a stop has caused becomes `CancelledError`, and a return after a timeout or a noticed
+        stop becomes an exception.
+        """
         try:
             yield
         except Exception as error:
@@ -167,7 +172,10 @@ class _Call:
             raise asyncio.CancelledError
 
     async def _prepare_replay(self, job: RunningJob) -> None:
-        """Loads the steps if `progress` needs them in order to recognise a report that is only replayed."""
+        """Loads the steps before the handler starts, if an earlier run has reported progress.
+
+        `Job.progress` needs them in order to ignore the reports that this run only replays.
+        """
         if PROGRESS_HEADER in job.headers and "windlass-steps" in job.headers and not self._handler.many:
             await self._open_steps().load()
 
@@ -205,7 +213,9 @@ class _Call:
             self.checks.check_awaited()
 
     def _record_suspension(self, job: RunningJob, ending: Ending) -> None:
-        """Replaces the outcome, because the job's work is not done."""
+        """Replaces the handler's outcome with that of the run's ending, and logs it if the handler caught
+        `Suspended`.
+        """
         error = self._outcomes[job].error
         if error is None and not self._has_unwound and not (self._steps and self._steps.misses_suspension):
             advice = "raise it again, or catch Exception instead of BaseException"
@@ -214,7 +224,9 @@ class _Call:
         self._outcomes[job] = _OUTCOME_OF_ENDING[ending.cause]._replace(error=error)
 
     def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
-        """Sees an exception before an `around` function does, so that suppressing it cannot make the job succeed."""
+        """Records an exception before an `around` hook sees it, so that a hook cannot hide it and make the
+        job succeed.
+        """
         if error is not None:
             self._error = error
 
@@ -227,7 +239,8 @@ class _Call:
         unsent_jobs.set(self.jobs[0].unsent)
         with sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
             try:
-                # The copies of the context variables share one mutable decimal context.
+                # Each call needs its own decimal context, because copies of the context variables would share
+                # one mutable object.
                 with decimal.localcontext():
                     yield
                 if self._error is not None:
@@ -247,7 +260,11 @@ class _Call:
                     self._record_unsent(job)
 
     def _record_unsent(self, job: RunningJob) -> None:
-        """Replaces any outcome after which the job would succeed or run again."""
+        """Replaces the outcomes with the error for jobs that the handler has enqueued, but that were not
+        sent.
+
+        The job must neither succeed nor run again as if they had been.
+        """
         error, own = unsent_error(job.unsent), self._outcomes[job].error
         if own is None or own.args != error.args:
             error.__cause__ = own
@@ -270,7 +287,9 @@ class _Call:
         return sentry.AttemptFailed(outcome.body["error"]) if own.error is None else own.error
 
     def _has_stopped_early(self, job: RunningJob) -> bool:
-        """A handler that watches `stop` returns normally from a cancelled job, with its work undone."""
+        """Whether the handler has seen a stop request and then returned normally, perhaps with its work
+        undone.
+        """
         return job.watches_stop and job.stop.is_set() and self._outcomes[job].action == "ack"
 
     def _record_results(self) -> None:
@@ -306,7 +325,11 @@ class _Call:
 
 
 def _share_noticed_stop(handler: Handler, jobs: Sequence[RunningJob]) -> None:
-    """A handler that has noticed one stop may have left its loop, so no job that should stop has succeeded."""
+    """Treats all stopped jobs of a call as unfinished, because the handler has noticed the stop of one of
+    them.
+
+    It may have left its loop at that point.
+    """
     for job in jobs:
         job.watches_stop = True
     if not all(job.stop.is_set() for job in jobs):
@@ -315,7 +338,11 @@ def _share_noticed_stop(handler: Handler, jobs: Sequence[RunningJob]) -> None:
 
 
 def _is_suspension(error: BaseException) -> bool:
-    """A task group raises a group of exceptions, and a task that is cancelled meanwhile has not failed either."""
+    """Whether an exception is only the result of a suspension.
+
+    That includes the exception group of a task group, and the `CancelledError` of a task that was cancelled
+    meanwhile.
+    """
     grouped = getattr(error, "exceptions", None)
     if isinstance(grouped, tuple):
         return all(map(_is_suspension, grouped))

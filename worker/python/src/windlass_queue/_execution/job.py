@@ -49,7 +49,8 @@ T = TypeVar("T")
 #: The return type of an async method.
 Async = Coroutine[Any, Any, T]
 
-#: These headers describe only their own job, and a handler may pass its headers on to other jobs.
+#: `Job.headers` omits these headers. They apply only to their own job, and a handler may pass its headers on
+#: to other jobs.
 _HIDDEN_HEADERS = (
     REDELIVER_HEADER,
     THROTTLES_HEADER,
@@ -151,9 +152,9 @@ class Job:
 
         Check it in a long `def` handler, which cannot be interrupted unless it is isolated.
 
-        A handler that has used this event and returns after it is set has not succeeded. After the stop timeout, only a
-        handler that could not notice the stop can still succeed: a `def` in a shared process that uses neither this
-        event nor steps, and is not a Django task.
+        A handler that has used this event and returns after it is set does not count as successful. After the
+        worker's stop timeout, a job can still succeed only if its handler could not notice the stop. That is
+        a `def` handler in a shared process that uses neither this event nor steps, and is not a Django task.
         """
         self._run.watches_stop = True
         return self._run.stop
@@ -213,10 +214,9 @@ class Job:
         emit(self._run, self._durable().scope() if self._run.uses_steps else None, value)
 
     def progress(self, percent: float, message: str | None = "", data: object = None) -> None:
-        """Reports progress from 0 to 100, with a message that is cut to 512 bytes, and up to 1,024 bytes of JSON data.
+        """Larger data is left out with a warning.
 
-        It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
-        Larger data is left out with a warning. A report that a later run only replays is ignored.
+        A report is ignored while a later run is only replaying steps.
         """
         if not (PROGRESS_HEADER in self._run.headers and self._run.uses_steps and self._durable().table.is_replaying()):
             report_progress(self._run, percent, "" if message is None else message, data)
@@ -311,10 +311,11 @@ class Job:
         A cancellation then lets the running steps finish, and ends the run at the next step or wait. With
         `defaults=2028`, a handler that is in no step is also asked to `stop`.
 
-        That run is a new one. It calls the function at the place of this call, once the job's earlier children have
-        ended, and then ends with `Suspended`. A list of compensations that the handler fills later is therefore empty;
-        read the steps with `saved` instead. A step whose name the handler has already saved does not run again. With
-        `own_names`, the names of the function's steps, loops, sleeps and `run_all` get the prefix `undo:`.
+        The run after a cancellation starts the handler from the top. When it reaches this call, and the job's
+        earlier children have ended, it calls the function and then ends with `Suspended`. The code after this
+        call does not run, so a list of compensations that it would fill stays empty; read the steps with
+        `saved` instead. A step whose name the handler has already saved does not run again. With `own_names`,
+        the names of the function's steps, loops, sleeps and `run_all` get the prefix `undo:`.
         """
         return self._block(on_cancel, function, own_names)
 
@@ -329,9 +330,10 @@ class Job:
         signals of that turn. A thread that calls steps for a turn needs the turn's context, as from
         `contextvars.copy_context().run`, or the job is dead.
 
-        `start` is saved before the first turn. A step or wait from before a turn begins again in that turn. The job is
-        dead if that wait is a `wait_for` that is still open, or if the loop goes on after taking a signal that a wait
-        outside it also uses.
+        `start` is saved before the first turn. If a turn uses the name of a step or wait that was stored
+        before the turn began, that step or wait starts afresh. The job becomes dead if such a wait is a
+        `wait_for` that is still open. It also does if the loop continues after a turn has received a signal
+        that a wait outside the loop uses too.
         """
         return cast("T", self._block(loop, name, function, start))
 
@@ -447,8 +449,9 @@ class Job:
         Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
         plain JSON. The first call fixes the deadline, and without `timeout` there is none.
 
-        Work outside steps delays the suspension by at most 2 s, or by 60 s if the wait may have lost a race, and is
-        then interrupted. The worker sees a thread only from its first step or wait, and before Python 3.12 also a task.
+        If other branches of the handler are working outside steps, the suspension is delayed by at most 2 s,
+        or by 60 s if the wait may have lost a race. That work is then interrupted. The worker knows of a
+        thread only once it has called a step or wait, and before Python 3.12 the same can apply to a task.
         The end of a turn cancels its open waits, and keeps their signals for the next turn.
         """
         return self._block(wait_for, name, *_type_and_timeout(of, timeout))
@@ -605,7 +608,11 @@ class Job:
 
 
 def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Codec, int | None]:
-    """Accepts a timeout in the place of the type. A string is a type only if it begins as a name does."""
+    """Returns the codec and the timeout of a wait, whose caller may have passed the timeout in place of the
+    type.
+
+    A string counts as a type if it begins like an identifier, and otherwise as a duration such as `"5m"`.
+    """
     if isinstance(of, (int, float, timedelta)) or (isinstance(of, str) and not of[:1].isidentifier()):
         if timeout is not None:
             raise TypeError(f"expected the type of the signal's value, not {of!r}; the timeout is {timeout!r}")

@@ -18,7 +18,7 @@ class AttemptLogHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Adds the formatted record to the log of each job that the calling handler runs."""
         jobs = running.get()
-        # The worker's own record of a failure would only repeat the error.
+        # Skip the worker's own records, because its record of a failure would only repeat the error.
         if not jobs or record.name == "windlass":
             return
         try:

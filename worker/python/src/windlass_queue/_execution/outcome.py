@@ -35,15 +35,16 @@ from .._steps import encode_or_convert, find_unfinished
 _RESULT_BYTES_MAX = 1024 * 1024
 #: The limits for the first line of an error and for its traceback.
 _SUMMARY_CHARACTERS_MAX, _TRACE_CHARACTERS_MAX = 4_000, 8_000
-#: So many characters at the end of an error survive every later cut.
+#: This many characters at the end of an error are kept even if the error is shortened later.
 _CLASS_DISTANCE_MAX = 1_000
 
 
-#: The `extra` of a log record about a failure that `sentry.capture` reports.
+#: Marks a log record about a failed attempt, as its `extra`. `sentry.capture` reports that failure itself,
+#: and drops the event for the record.
 OF_ATTEMPT = {"windlass_attempt": True}
 #: The fates of a job whose attempt has failed.
 FAILURES: tuple[Fate, ...] = ("retried", "dead")
-#: The modules whose frames lead to a handler.
+#: The modules that call a handler. Their frames are removed from the start of a traceback.
 _CALLERS = ("windlass_queue", "contextlib", "asyncio", "concurrent", "asgiref")
 
 
@@ -59,11 +60,13 @@ class Outcome(NamedTuple):
     #: Whether a subprocess has caused the failure.
     is_from_subprocess: bool = False
 
-    #: The cause of a snooze. It is an optional member of the report, which an older server refuses.
+    #: The cause of a snooze. An older server refuses this member, and the report is then sent without it.
     reason: str = ""
-    #: The JSON to send for the result in `body`, if that has marks for the defaults of unset fields.
+    #: The result as JSON that also has the defaults of unset fields, with marks. If it is not empty, it is
+    #: sent instead of the result in `body`.
     full_result: bytes = b""
-    #: How the worker has ended the attempt, as the log says it. It is empty for the handler's own outcome.
+    #: How the worker has ended the attempt, in the words of the log, such as `timed out`. It is empty if the
+    #: outcome is the handler's own.
     event: str = ""
     #: Set by `decide`.
     fate: Fate | None = None
@@ -97,13 +100,17 @@ class Outcome(NamedTuple):
 
 RELEASED = Outcome("release", {})
 SUSPENDED = Outcome("suspended", {})
-#: The server knows why the job had to stop, and records it as cancelled or timed out.
+#: The outcome of a handler that was asked to stop. The server knows the reason, and records the job as
+#: cancelled or timed out.
 STOPPED = Outcome("fail", {"error": "the handler was stopped"})
 SUCCEEDED = Outcome("ack", {})
 
 
 def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool, with_defaults: bool) -> Outcome:
-    """The job succeeds even if its result cannot be stored, unless the result contains work that is not done."""
+    """Returns the outcome of a handler that has returned `result`.
+
+    The job succeeds even if its result cannot be stored, unless the result contains unfinished work.
+    """
     if result is None:
         return SUCCEEDED
     try:
@@ -155,7 +162,10 @@ def _summary(error: BaseException | None) -> str:
 
 
 def failure(job: RunningJob, error: BaseException) -> Outcome:
-    """Returns the outcome that an exception gives to a job, and lets its traceback begin in the application."""
+    """Returns the outcome that an exception gives to a job.
+
+    It also removes the frames before the application's code from the exception's traceback.
+    """
     if isinstance(error, Snooze):
         throttle = {"throttle": True} if isinstance(error, Throttle) else {}
         return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error, reason=_summary(error.__cause__))
@@ -177,7 +187,11 @@ def _is_callers(frame: FrameType) -> bool:
 
 
 def _trace(error: BaseException) -> str:
-    """Returns the end of the traceback. Its last lines name the module of the class, which Django's results need."""
+    """Returns the end of the traceback.
+
+    Its last lines always name the exception's class with its module, because Django's task results read it
+    from there.
+    """
     trace = safe_text("".join(traceback.format_exception(error, limit=-20)))[-_TRACE_CHARACTERS_MAX:]
     path, end = safe_text(class_path(error)), trace[-_CLASS_DISTANCE_MAX:]
     is_named = "." not in path or f"\n{path}:" in end or f"\n{path}\n" in end

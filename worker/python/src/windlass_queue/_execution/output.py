@@ -14,7 +14,8 @@ _VALUE_BYTES_MAX, _MESSAGE_BYTES_MAX, _DATA_BYTES_MAX = 64 * 1024, 512, 1024
 
 def emit(job: RunningJob, scope: Scope | None, value: object) -> None:
     source = scope.record_output() if scope else {}
-    # A step in a thread can outlast a cancelled handler and still be saved, so its output must be complete.
+    # Output of a step is sent even after the handler has returned. A step in a thread can outlast a cancelled
+    # handler and still be saved, and its output must then be complete.
     if source is not None and ("step" in source or not job.has_returned):
         data = _encode(job, value, _VALUE_BYTES_MAX, "%s: a value of emit is dropped: %s")
         job.flows.emit(job, data and _with_member(source, b"value", data))

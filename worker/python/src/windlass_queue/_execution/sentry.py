@@ -17,22 +17,27 @@ _FLUSH_TIME = 2.0
 
 
 class AttemptFailed(Exception):
-    """Stands for a failure that the worker has decided, such as a timeout or a crash."""
+    """The exception that Sentry gets for a failure without one, such as a timeout or a crash."""
 
 
 def _sdk() -> Any:
-    """Returns the module if it is initialised. Versions before 2.0 lack the scopes."""
+    """Returns the module `sentry_sdk` if it is initialised, and is version 2.0 or later, which has isolation
+    scopes.
+    """
     sdk = sys.modules.get("sentry_sdk")
     if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
         return None
-    # It must come before the processor that drops an exception which it has seen.
+    # This processor must run before Sentry's removal of duplicates, which would otherwise see the exception
+    # in the log record, and drop the event of `capture`.
     if _drop_logged_failure not in (processors := sdk.scope.global_event_processors):
         processors.insert(0, _drop_logged_failure)
     return sdk
 
 
 def _drop_logged_failure(event: Any, hint: Any) -> Any:
-    """Sentry's logging integration would send a second event for the attempt."""
+    """Drops the event that Sentry's logging integration creates for a failed attempt, because `capture` sends
+    one.
+    """
     return None if hasattr((hint or {}).get("log_record"), "windlass_attempt") else event
 
 
@@ -74,7 +79,8 @@ def capture(job: RunningJob, outcome: Outcome) -> None:
             if job.sentry_scopes is not None:
                 stack.enter_context(sdk.scope.use_isolation_scope(job.sentry_scopes[0]))
                 stack.enter_context(sdk.scope.use_scope(job.sentry_scopes[1]))
-            # The handler may still be running, and must not see these changes.
+            # Use a copy of the scope, because the handler may still be running, and must not see these
+            # changes.
             scope = stack.enter_context(sdk.isolation_scope())
             if job.sentry_scopes is None:
                 scope.set_new_propagation_context()
@@ -98,7 +104,10 @@ def capture(job: RunningJob, outcome: Outcome) -> None:
 
 
 def _mark_unhandled(event: Any, _hint: Any) -> Any:
-    """Alerts often select unhandled errors, and `capture_exception` marks every error as handled."""
+    """Marks the event's exceptions as unhandled.
+
+    Alerts often select unhandled errors, and `capture_exception` marks every error as handled.
+    """
     for exception in event.get("exception", {}).get("values", ()):
         exception["mechanism"] = {**(exception.get("mechanism") or {}), "type": "windlass", "handled": False}
     return event

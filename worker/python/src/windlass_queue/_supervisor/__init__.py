@@ -1,7 +1,8 @@
 """The processes of the command `windlass-worker`.
 
-`supervisor` spawns a `child` for each worker, and watches it through a `child_handle`. A `guard` ends the child if the
-supervisor cannot. A child passes isolated jobs to its `pool`, whose processes run `isolated`.
+The `supervisor` spawns a `child` process for each worker, and watches it through a `child_handle`. A `guard`
+process ends the child if the supervisor cannot. A child passes isolated jobs to its `pool`, whose processes
+run the module `isolated`.
 
 The manual's page "The Python worker" has the main rules. These cover the rarer cases:
 

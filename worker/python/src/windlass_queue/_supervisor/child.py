@@ -29,7 +29,11 @@ EXIT_GRACE = 10.0
 def main(
     plan: Plan, declare: bool, status: SharedStatus, mark: str, supervisor: Connection, guard: GuardPipes | None
 ) -> None:
-    """Sends each namespace's settings and the worker's id to `supervisor`, and receives stop timeouts from it."""
+    """Runs a worker until it has stopped.
+
+    It sends the settings of each namespace and the worker's id to `supervisor`, and receives stop timeouts
+    from it.
+    """
     if guard is not None:
         guard.attach()
     apps = load_application(plan)
@@ -54,7 +58,8 @@ def main(
         kill_subprocesses()
 
     if worker.has_left_work:
-        # Python would wait for the threads of executors, while their job already runs on another worker.
+        # Exit at once. A normal exit would wait for the threads of executors, which would keep working while
+        # their job already runs on another worker.
         sentry.flush()
         logging.shutdown()
         os._exit(0)

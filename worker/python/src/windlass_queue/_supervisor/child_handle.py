@@ -1,4 +1,7 @@
-"""The supervisor's side of a child process. It renews and ends the jobs of a child that cannot."""
+"""The supervisor's handle for a child process.
+
+If the child is blocked or has ended, the handle renews or ends its leases.
+"""
 
 import contextlib
 import dataclasses
@@ -22,35 +25,41 @@ from .gil import GilWatch, waiting_threads
 from .guard import Guard
 from .process import Plan, processes
 
-#: If it is unknown whether an overdue job or a healthy one holds the GIL, the stuck timeout is this many times longer.
+#: The supervisor waits this many times the stuck timeout if it cannot tell whether an overdue job or a
+#: healthy one holds the GIL.
 _DOUBT_FACTOR = 10
-#: Returns a job that had not started in a child that crashed. The server may still be serving that child's last fetch,
-#: which would receive a released job again and lose it.
+#: The outcome of a job that had not started when its child process crashed. The job is snoozed instead of
+#: released, because the server may still be serving that child's last fetch, which would receive the job
+#: again and lose it.
 _AFTER_LAST_FETCH = Outcome("snooze", {"delay_ms": round((FETCH_WAIT + 1) * 1000)})
 
 
 class ChildHandle:
-    """Spawns a child. `seat` is its number among the children, which it passes on to its replacement."""
+    """Spawns a child process and watches it.
+
+    `seat` is the child's number among the children. Its replacement gets the same number.
+    """
 
     def __init__(self, plan: Plan, seat: int, declare: bool, has_fetched: bool) -> None:
         self.seat, self.declares, self._options = seat, declare, plan.options
         self.status: SharedStatus = processes.RawValue(SharedStatus)
         self.status.has_fetched, self.status.withheld_slots = has_fetched, plan.options.concurrency
         self.spawned_at = time.monotonic()
-        #: One for each namespace. It is empty until the child has imported the application.
+        #: A connection for each namespace. The list is empty until the child has imported the application.
         self._servers: list[Connection] = []
         self._worker_id = ""
         #: For the index of each namespace: when its next heartbeat is due. It is infinite while one is in flight.
         self._heartbeat_due: dict[int, float] = {}
-        #: For the leases of the child's current silence: when the server first asked to stop each, and which have been
-        #: reported in the child's place.
+        #: While the child is silent: when the server first asked to stop each of its jobs, and which jobs the
+        #: supervisor has reported for it. Both are cleared when the child responds again.
         self._cancelled_at: dict[tuple[str, str], float] = {}
         self._reported: set[tuple[str, str]] = set()
-        #: Why the supervisor has killed the child, as the cause for the jobs that this interrupted.
+        #: Why the supervisor has killed the child. The jobs that were interrupted get this text as the cause.
         self._kill_cause: str | None = None
         self._pipe, other_end = processes.Pipe()
         self._mark = uuid.uuid4().hex
-        # An orphan that cannot send heartbeats must be gone before its jobs start elsewhere.
+        # If the supervisor is gone, a child that cannot send heartbeats must be killed before its leases
+        # expire and its jobs start elsewhere. The limit is half of a lease, in seconds.
         silence_max = (plan.options.lease_ms or DEFAULT_LEASE_MS) / 2000
         self._guard = Guard(self._mark, silence_max) if Guard.is_supported() else None
         with marking(self._mark):
@@ -70,7 +79,7 @@ class ChildHandle:
                 self._servers = [WorkerConnection(dataclasses.replace(it, timeout=REPORT_GRACE)) for it in settings]
 
     def stop(self, timeout: float) -> None:
-        # A child whose handler holds the GIL could not announce its stop.
+        # The supervisor announces the stop, because a child whose handler holds the GIL could not.
         if self.status.read_leases():
             announce(self._servers, self._worker_id, "stopping")
         with contextlib.suppress(OSError):
@@ -81,7 +90,8 @@ class ChildHandle:
     def kill(self, reason: str, cause: str) -> None:
         log.warning("process %d %s; killing it", self.pid, reason)
         self._kill_cause = cause
-        # While the child lives, its subprocesses are found even if they have another environment.
+        # Kill the subprocesses first. While the child is alive, they can be found as its descendants even if
+        # their environment lacks the mark.
         kill_marked(self._mark)
         self.process.kill()
         self.process.join()
@@ -97,7 +107,8 @@ class ChildHandle:
 
     def _end_leases(self, namespace: int, code: int) -> None:
         server = self._servers[namespace]
-        # After an error, and with a server that lacks the route `lost`, the remaining leases expire.
+        # If a request fails, or the server is too old for the route `lost`, the remaining leases expire by
+        # themselves.
         with contextlib.suppress(WindlassError):
             for lease in self._leases(namespace):
                 if (outcome := self._outcome_after_exit(lease)) is not None:
@@ -106,13 +117,17 @@ class ChildHandle:
                 leave(server, self._worker_id)
             else:
                 reason = f"its process {endings.describe_exit(code)}"
-                # The child's last fetch may have got jobs that are in no list.
+                # List the jobs that had started. The child's last fetch may have been given further jobs that
+                # it never recorded.
                 started = [lease.id for lease in self._leases(namespace) if lease.phase != "waiting"]
                 path = f"/workers/{self._worker_id}/lost"
                 with_optional({"started": started}, lambda it: server.request("POST", path, {"reason": reason, **it}))
 
     def _outcome_after_exit(self, lease: SharedLease) -> Outcome | None:
-        """Returns `None` for a job that counts as lost, because it may have caused the crash."""
+        """Returns the outcome to report for a job whose child process has exited.
+
+        Returns `None` if the job may have caused a crash. The server then counts it as lost.
+        """
         if self._kill_cause is None:
             return _AFTER_LAST_FETCH if lease.phase == "waiting" else None
         if lease.phase == "waiting":
@@ -126,14 +141,16 @@ class ChildHandle:
         return endings.with_stall(outcome, time.monotonic() - self.status.ticked_at)
 
     def _all_leases(self) -> list[SharedLease]:
-        """Their `due` includes the wait for the GIL."""
+        """Returns the child's leases, with each `due` postponed by the time that its job has waited for the
+        GIL.
+        """
         return [it._replace(due=it.due + self.gil_watch.wait_of(it)) for it in self.status.read_leases()]
 
     def _leases(self, namespace: int) -> list[SharedLease]:
         return [it for it in self._all_leases() if it.namespace == namespace and it.key not in self._reported]
 
     def renew_leases(self) -> None:
-        """Sends the heartbeats that are due in the child's place."""
+        """Sends the heartbeats for a child that has stopped sending its own."""
         if not self.status.is_silent():
             self._cancelled_at, self._reported = {}, set()
             return
@@ -144,7 +161,8 @@ class ChildHandle:
                 start_thread("leases", self._renew, namespace)
 
     def _renew(self, namespace: int) -> None:
-        # The time is read before the leases. `Calls._begin` relies on that.
+        # Read the time before the leases. `Calls._begin` does the opposite, so that no job is both released
+        # here and started there.
         due = now = time.monotonic()
         server, leases = self._servers[namespace], self._leases(namespace)
         try:
@@ -154,7 +172,7 @@ class ChildHandle:
                 for lease, state in zip(leases, states, strict=True):
                     if state == "cancel_requested":
                         self._cancelled_at.setdefault(lease.key, now)
-                    # The next heartbeat comes first, however many jobs are left.
+                    # Stop reporting when the next heartbeat is due, even if jobs are left.
                     if time.monotonic() < due + TICK and (outcome := self._outcome_in_silence(lease, now)):
                         _report(server, lease, outcome)
                         self._reported.add(lease.key)
@@ -164,12 +182,16 @@ class ChildHandle:
     def _outcome_in_silence(self, lease: SharedLease, now: float) -> Outcome | None:
         if lease.phase == "waiting":
             return RELEASED if now > lease.due else None
-        # `is_stuck` has a head start, so that the error of a job whose process is killed says so.
+        # The additional `REPORT_GRACE` lets `is_stuck` act first. If the process is killed, the job's error
+        # should say so.
         is_overdue = now > lease.due + self._options.stuck_timeout + REPORT_GRACE
         return self._timed_out(lease, "its process did not respond, and the job was abandoned") if is_overdue else None
 
     def is_blocked(self) -> bool:
-        """A job that holds the GIL does not count, because it may be healthy."""
+        """Whether the child's event loop is blocked or its process is suspended.
+
+        A job that holds the GIL does not count, because it may be healthy.
+        """
         return self.status.is_blocked or self._is_suspended()
 
     def is_stuck(self) -> bool:
@@ -189,12 +211,18 @@ class ChildHandle:
         return healthy <= waiting and self.status.is_silent()
 
     def _is_suspended(self) -> bool:
-        """The leases of a suspended process must expire. Only systems with `/proc` can tell."""
+        """Whether the child is suspended, for example by SIGSTOP. Its leases must then expire.
+
+        Without `/proc`, this is always false.
+        """
         return stat(self.pid)[:1] in ([b"T"], [b"t"])
 
 
 def _report(server: Connection, lease: SharedLease, outcome: Outcome) -> None:
-    """Raises only if the server is unavailable. A refusal means that the lease has already ended."""
+    """Reports an outcome for the child, and raises only if the server is unavailable.
+
+    A refusal is ignored, because it means that the lease has already ended.
+    """
     path = f"/jobs/{lease.id}/{outcome.action}"
     try:
         server.request("POST", path, {"lease": lease.lease, **outcome.body})

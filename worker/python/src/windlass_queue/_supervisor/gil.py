@@ -10,7 +10,8 @@ from pathlib import Path
 from .._worker.stalls import STALL_MIN
 from .._worker.status import SharedLease, SharedStatus
 
-#: A thread that waits for the GIL wakes up every 5 ms to ask for it. Its holder computes or sleeps without waking up.
+#: A thread that waits for the GIL wakes up every 5 ms to ask for it. The thread that holds it computes or
+#: sleeps without waking up, so the rate of wake-ups tells them apart.
 _WAKE_UPS_PER_SECOND_MIN = 20
 _SAMPLE_TIME = 0.5
 
@@ -28,7 +29,10 @@ class Sample:
 
 
 def waiting_threads(pid: int, threads: Collection[int]) -> set[int]:
-    """Watches the threads for half a second."""
+    """Returns those of the threads that are waiting for the GIL.
+
+    It blocks for half a second to sample them.
+    """
     before = Sample(pid, threads)
     time.sleep(_SAMPLE_TIME)
     return Sample(pid, threads).waiting_since(before)
@@ -44,7 +48,10 @@ def _wake_ups(pid: int, thread: int) -> int:
 
 
 class GilWatch:
-    """Runs in the supervisor, because no thread of the child runs while the GIL is held."""
+    """Measures how long each job of a child waits for the GIL, so that its timeout can be extended.
+
+    It runs in the supervisor, because no other thread of the child runs while one holds the GIL.
+    """
 
     def __init__(self, pid: int, status: SharedStatus) -> None:
         self._pid, self._status = pid, status
@@ -62,7 +69,8 @@ class GilWatch:
         leases = [lease for lease in self._status.read_leases() if lease.thread]
         threads = {lease.thread for lease in leases}
         self._sample = Sample(self._pid, threads)
-        # If all threads seem to wait, one of them may be a holder that wakes up often.
+        # If all threads seem to wait, the sample is not used, because one of them may hold the GIL and wake
+        # up often.
         if earlier is None or (waiting := self._sample.waiting_since(earlier)) == threads:
             return
         elapsed = self._sample.at - earlier.at

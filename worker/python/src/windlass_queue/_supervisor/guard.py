@@ -1,8 +1,9 @@
 """Takes a child out of the command's process group, and ends the child when nothing else can.
 
-A terminal sends Ctrl-C to the whole group, which would kill the subprocesses of handlers that are meant to finish. So
-a small guard process stays in the group in the child's place, and the kernel kills the child's own group when the guard
-ends. The guard ends if the command's group is killed, or if the supervisor is gone and the child does not respond.
+A terminal sends Ctrl-C to the whole process group, which would kill the subprocesses of handlers that should
+be allowed to finish. The child therefore has its own group, and a small guard process stays in the command's
+group for it. When the guard ends, the kernel kills the child's group. The guard ends if the command's group
+is killed, or if the supervisor is gone and the child does not respond.
 """
 
 import contextlib
@@ -63,9 +64,9 @@ class Guard:
     def __init__(self, mark: str, silence_max: float) -> None:
         (lifeline, held), (pulses, pulse) = processes.Pipe(duplex=False), processes.Pipe(duplex=False)
         self.pipes = GuardPipes(lifeline, pulse)
-        # Without `site` and the package, it starts at once and needs little memory.
+        # The guard loads neither `site` nor this package, so it starts quickly and needs little memory.
         command = [sys.executable, "-I", "-S", subprocesses.__file__, mark, str(pulses.fileno()), str(silence_max)]
-        # The guard inherits the blocked signals, so a stop cannot end it.
+        # The guard inherits the signal mask, so these signals cannot end it.
         previous = signal.pthread_sigmask(signal.SIG_BLOCK, [*STOP_SIGNALS, signal.SIGHUP])
         try:
             with held, pulses:
@@ -76,7 +77,7 @@ class Guard:
             signal.pthread_sigmask(signal.SIG_SETMASK, previous)
 
     def close_pipes(self) -> None:
-        """Called once the child has them."""
+        """Closes the supervisor's copies of the child's pipes. Call it once the child has been spawned."""
         for pipe in self.pipes:
             pipe.close()
 

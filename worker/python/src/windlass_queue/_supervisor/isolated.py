@@ -1,8 +1,9 @@
 """The main function of a process that runs isolated jobs, one call at a time.
 
-The worker's process keeps the leases. It sends a `Run`, then `Orders` as they change, and `None` to end this process.
-This process sends its kinds when it is ready, and then a `State` whenever that changes. It decides the outcomes of its
-handlers, and sends the steps and the output of its jobs to the server itself.
+The worker's process holds the leases. It sends a `Run` for each call, then `Orders` whenever they change, and
+finally `None` to end this process. This process sends its kinds when it is ready, and then a `State` whenever
+that changes. It decides the outcomes of its handlers, and sends the steps and the output of its jobs directly
+to the server.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ from .process import Plan, load_application, on_stop_signals, run_loop
 
 #: The interval at which both processes look for changes, in seconds.
 POLL = 0.05
-#: How long the order to stop may take to pass the supervisor and the worker after a stop signal, in seconds.
+#: How long after a stop signal the order to stop may take to arrive through the supervisor and the worker, in
+#: seconds.
 _STOP_RELAY_TIME = 2.0
 #: How long a `def` handler may react to `job.stop` before an exception is raised in it, in seconds.
 _RAISE_DELAY = 1.0
@@ -81,33 +83,40 @@ class Orders(NamedTuple):
     is_worker_stopping: bool
 
 
-#: The attributes of a job that the worker's process needs.
+#: The attributes of a job that this process copies to the worker's process.
 _SHARED = ("attempt", "is_announced", "result_waits", "signalled_fate", "unsent", "will_compensate")
 
 
 class State(NamedTuple):
-    #: The id and lease of each job, so that an outcome cannot be taken for that of another call.
+    #: The id and lease of each job, so that the worker does not mistake a state of an earlier call for one of
+    #: the current call.
     leases: list[tuple[str, str]]
     #: For each job: the `_SHARED` attributes, the log, and the seconds of outages.
     jobs: list[tuple[dict[str, Any], list[bytes], float]]
     #: `None` until the handler has ended.
     outcomes: list[Outcome] | None
-    #: It is sent before the handler is called, so that an earlier end of the process costs no attempt.
+    #: Whether this process has taken up the call. This is sent before the handler is called. If the process
+    #: ends before that, the jobs use no attempt.
     has_started: bool
     #: Whether the process takes no further call, because its lifespan has failed.
     is_ending: bool
-    #: Whether the handler has left work behind that is going to end, and that could crash the next job.
+    #: Whether the handler has left work running, such as a thread that is no daemon. The process is then
+    #: replaced, because that work could crash the next job.
     has_leftovers: bool = False
-    #: The name of a daemon thread that a handler has started, as libraries do for the life of a process.
+    #: The name of a thread that a handler has started and that stays in the process, such as a library's
+    #: daemon thread. If the process crashes later, the error mentions it.
     resident: str = ""
-    #: As in `_Call`.
+    #: Whether the process must end before the job's retry begins, because the failed handler may have left
+    #: work behind.
     is_unclean: bool = False
-    #: Whether output is unsent, or branches of `gather` still run. The message `True` follows once that is over.
+    #: Whether output is still unsent, or branches of `gather` are still running. This process sends the
+    #: message `True` once they have finished.
     is_finishing: bool = False
 
 
 def main(plan: Plan, mark: str, worker: Connection) -> None:
-    # The worker kills this group, which the handlers' subprocesses inherit. The mark finds those that leave it.
+    # The worker kills this process group, which includes the subprocesses of handlers. It finds those that
+    # leave the group by the mark in their environment.
     os.setpgid(0, 0)
     if (parent := multiprocessing.parent_process()) is not None:
         die_with(parent.sentinel)
@@ -151,11 +160,12 @@ class _Process:
         self._signalled_at = -math.inf
 
     def run(self) -> None:
-        # A service manager may signal every process of the worker, which then decides when the job stops.
+        # A stop signal does not end this process. A service manager may signal all processes of the worker,
+        # and the worker's process must decide when the job stops.
         on_stop_signals(self._on_signal)
         # A new thread lacks the context variables that the application has set at import, such as decimal's rounding.
         context = contextvars.copy_context()
-        # It is no daemon, because the threads that coroutines start would inherit that.
+        # The thread is not a daemon, because the threads that coroutines start would inherit that flag.
         loop_thread = threading.Thread(target=context.run, args=(run_loop, self._keep_loop()), name="windlass")
         loop_thread.start()
         try:
@@ -193,8 +203,9 @@ class _Process:
             track_branches(self._loop, call.leftovers, cancel=not has_defaults)
         if "fail" in actions:
             call.is_unclean = not has_defaults or self._has_work_since(earlier) or self._left_behind(call)[0]
-        # An interrupted process is killed once it has reported. In any other, Sentry sends in the background, so that it
-        # uses up neither this job's timeout nor that of the next.
+        # The process of an interrupted job is killed once it has reported, so Sentry must be flushed now.
+        # Otherwise Sentry sends in the background, which takes no time from this job's timeout or the next
+        # one's.
         if is_interrupted := any(job.stop.is_set() or job.has_timed_out() for job in call.jobs):
             cancel_statements()
             if any(outcome.fate in FAILURES for outcome in outcomes):
@@ -209,14 +220,18 @@ class _Process:
             wait(flushes)
             deadline = time.monotonic() + self._options.stuck_timeout
             while has_branches and call.leftovers.has_branches() and time.monotonic() < deadline:
-                # After any other stop, the worker kills this process.
+                # Cancel the branches at the timeout. After any other stop, the worker kills this process
+                # instead.
                 if all(job.has_timed_out() for job in call.jobs):
                     call.leftovers.cancel_branches()
                 time.sleep(POLL)
             self._worker.send(True)
 
     def _wait_for_stop_order(self, job: RunningJob) -> None:
-        """If this process has got a stop signal too, that signal may have ended the subprocess."""
+        """Waits briefly for the worker's order to stop, if this process has just got a stop signal.
+
+        That signal may also have ended the job's subprocess, and the failure then does not count.
+        """
         deadline = self._signalled_at + _STOP_RELAY_TIME
         while not (job.is_worker_stopping or job.stop.is_set()) and time.monotonic() < deadline:
             time.sleep(POLL)
@@ -232,7 +247,7 @@ class _Process:
         return bool(self._activities() - earlier) or has_subprocesses()
 
     async def _keep_loop(self) -> None:
-        """The last call needs the event loop even if the lifespan has ended before it."""
+        """Keeps the event loop running until the last call has finished, even if the lifespan ends earlier."""
         finished = asyncio.wrap_future(self._finished)
         try:
             await self._keep_lifespan(finished)
@@ -253,7 +268,8 @@ class _Process:
             try:
                 await asyncio.shield(finished)
             except asyncio.CancelledError:
-                # A task group of the lifespan has a failed task. The lifespan stays open for the current call.
+                # A task in one of the lifespan's task groups has failed. Take no further call, but keep the
+                # lifespan open until the current one has finished.
                 self._is_ending = True
                 self._calls.put(None)
                 await asyncio.shield(finished)
@@ -306,7 +322,9 @@ class _Process:
     def _obey(self, call: _Call, orders: Orders) -> None:
         for job, stop in zip(call.jobs, orders.stops, strict=True):
             job.is_worker_stopping = orders.is_worker_stopping
-            # The worker does not know that a suspension has ended the lease. That must not interrupt the clean-up.
+            # A suspension ends the lease, which the worker's process takes for a loss. Ignore that order, so
+            # that it does not interrupt the handler's clean-up. Also ignore a timeout after the handler has
+            # returned.
             if stop is None or job.expects_lost_lease() or (job.has_returned and stop[0] == "timed_out"):
                 continue
             if not job.stop.is_set():
@@ -317,14 +335,16 @@ class _Process:
             call.is_stopped = True
             self._loop.call_soon_threadsafe(_cancel, call)
             threading.Timer(_RAISE_DELAY, _interrupt_main_thread, [call]).start()
-            # The handler may not end in time, for example because it waits for a statement in another thread.
+            # Cancel running SQL statements shortly before this process is killed. The handler may not end in
+            # time, for example if it waits for a statement in another thread.
             threading.Timer(max(self._kill_delay - CANCEL_TIME, 0), cancel_statements).start()
 
     def _on_signal(self) -> None:
         self._signalled_at = time.monotonic()
         if (call := self._call) is not None and call.should_raise and not call.has_returned:
             call.should_raise = False
-            # The handler's clean-up may close a connection, after which its statement cannot be cancelled.
+            # Wait until the SQL statements are cancelled. The handler's clean-up may close a connection,
+            # after which its statement could no longer be cancelled.
             call.are_statements_cancelled.wait(CANCEL_TIME)
             raise asyncio.CancelledError
 
@@ -359,7 +379,7 @@ def _waits_for_work(frame: FrameType) -> bool:
 
 
 def _is_pooled(thread: threading.Thread) -> bool:
-    """The threads of executors and of this package stay alive while they are idle."""
+    """Whether a thread belongs to a pool or to this package. Such threads stay alive while they are idle."""
     module = getattr(getattr(thread, "_target", None) or thread.run, "__module__", None) or ""
     return module.startswith(("concurrent.futures", "multiprocessing", "anyio", "windlass_queue"))
 
@@ -370,10 +390,13 @@ def _cancel(call: _Call) -> None:
 
 
 def _interrupt_main_thread(call: _Call) -> None:
-    """A coroutine has been cancelled instead, and may still be cleaning up."""
+    """Raises `CancelledError` in a `def` handler, by sending a signal to the main thread.
+
+    A coroutine is left alone, because it has already been cancelled and may still be cleaning up.
+    """
     if call.task is None and not call.has_returned:
         call.should_raise = True
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
-        # psycopg2 sees the signal only once its statement has ended.
+        # A thread that is inside psycopg2 handles the signal only after its statement has ended.
         cancel_statements()
         call.are_statements_cancelled.set()

@@ -47,12 +47,13 @@ class _Process:
         with other_end:
             self._process.start()
         self.pid = self._process.pid or 0
-        #: The kinds of each of its handlers, once it has loaded. The files may have changed since the worker started.
+        #: The kinds of each of its handlers, or empty while it is loading. They can differ from the worker's
+        #: if the application's files have changed since the worker started.
         self.kinds: set[tuple[str, ...]] = set()
         self.jobs_taken = 0
-        #: As in the `State` after its last call.
+        #: Copied from the `State` at the end of its last call.
         self.has_leftovers, self.is_unclean, self.resident = False, False, ""
-        #: As in the latest `State`.
+        #: Copied from the latest `State`.
         self.has_started_call = self.is_ending = self.is_finishing = False
         self._is_killed = False
 
@@ -65,14 +66,15 @@ class _Process:
 
     def receive(self) -> Any:
         """Returns the next message, or `None` after `POLL`."""
-        # A fork of the handler keeps the pipe open, so the end of the process may not close it.
+        # Check the process itself, because the pipe stays open after its end if the handler has forked.
         was_alive = self.is_alive()
         with contextlib.suppress(EOFError, OSError):
             if self._pipe.poll(POLL if was_alive else 0):
                 return self._pipe.recv()
             if was_alive:
                 return None
-        # The interpreter closes the pipe shortly before it exits with its own status.
+        # The interpreter closes the pipe shortly before it exits. Wait for that exit, so that the error has
+        # its real status instead of that of the kill.
         self.wait(STOP_GRACE)
         doubt = f"; an earlier job had left the thread {self.resident!r} in it, which --max-jobs 1 would prevent"
         raise ProcessEnded(f"its process {describe_exit(self.kill())}{doubt if self.resident else ''}")
@@ -95,15 +97,18 @@ class _Process:
 
 
 class Pool:
-    """Has at most one working process for each slot of the worker. Each call uses it from a thread of its own."""
+    """The processes for isolated jobs, of which at most one runs a job for each slot of the worker.
+
+    Each call of a handler uses the pool from its own thread.
+    """
 
     def __init__(self, plan: Plan) -> None:
         self._plan, self._options = plan, plan.options
         self._lock = threading.Lock()
-        #: The processes that may still be loading come first, and are taken last.
+        #: The idle processes, which are taken from the end. Those that may still be loading are at the front.
         self._idle: list[_Process] = []
         self._all: set[_Process] = set()
-        #: Limits the processes that only finish the threads of a job that has succeeded.
+        #: Limits the number of processes that stay alive only to finish the threads of a successful job.
         self._lingering = threading.Semaphore(self._options.concurrency)
         self._is_closed = False
         #: Set when a process could not be started for a handler, and no other process has that handler.
@@ -112,9 +117,11 @@ class Pool:
     def run(
         self, handler: Handler, begin: Callable[[bool], Sequence[LeasedJob]], keep: Callable[[list[Outcome]], None]
     ) -> list[Outcome]:
-        """Runs one call. `begin` returns its jobs, and its argument says whether a process is ready to start them.
+        """Runs one call of a handler in a process, and returns the outcomes of its jobs.
 
-        `keep` gets the decided outcomes as soon as the handler has ended, which may be seconds before they are returned.
+        `begin` is called to get the jobs, with an argument that says whether a process is ready to start
+        them. `keep` gets the decided outcomes as soon as the handler has ended, which may be seconds before
+        this method returns.
         """
         try:
             process = self._take(handler)
@@ -150,7 +157,11 @@ class Pool:
         return outcomes
 
     def _wait_until_finished(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
-        """The report must follow the output. After a stop the wait is limited, because the process must be killed."""
+        """Waits until the process has sent its output and ended its branches, because the report must come
+        after them.
+
+        Once the jobs are stopped, the wait is limited, because the process must be killed.
+        """
         deadline = math.inf
         with contextlib.suppress(ProcessEnded):
             while process.is_finishing and time.monotonic() < deadline:
@@ -173,7 +184,10 @@ class Pool:
                 return process
 
     def _wait_until_loaded(self, process: _Process, handler: Handler) -> bool:
-        """Leaves the process to a later call, and returns `False`, if a loaded one becomes idle first."""
+        """Waits until a new process has imported the application.
+
+        If a loaded process becomes idle first, this keeps the new one for a later call and returns `False`.
+        """
         try:
             while (kinds := process.receive()) is None:
                 with self._lock:
@@ -191,7 +205,7 @@ class Pool:
         return True
 
     def _follow(self, process: _Process, jobs: Sequence[LeasedJob]) -> list[Outcome]:
-        """Passes changes in both directions until the handler has ended."""
+        """Sends orders to the process and applies its states to the jobs, until the handler has ended."""
         process.jobs_taken += 1  # A call with many jobs counts as one.
         process.has_started_call = False
         process.send(Run([(job.namespace, job.delivery) for job in jobs]))
@@ -229,7 +243,8 @@ class Pool:
 
     def _is_used_up(self, process: _Process) -> bool:
         limit = self._options.max_memory_bytes
-        # A job must not reach the memory limit because of what earlier jobs have leaked.
+        # Replace the process at half of the limit, so that a job does not reach the limit because of memory
+        # that earlier jobs have leaked.
         is_too_large = limit is not None and resident_bytes(process.pid) > limit / 2
         return is_too_large or process.is_ending or process.jobs_taken >= (self._options.max_jobs or math.inf)
 
@@ -238,7 +253,7 @@ class Pool:
         start_thread("pool", self._end, process)
 
     def _linger(self, process: _Process) -> None:
-        """Gives the threads of the process until the stuck timeout."""
+        """Ends the process, after giving its remaining threads up to the stuck timeout to finish."""
         may_linger = self._lingering.acquire(blocking=False)
         self._end(process, self._options.stuck_timeout if may_linger else STOP_GRACE)
         if may_linger:

@@ -37,22 +37,26 @@ class Plan:
 
     #: The time at which the supervisor started, in seconds since 1970.
     started_at: float = 0
-    #: The end of the id of each child. The server applies one limit to all UUIDs of version 8 with the same end.
+    #: The common end of the worker ids of all children. The server counts the workers whose ids are UUIDs of
+    #: version 8 with the same end towards one limit.
     id_suffix: str = dataclasses.field(default_factory=lambda: "8" + str(uuid.uuid4())[15:])
 
 
 def load_application(plan: Plan) -> list[Windlass]:
-    """Exits with a message if a target is wrong."""
+    """Prepares this process and imports the application. Exits with a message if a target is wrong."""
     # Until the application has started, Ctrl-C ends this process without a traceback.
     _reset_signals()
-    # A spawned process has `spawn` as its default, but handlers expect that of the platform.
+    # A spawned process has `spawn` as its default start method, but handlers that use `multiprocessing`
+    # expect the platform's default.
     multiprocessing.set_start_method(None, force=True)
     installer.is_enabled = plan.options.patches
     tolerate_unwritable_output()
-    # A crash in native code then logs the Python stack. It precedes the import, so that a JVM can replace the handler.
+    # Log the Python stack on a native crash. Enable this before importing the application, so that a JVM can
+    # install its own signal handler.
     with contextlib.suppress(OSError):
         faulthandler.enable(2)
-    # The checks cannot observe connections that the application has opened before them.
+    # Load the checks before the application, because they cannot observe connections that were opened
+    # earlier.
     load_checks(plan.options.checks)
     try:
         apps = load(plan.targets)
@@ -61,7 +65,8 @@ def load_application(plan: Plan) -> list[Windlass]:
     configure_logging(plan.log_level)
     _warn_if_changed(plan.started_at)
     if os.isatty(0):
-        # A spawned process reads from the null device, which would end the debugger of `breakpoint()` at once.
+        # `multiprocessing` connects `sys.stdin` to the null device, which would end the debugger of
+        # `breakpoint()` at once.
         sys.stdin = open(0, closefd=False)  # noqa: SIM115
     return apps
 
@@ -69,14 +74,18 @@ def load_application(plan: Plan) -> list[Windlass]:
 def _warn_if_changed(started_at: float) -> None:
     for module in list(sys.modules.values()):
         with contextlib.suppress(OSError, TypeError, AttributeError):
-            # Plain attribute access would load a lazy module. Unlike `st_mtime`, `st_ctime` is not kept by a copy.
+            # Plain attribute access would load a lazy module. `st_ctime` is used because a copy can preserve
+            # an old `st_mtime`.
             if os.stat(file := object.__getattribute__(module, "__file__")).st_ctime > started_at:
                 log.warning("%s has changed since the worker started, so it now runs two releases; restart it", file)
                 return
 
 
 def stop_signals() -> tuple[signal.Signals, ...]:
-    """Includes SIGHUP, unless `nohup` ignores it or the application handles it."""
+    """Returns the signals that stop a worker.
+
+    They include SIGHUP, unless `nohup` ignores it or the application handles it.
+    """
     if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
         return (*STOP_SIGNALS, signal.SIGHUP)
     return STOP_SIGNALS
@@ -103,7 +112,8 @@ def run_loop(main: Coroutine[Any, Any, None]) -> None:
     task = loop.create_task(main)
     task.add_done_callback(lambda _: loop.stop())
     while not task.done():
-        # A task of a handler that raises one of these also leaves `run_forever`. The other handlers must continue.
+        # If a handler's task raises one of these exceptions, it also ends `run_forever`. The loop is
+        # restarted, because the other handlers must continue.
         with contextlib.suppress(SystemExit, KeyboardInterrupt):
             loop.run_forever()
     task.result()

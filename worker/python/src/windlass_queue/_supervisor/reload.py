@@ -10,10 +10,13 @@ from .supervisor import Supervisor
 
 
 def run_with_reload(plan: Plan) -> int:
-    """Returns the exit status after a signal. It needs the optional package `watchfiles`."""
+    """Runs the worker until a stop signal, and returns the exit status.
+
+    It needs the optional package `watchfiles`.
+    """
     import watchfiles
 
-    # It logs every change, also those that the filter drops.
+    # At the level INFO, watchfiles logs every change, including those that the filter drops.
     logging.getLogger("watchfiles").setLevel(logging.WARNING)
     has_changed, finished = threading.Event(), threading.Event()
 

@@ -1,4 +1,4 @@
-"""Spawns the child processes, replaces those that end, and renews the leases of those that cannot."""
+"""Spawns the child processes, replaces those that end, and renews the leases of those that are blocked."""
 
 import contextlib
 import dataclasses
@@ -31,10 +31,11 @@ class Supervisor:
     """Keeps a number of child processes running until a signal arrives. It never imports the application."""
 
     def __init__(self, plan: Plan, should_stop: threading.Event | None = None) -> None:
-        """`should_stop` has the effect of a signal."""
+        """Setting `should_stop` stops the supervisor as a signal does."""
         self._should_stop = should_stop or threading.Event()
         self._plan, self._count = dataclasses.replace(plan, started_at=time.time()), plan.options.processes
-        #: The plan of the additional child in the seat `_count`. It is `None` unless only some kinds are isolated.
+        #: The plan of an additional child that fetches the isolated kinds, and has the seat number `_count`.
+        #: It is `None` unless the application has both isolated and other kinds.
         self._isolated_plan: Plan | None = None
         self._children: list[ChildHandle] = []
         #: The threads that end the leases of children that have exited.
@@ -43,7 +44,8 @@ class Supervisor:
         #: True until the first children have all started, or one has ended.
         self._is_starting = True
         self._next_spawn = 0.0
-        #: The times of the signals that the main loop has not handled yet, and of the last one that counted.
+        #: The times of the signals that the main loop has not handled yet. `_signalled_at` is the time of the
+        #: last signal that was not ignored as a duplicate.
         self._signals: list[float] = []
         self._signalled_at = -math.inf
         #: When the running jobs are interrupted. It is `None` until the supervisor stops.
@@ -68,7 +70,8 @@ class Supervisor:
     def _supervise(self) -> int:
         previous = {it: signal.signal(it, lambda *_: self._signals.append(time.monotonic())) for it in stop_signals()}
         if sys.platform != "win32":
-            # The first spawn would start this helper with the child's mark, and it would be killed with that child.
+            # Start this helper process now. Otherwise the first spawn would start it with that child's mark,
+            # and it would be killed with the child.
             multiprocessing.resource_tracker.ensure_running()
         finished = threading.Event()
         start_thread("heartbeat", self._renew_leases, finished)
@@ -103,18 +106,24 @@ class Supervisor:
         taken = {child.seat for child in self._children if not child.status.is_retiring}
         for seat, plan in enumerate(plans):
             if seat not in taken and self._deadline is None and time.monotonic() >= self._next_spawn:
-                # Only one child declares. A replacement that declared again would undo an operator's changes.
+                # Only one child stores the declarations. If a replacement stored them again, it would undo an
+                # operator's changes.
                 declare = not self._has_declared and not any(child.declares for child in self._children)
                 self._children.append(ChildHandle(plan, seat, declare, self._has_fetched))
 
     def _assign_slots(self) -> None:
-        """A child shares its concurrency with the children that it replaces, which also limits their number."""
+        """Tells each child how many of its slots it must leave empty.
+
+        A child shares its concurrency with the retiring children that it replaces. That also limits how many
+        of those can exist.
+        """
         started = sum(child.status.has_started for child in self._children if child.seat < self._count)
         self._is_starting &= started < self._count
         used = [0] * (self._count + 1)
         for child in self._children:
             used[child.seat] += child.status.used_slots
-        # The first child must not take a whole backlog before the others have started.
+        # Until all children have started, each gets one slot, so that the first does not take a whole
+        # backlog.
         least = self._plan.options.concurrency - 1 if self._is_starting and self._count > 1 else 0
         for child in self._children:
             child.status.withheld_slots = max(used[child.seat], least if child.seat < self._count else 0)
@@ -160,7 +169,9 @@ class Supervisor:
             child.kill("does not respond, although its job was cancelled or has timed out", cause)
 
     def _reap_orphans(self) -> None:
-        """As process 1 of a container, the supervisor inherits the processes that handlers have left behind."""
+        """Reaps the processes that handlers have left behind, which the supervisor inherits as process 1 of a
+        container.
+        """
         if sys.platform == "linux" and os.getpid() == 1:
             # `multiprocessing` must collect the status of its own processes.
             own = {child.pid for child in self._children}

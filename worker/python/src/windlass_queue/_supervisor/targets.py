@@ -26,7 +26,8 @@ def load(targets: Sequence[str]) -> list[Windlass]:
 def _load(target: str) -> list[Windlass]:
     path, _, name = (part.strip() for part in target.partition(":"))
     module = _import(path)
-    # The search evaluates lazy objects, such as Django's settings, so it happens only if it is needed.
+    # Search the module only if the name is not found, because the search evaluates lazy objects such as
+    # Django's settings.
     if not hasattr(module, name):
         if name or len(known := _known(module)) != 1:
             raise TargetError(f"{target} does not name an object of {module.__name__}; {_hint(module)}")
@@ -65,7 +66,7 @@ def configure_logging(level: str | None) -> None:
     logger = logging.getLogger("windlass")
     # By default, `dictConfig` disables every logger that exists and that it does not name.
     logger.disabled = False
-    # These handlers write no log, so they do not count as a configuration.
+    # An `AttemptLogHandler` prints nothing, so it must not count as the application's logging configuration.
     collectors = [handler for handler in logging.root.handlers if isinstance(handler, AttemptLogHandler)]
     for handler in collectors:
         logging.root.removeHandler(handler)
@@ -82,7 +83,7 @@ def configure_logging(level: str | None) -> None:
 
 
 def _is_unprinted(record: logging.LogRecord) -> bool:
-    """Whether the record has passed no handler of the application that writes to the console."""
+    """Whether no console handler of the application has printed the record on its way to the root logger."""
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None and logger is not logging.root:
         for handler in logger.handlers:

@@ -5,6 +5,6 @@
 
 `worker` starts and stops these parts. `supervision` and `status` connect it to the supervisor, if there is one.
 
-A process fetches no jobs while the first heartbeat of a job is overdue and fails, because the server would take that
-job for undelivered and repeat it.
+A process fetches no jobs while a job's first heartbeat is overdue and cannot be sent. After another fetch,
+the server would conclude that the job has never arrived, and would deliver it again.
 """

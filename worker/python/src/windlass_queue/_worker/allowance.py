@@ -49,7 +49,10 @@ class Allowance:
 
 
 def _lacks_descriptors() -> bool:
-    """A handler that leaks files would make every later job of the process fail."""
+    """Whether the process has run out of file descriptors.
+
+    After a handler has leaked them, every later job of the process would fail.
+    """
     try:
         os.close(os.open(os.devnull, os.O_RDONLY))
     except OSError as error:

@@ -16,17 +16,20 @@ class Call:
         self.handler, self.is_isolated = handler, is_isolated
         self.jobs: list[LeasedJob] = []
         self.has_started = False
-        #: The monotonic time since which all of its jobs should stop.
+        #: The monotonic time since which all jobs of the call have been asked to stop.
         self.stopped_at: float | None = None
         #: Cancels the handler's coroutine, from any thread.
         self.cancel: Callable[[], object] | None = None
         self.task: asyncio.Task[None] | None = None
         self.leftovers = Leftovers()
-        #: The total of the process's stalls when the call started.
+        #: The value of `Stalls.total` when the call started.
         self.stalls = 0.0
 
     def owns(self, task: asyncio.Task[Any]) -> bool:
-        """Before Python 3.12, it does not recognise the tasks that the handler has created."""
+        """Whether a task belongs to this call.
+
+        Before Python 3.12, only the handler's own task is recognised, and not the tasks that it has created.
+        """
         context = task.get_context() if hasattr(task, "get_context") else {}
         return task is self.task or context.get(leftovers.current) is self.leftovers
 
@@ -35,10 +38,17 @@ class Call:
         return self.is_isolated or not self.handler.is_async
 
     def expect_kill(self) -> None:
-        """Call it before killing subprocesses, because the handler may then return or save its step at once."""
+        """Marks the jobs as having lost their subprocesses.
+
+        Call it before the kill, because the handler may react at once by returning or saving its step, which
+        must not count as a success.
+        """
         for job in self.jobs:
             job.has_lost_subprocesses = True
 
     def can_notice_stop(self) -> bool:
-        """A coroutine and an isolated handler get an exception, which they may catch."""
+        """Whether the handler can learn of a stop, and so may return with its work undone.
+
+        A coroutine and an isolated handler always can, because they get an exception that they may catch.
+        """
         return self.is_isolated or self.cancel is not None or any(it.can_notice_stop() for it in self.jobs)

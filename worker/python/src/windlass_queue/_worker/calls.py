@@ -44,7 +44,7 @@ from .stacks import log_stack
 from .stalls import Stalls
 from .supervision import Supervision
 
-#: A shorter stall of the process is not mentioned in the error of a timeout, in seconds.
+#: The error of a timeout mentions a stall of the process only if it was longer than this, in seconds.
 _STALL_NOTED_MIN = 2.0
 
 
@@ -63,7 +63,8 @@ class Calls:
         self._supervision, self._loop = supervision, asyncio.get_running_loop()
         self._checks = load_checks(options.checks)
         worker_loops.add(self._loop)
-        # Each call gets a copy, so it sees the variables of the lifespan but not those of earlier jobs.
+        # Each call gets a copy of this context, so it sees the context variables of the lifespan but not
+        # those of earlier jobs.
         self._context = contextvars.copy_context()
         self._changed = threading.Condition(threading.Lock())
         self._calls: set[Call] = set()
@@ -72,12 +73,14 @@ class Calls:
         self._call_of: dict[LeasedJob, Call] = {}
         self._for_threads: queue.SimpleQueue[Call | None] = queue.SimpleQueue()
         self._threads = self._busy_threads = 0
-        #: The number of slots that fetchers have reserved, and the `rank` of each fetcher that waits for one.
+        #: The number of slots that fetchers have reserved. `_waiting` has the `rank` of each fetcher that is
+        #: waiting for a slot.
         self._reserved = 0
         self._waiting: list[float] = []
         self.is_closed = False
         self.stalls = Stalls(self._loop, None if supervision is None else supervision.status)
-        #: Whether subprocesses were killed. A library may have started one of them for all jobs of the process.
+        #: Whether subprocesses of a job were killed. The process must then be replaced, because a library may
+        #: have started one of them for all jobs.
         self.has_killed = False
         #: The threads that call `Handler.on_report`.
         self._receivers: list[threading.Thread] = []
@@ -87,7 +90,7 @@ class Calls:
         return self._options.concurrency - withheld - len(self._calls) + len(self._without_slot)
 
     def free_slot_of(self, call: Call) -> bool:
-        """Lets another call start although this one goes on. Returns `False` if it has no slot any more."""
+        """Frees the slot of a call that is still running. Returns `False` if the call holds no slot."""
         with self._changed:
             if call not in self._calls or call in self._without_slot:
                 return False
@@ -102,7 +105,11 @@ class Calls:
             return self._free()
 
     def reserve(self, rank: float, timeout: float) -> int:
-        """Like `free_slots`, but keeps the slots from other fetchers until `unreserve`. The lowest rank is first."""
+        """Like `free_slots`, but reserves the slots until `unreserve`, so that other fetchers cannot take
+        them.
+
+        Among waiting fetchers, the one with the lowest `rank` is served first.
+        """
 
         def available() -> int:
             return self._free() - self._reserved if rank <= min(self._waiting) else 0
@@ -110,7 +117,8 @@ class Calls:
         with self._changed:
             self._waiting.append(rank)
             self._changed.wait_for(lambda: available() > 0 or self.is_closed, timeout)
-            # A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
+            # A fetcher gets at most half of all slots, because they stay reserved until the fetch times out
+            # if its namespace stops responding.
             slots = max(0, min(available(), (self._options.concurrency + 1) // 2))
             self._reserved += slots
             self._waiting.remove(rank)
@@ -189,7 +197,11 @@ class Calls:
         self._finish(call, outcomes)
 
     async def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> None:
-        """Waits while a retry would run beside work that the call has left, up to the stuck timeout."""
+        """Waits for the threads, tasks and subprocesses that the handler has left running, up to the stuck
+        timeout.
+
+        A retry must not run at the same time as them.
+        """
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
         if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
             track_branches(self._loop, call.leftovers, cancel=self._apps[call.handler].defaults is None)
@@ -215,7 +227,10 @@ class Calls:
             self.has_killed = True
 
     def _begin(self, call: Call, starts: bool = True) -> list[LeasedJob]:
-        """Returns the jobs that are left for the call. With `starts`, their timeouts begin."""
+        """Marks the call as started, and returns its jobs that have not ended.
+
+        With `starts`, their timeouts begin.
+        """
         with self._changed:
             call.has_started, call.stalls = True, self.stalls.total()
             jobs = [job for job in call.jobs if not job.has_ended]
@@ -225,8 +240,8 @@ class Calls:
                     job.is_repeatable |= self._options.release_on_stop
                     job.start_timeout()
                 self._leases.share(jobs)
-                # The supervisor releases a job that it sees waiting after `start_by`. The time is read after the
-                # start is shared, so no job is both released and started.
+                # The supervisor releases a job that it sees still waiting after `start_by`. Reading the time
+                # only after sharing the start ensures that no job is both released there and started here.
                 now = time.monotonic()
                 for job in jobs:
                     # Another worker may already have a job whose lease has run out.
@@ -237,7 +252,9 @@ class Calls:
             return call.jobs
 
     def _keep(self, call: Call, outcomes: list[Outcome]) -> None:
-        """Keeps the outcomes of an isolated handler, so that no timeout or stop replaces them while its process ends."""
+        """Records the outcomes of an isolated handler, so that no timeout or stop replaces them while its
+        process ends.
+        """
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):
                 job.pending_outcome = outcome
@@ -254,13 +271,17 @@ class Calls:
             self._changed.notify_all()
 
     def _conclude(self, ended: list[tuple[LeasedJob, Outcome]], *, may_be_partial: bool = True) -> None:
-        """Decides, announces and reports the first outcome of each job. The caller holds the lock."""
+        """Decides, announces and reports the outcomes of the jobs that have not ended yet.
+
+        The caller holds the lock.
+        """
         decided = [(job, self._decide(job, own, may_be_partial)) for job, own in ended if not job.has_ended]
         announce(decided)
         for job, outcome in decided:
             on_report = self._call_of[job].handler.on_report
             self._end(job, outcome)
-            # A task that returns to its queue before it has begun gets no signal.
+            # `on_report` sends Django's task signals. A task that returns to its queue before it has begun
+            # gets none.
             has_begun = job.signalled_fate or outcome.event or outcome.fate != "continues"
             if on_report is not None and has_begun and outcome.fate != job.signalled_fate:
                 self._receivers = [it for it in self._receivers if it.is_alive()]
@@ -276,7 +297,7 @@ class Calls:
         return endings.with_stall(outcome, stall) if stall > _STALL_NOTED_MIN else outcome
 
     def _end(self, job: LeasedJob, outcome: Outcome) -> None:
-        """Reports the first outcome of a job. The caller holds the lock."""
+        """Reports the outcome of a job, unless the job has already ended. The caller holds the lock."""
         if not job.has_ended:
             job.has_ended = True
             del self._call_of[job]
@@ -322,7 +343,7 @@ class Calls:
                 call.cancel()
 
     def interrupt_all(self) -> bool:
-        """Asks all handlers to stop because the worker does. Returns whether any job had not ended."""
+        """Asks all handlers to stop because the worker is stopping. Returns whether any job had not ended."""
         jobs = self.jobs()
         for job in jobs:
             job.interruption = endings.WORKER_STOPPED
@@ -343,7 +364,10 @@ class Calls:
             return self._changed.wait_for(lambda: not self._calls, timeout)
 
     def wait_for_outcomes(self, timeout: float) -> bool:
-        """Unlike `wait_until_idle`, it does not wait for handlers that were abandoned."""
+        """Waits until every job has an outcome.
+
+        Unlike `wait_until_idle`, it does not wait for abandoned handlers.
+        """
         with self._changed:
             return self._changed.wait_for(lambda: not self._call_of, timeout)
 

@@ -10,17 +10,22 @@ from .._transport import Connection, Node, Repeatable, Settings, entries_of
 
 #: The server's limit for the leases in one heartbeat.
 _HEARTBEAT_LEASES_MAX = 1_000
-#: Short enough to leave time for a try on another node before a lease ends, in seconds.
+#: The timeout of a heartbeat, in seconds. It is short enough to leave time for a try on another node before a
+#: lease ends.
 HEARTBEAT_TIMEOUT = 3.0
 
 
 class WorkerConnection(Connection):
-    """Declares that the worker enforces timeouts, so that the server keeps the lease of a handler that still runs."""
+    """A connection that tells the server that this worker enforces timeouts itself.
+
+    The server then keeps the lease of a handler that is still running after its timeout.
+    """
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
         self._headers["Windlass-Timeouts"] = "worker"
-        #: Set when the server says that the namespace does not exist. If it is created again, it is empty.
+        #: Set when the server says that the namespace does not exist. A namespace that is created again is
+        #: empty, so the worker must then store its declarations again.
         self.was_deleted = False
         #: The monotonic time until which the server may hold a lease from a fetch whose response has not arrived.
         self.in_doubt_until = 0.0
@@ -31,7 +36,8 @@ class WorkerConnection(Connection):
         if error.code == "unknown_namespace":
             self.was_deleted = True
         elif error.reason == "foreign_worker":
-            # The server's advice is meant for programs that choose the id themselves.
+            # Replace the server's message, whose advice is meant for programs that choose their worker id
+            # themselves.
             error = WindlassError("the server still lists this worker under its previous token", error.code, 403)
         return super()._after_error(node, error)
 

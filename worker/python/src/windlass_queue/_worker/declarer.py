@@ -14,7 +14,7 @@ DECLARE_PAUSE = 5.0
 
 
 class Declarer:
-    """Keeps the declarations that the namespace does not have yet."""
+    """Stores the declarations in one namespace, and retries those that the server could not take."""
 
     def __init__(
         self, server: WorkerConnection, declared: Sequence[Declarations], is_first: bool, at_start: bool
@@ -26,12 +26,14 @@ class Declarer:
         self._has_started, self._next_try = False, 0.0
 
     def store(self) -> bool:
-        """Tries the pending declarations, and returns whether the worker may fetch. Only at the start does it raise.
+        """Tries to store the pending declarations, and returns whether the worker may fetch.
 
-        An outage delays the start. A lack of room does not, because the worker must take the jobs that free the space.
+        It raises only while the worker is starting. An outage delays the start. A full store does not,
+        because the worker must run jobs in order to free space.
         """
         if self._server.was_deleted:
-            # Every process restores the namespace, because the one that has declared at the start may be gone.
+            # Every process declares again after a deletion, because the one that declared at the start may no
+            # longer exist.
             self._server.was_deleted, self.pending, self._next_try = False, list(self._all), 0.0
         if self.pending and time.monotonic() >= self._next_try:
             try:
@@ -79,7 +81,11 @@ class Declarer:
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
 
     def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> bool:
-        """Keeps the topics that a newer release may have added. Returns `False` if the server is too old for that."""
+        """Adds topics to a subscription without removing any, because a newer release of the application may
+        need them.
+
+        Returns `False` if the server is too old for that.
+        """
         try:
             count = self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]
         except WindlassError as error:

@@ -24,24 +24,30 @@ from .status import SharedStatus
 
 #: The server's limit for the jobs of one fetch.
 _FETCH_JOBS_MAX = 100
-#: How long a fetch waits for a job, in seconds. A job that arrives while a handler holds the GIL is unknown to the
-#: supervisor and returns to its queue only after a lease time, so the wait is short.
+#: How long a fetch waits for a job, in seconds. The wait is short because of a job that arrives while a
+#: handler holds the GIL: the supervisor does not know that job, so it returns to its queue only when its
+#: lease expires.
 FETCH_WAIT = 2.0
-#: The time that a fetch may take beyond its wait, in seconds. It grows while the server is slow.
+#: The bounds of the time that a fetch may take beyond its wait, in seconds. The timeout grows while the
+#: server is slow.
 _TIMEOUT_MIN, _TIMEOUT_MAX = 1.5, 10.0
-#: After this many seconds, the jobs of a response are confirmed before they start, however long their lease is.
+#: If a fetch has taken longer than this many seconds, a heartbeat confirms its jobs before they start,
+#: however long their lease is.
 _UNCONFIRMED_SECONDS_MAX = 30.0
-#: How long a fetch for gathered jobs waits while no slot is free, in seconds. A slot may become free meanwhile.
+#: How long a fetch that only fills a gathering call waits while no slot is free, in seconds. It is short
+#: because a slot may become free meanwhile.
 _GATHER_WAIT = 0.05
 #: A handler for many jobs starts once its payloads reach this size. The last fetch may exceed it.
 GATHERED_BYTES_MAX = 16 * 1024 * 1024
-#: How long a job may wait for the GIL or the event loop, and for a new process, before it returns to its queue, in
-#: seconds. Both are below the minute by which the server lets a job exceed its timeout, counted from the delivery.
+#: How long a job may wait to start before it returns to its queue, in seconds: the first for the GIL or the
+#: event loop, the second for a new process. The server counts a timeout from the delivery and tolerates one
+#: more minute, so both must be less than that.
 START_WAIT_MAX, _PROCESS_WAIT_MAX = 10.0, 45.0
-#: The pause in which the other processes take their share of a burst, in seconds.
+#: How long a process pauses between fetches during a burst, so that the other processes get their share, in
+#: seconds.
 _BURST_PAUSE = 0.02
-#: How long a fetch may be denied after the token has changed, in seconds. The worker's id belongs to the old token
-#: until the server has removed the workers of that token.
+#: How long a denied fetch is retried after the access token has changed, in seconds. The worker's id belongs
+#: to the old token until the server has removed that token's workers.
 _TOKEN_CHANGE_TIME = 10.0
 #: Returns a job without a handler to its queue for five seconds, after which another worker may take it.
 _NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000}, reason="the worker has no handler for this kind")
@@ -57,7 +63,7 @@ class _Gathering:
     size: int = 0
     #: Whether the queues may have more jobs ready. A backlog fills the call even after the deadline.
     expects_more: bool = True
-    #: Not even a backlog delays the call beyond this time.
+    #: The call starts at this time at the latest, even if there is a backlog.
     latest: float = math.inf
 
     def room(self) -> int:
@@ -114,7 +120,8 @@ class Fetcher:
         wait = FETCH_WAIT if first is None else min(max(first.deadline - time.monotonic(), 0), FETCH_WAIT)
         free = self._free_slots(0 if first else TICK)
         allowed = min(self.allowance.remaining(), _FETCH_JOBS_MAX)
-        # The last call may still take a backlog, but it does not wait, because that would delay the replacement.
+        # When the allowance is used up, a gathering call may still take ready jobs. It does not wait for
+        # more, because that would delay the replacement of this process.
         if (allowed <= 0 and not (first and first.expects_more)) or self.calls.is_closed:
             return False
         if not self.reporter.wait_for_room(min(wait, TICK)):
@@ -134,7 +141,11 @@ class Fetcher:
         self._fetch_share(count, wait)
 
     def _fetch_share(self, count: int, wait: float) -> int:
-        """Spreads a burst over the processes: each waits for one job, and then asks for one more each time."""
+        """Fetches this process's share of the ready jobs, and returns how many have arrived.
+
+        With several processes, each waits for a single job, and asks for one more in every further fetch that
+        is filled. That spreads a burst over the processes.
+        """
         if self.options.processes == 1:
             return self._fetch(self.request, count, wait)
         asked = min(count, self._share)
@@ -167,7 +178,8 @@ class Fetcher:
         try:
             jobs = self._read(self._post(body, wait))
         except WindlassError as error:
-            # Jobs can be lost only if the fetch may have reached the server, and its own response is missing.
+            # Keep the doubt only if jobs may have been lost, which needs a fetch that may have reached the
+            # server and got no response from it.
             if not is_from_proxy(error) and (error.status or error.effect == "none"):
                 self.server.in_doubt_until = earlier_doubt
             self.server.is_serving = False
@@ -181,7 +193,8 @@ class Fetcher:
             self.status.has_fetched = True
         self.leases.add(jobs)
         ready = [call for job in jobs if (call := self._assign(job))]
-        # The response may have lain unread for so long that its jobs already run elsewhere.
+        # If the process was blocked, the response may be so old that its jobs already run elsewhere. A
+        # heartbeat confirms their leases first.
         is_old = time.monotonic() - started > min(self.leases.duration / 2, _UNCONFIRMED_SECONDS_MAX)
         if is_old and self.leases.renew(self.namespace, jobs, self.calls.interrupt) is not None:
             for job in jobs:
@@ -190,9 +203,14 @@ class Fetcher:
         return len(jobs)
 
     def _post(self, body: bytes, wait: float) -> bytes:
-        """A silent fetch is abandoned instead of copied, because both copies would take jobs."""
+        """Sends a fetch, and returns its response.
+
+        A fetch that gets no response times out. It is not sent on a second connection too, because both
+        copies would take jobs.
+        """
         due = time.monotonic() + wait
-        # The jobs of an abandoned fetch return only after a part of their lease, so a long lease gets more time.
+        # A worker with long leases waits longer, because the jobs of an abandoned fetch return to their queue
+        # only after a part of the lease has passed.
         timeout = min(max(self._timeout, (self.options.lease_ms or 0) / 5000), _TIMEOUT_MAX)
         try:
             return self.server.send_raw("POST", "/fetch", body, timeout, wait=wait)
@@ -227,7 +245,8 @@ class Fetcher:
         if unknown_member(str(error)) == "free_slots":
             self._sends_free_slots = False
             return
-        # Once a fetch has worked, only the server itself can refuse the worker, and only because of its token.
+        # Before the first successful fetch, any permanent refusal stops the worker. After it, only the
+        # server's own refusal of the access token does.
         is_refusal = 300 <= error.status < 500 and error.retry == "never"
         is_denied = error.status in (401, 403) and not is_from_proxy(error)
         awaits_id = error.status == 403 and time.monotonic() < self.server.token_changed_at + _TOKEN_CHANGE_TIME
@@ -250,7 +269,8 @@ class Fetcher:
         gathering = self._gatherings.get(handler)
         is_alone = runs_alone(job.attempt, job.max_attempts)
         if is_alone and gathering is not None and self.calls.free_slots(0) <= 0:
-            # The gathering ends, because it would fetch this job again and again.
+            # This job must run alone, and no slot is free for it. Start the gathering call now, or it would
+            # fetch the same job again and again.
             gathering.deadline = gathering.latest = 0
             self.reporter.submit(job, RELEASED)
             return None
@@ -263,7 +283,8 @@ class Fetcher:
         if gathering is None:
             deadline = time.monotonic() + handler.many.max_wait
             gathering = self._gatherings[handler] = _Gathering(call, handler.many.max_jobs, deadline)
-        # Older servers count the wait towards the timeout, and newer ones tolerate only a limited excess.
+        # Limit how long a job waits for the call. Older servers count that time towards its timeout, and
+        # newer ones let a job exceed its timeout only by a limited time.
         half_timeout = time.monotonic() + (job.timeout_ms or math.inf) / 2000
         gathering.latest = min(gathering.latest, half_timeout, job.start_by - START_WAIT_MAX / 2)
         gathering.deadline = min(gathering.deadline, gathering.latest)

@@ -4,7 +4,8 @@ import sys
 
 from .._core import log
 
-#: For each library: the module and function that tell whether something is patched, and what the worker's threads need.
+#: For each library: a module, its function that tells whether something is patched, and the names to check,
+#: on which the worker's threads depend.
 _CHECKS = (
     ("gevent.monkey", "is_module_patched", ("threading", "socket", "queue")),
     ("eventlet.patcher", "is_monkey_patched", ("thread", "socket")),

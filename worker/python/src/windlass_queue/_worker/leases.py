@@ -16,7 +16,8 @@ from .status import SharedLease, SharedStatus
 
 #: The interval at which background threads look for work, in seconds.
 TICK = 0.2
-#: The part of a lease after which a job must have been in a heartbeat before the next fetch. The server allows 1/4.
+#: A job that has been held for this fraction of a lease must be listed in a heartbeat before the next fetch.
+#: The server allows a quarter.
 _UNLISTED_PART_MAX = 1 / 5
 
 
@@ -38,7 +39,8 @@ class LeasedJob(RunningJob):
         self.has_ended = False
         #: The decided outcome of an isolated handler. It is reported once its process has ended too.
         self.pending_outcome: Outcome | None = None
-        #: The seconds for which other jobs have kept this one from the event loop and from the GIL.
+        #: The seconds for which this job has waited because other jobs blocked the event loop or held the
+        #: GIL. They extend its timeout.
         self.loop_wait = self._gil_wait = 0.0
         #: The monotonic time since which the server has not responded to a heartbeat for this job.
         self.unconfirmed_since: float | None = None
@@ -83,7 +85,10 @@ class Leases:
         self.share(jobs)
 
     def share(self, jobs: Iterable[LeasedJob]) -> None:
-        """Shows the state of these jobs to the supervisor, which must know it before a handler can take the GIL."""
+        """Writes the state of these jobs to the memory that is shared with the supervisor.
+
+        Call it before their handler runs, because that may take the GIL and block this process.
+        """
         if self._status is not None:
             with self._lock:
                 self._held.update({job: job.shared().encode() for job in jobs if job in self._held})
@@ -100,15 +105,17 @@ class Leases:
             return [job for job in self._held if namespace in (None, job.namespace)]
 
     def confirm_arrivals(self, namespace: int, interrupt: Interrupt) -> bool:
-        """Lists the jobs whose first heartbeat is overdue. Returns whether the worker may fetch.
+        """Sends a heartbeat for the jobs whose first one is overdue, and returns whether the worker may
+        fetch.
 
-        If a worker fetches but has never listed a job, the server concludes that the job has not arrived. It would
-        deliver the job again without counting an attempt, although the handler has run.
+        If a worker fetches again without ever having listed a job, the server concludes that the job has not
+        arrived. It would deliver the job again without counting an attempt, although the handler has run.
         """
         limit = time.monotonic() - self.duration * _UNLISTED_PART_MAX
         jobs = [job for job in self.held(namespace) if not job.is_listed and job.confirmed_at < limit]
         error = self.renew(namespace, jobs, interrupt)
-        # The fetch reports a refused token or a deleted namespace.
+        # After a refused token or a deleted namespace, let the fetch go ahead, because it handles these
+        # errors.
         return error is None or (error.status in (401, 403, 404) and not is_from_proxy(error))
 
     def renew(self, namespace: int, jobs: Sequence[LeasedJob], interrupt: Interrupt) -> WindlassError | None:
@@ -128,9 +135,10 @@ class Leases:
         return None
 
     def unconfirmed(self, namespace: int | None = None) -> list[LeasedJob]:
-        """Returns the running jobs whose leases have ended, unless the server or its database is unavailable as well.
+        """Returns the running jobs for which no heartbeat has succeeded for the duration of a lease.
 
-        The worker cannot tell these cases apart, because a proxy returns the same errors in both.
+        Their leases have expired, unless the server or its database is down too. The worker cannot tell these
+        cases apart, because a proxy returns the same errors in both.
         """
         limit = time.monotonic() - self.duration
         return [it for it in self.held(namespace) if (it.unconfirmed_since or math.inf) < limit and not it.has_ended]

@@ -5,7 +5,10 @@ import sys
 
 
 def resident_bytes(pid: int | None = None) -> int:
-    """Returns the resident memory. Without `/proc`, as on macOS, returns the peak of this process, and 0 for another."""
+    """Returns the resident memory of a process, in bytes.
+
+    Without `/proc`, as on macOS, it returns the peak for this process, and 0 for any other.
+    """
     try:
         with open(f"/proc/{pid or 'self'}/statm", "rb", buffering=0) as statm:
             return int(statm.read(256).split()[1]) * mmap.PAGESIZE

@@ -37,7 +37,7 @@ class WorkerOptions:
     patches: bool = True
     probe: tuple[str, int] | None = None
     stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
-    #: The rest need the command `windlass-worker`.
+    #: The remaining options need the command `windlass-worker`.
     processes: int = 1
     max_jobs: int | None = None
     max_memory_bytes: int | None = None
@@ -75,7 +75,7 @@ class WorkerOptions:
         return cls(*serving, timeout, lease_ms, *switches, probe_address(probe))
 
     def for_isolated_kinds(self) -> WorkerOptions:
-        """Returns the options of the one process that fetches isolated kinds in the place of all others."""
+        """Returns the options of the additional process that fetches the isolated kinds for all processes."""
         concurrency = min(self.concurrency * self.processes, CONCURRENCY_MAX)
         return dataclasses.replace(self, concurrency=concurrency, processes=1, isolate=True, only_isolated_kinds=True)
 

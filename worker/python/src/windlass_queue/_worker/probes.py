@@ -29,7 +29,10 @@ def probe_address(given: str | None) -> tuple[str, int] | None:
 
 @contextlib.contextmanager
 def serve_probes(address: tuple[str, int] | None, health: Callable[[], Health]) -> Iterator[None]:
-    """The workers of a process share the port, and the probes show the worst of their states."""
+    """Serves the probes while the context is open.
+
+    The workers of a process share the port, and the probes show the worst of their states.
+    """
     if address is None:
         yield
         return
@@ -66,14 +69,14 @@ def _listen(address: tuple[str, int], workers: list[Callable[[], Health]]) -> so
         do_HEAD = do_GET
 
         def log_message(self, *_: Any) -> None:
-            """Probes would fill the log."""
+            """Logs nothing, because the probes would fill the log."""
 
     class Server(socketserver.ThreadingTCPServer):
         address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
         allow_reuse_address = daemon_threads = True
 
         def handle_error(self, *_: Any) -> None:
-            """A prober may close its connection early."""
+            """Ignores errors, because a prober may close its connection early."""
 
     try:
         server = Server(address, Probe)

@@ -1,4 +1,7 @@
-"""Sends the outcomes of jobs to the server, several in one request, until each is recorded or cannot count."""
+"""Sends the outcomes of jobs to the server, several in one request.
+
+Each report is repeated until the server has recorded it or has finally refused it.
+"""
 
 import collections
 import threading
@@ -15,10 +18,12 @@ from .leases import LeasedJob, Leases
 #: The limits of one request. The worker also fetches no jobs while this much is unreported.
 REPORTS_MAX = 1_000
 REPORTS_BYTES_MAX = 8 * 1024 * 1024
-#: How long the single routes are used after `/reports` was not found, in seconds. The server may be upgraded.
+#: How long reports are sent one by one after the server has not known `/reports`, in seconds. The route is
+#: then tried again, because the server may have been upgraded.
 _SINGLE_ROUTES_TIME = 60.0
 _REQUEST_TIMEOUT = 30.0
-#: No proxy has a size limit below this, so its status 413 for such a report is an error like any other.
+#: No proxy has a size limit below this. If a smaller report gets status 413, the cause is not its size, and
+#: it is repeated as after any other error of a proxy.
 _SMALL_REPORT_BYTES = 1024
 
 
@@ -36,7 +41,11 @@ def _should_retry(error: WindlassError) -> bool:
 
 
 def _outlasts_proxy(error: WindlassError, outcome: Outcome, size: int, since: float) -> bool:
-    """Whether to repeat a report that a proxy has refused. If its size or content is the cause, a simpler one follows."""
+    """Whether to repeat a report that a proxy has refused.
+
+    It is not repeated if the refusal seems to be caused by its size or content, and a simpler report can
+    replace it.
+    """
     is_permanent = (error.status == 413 and size > _SMALL_REPORT_BYTES) or time.monotonic() - since > PROXY_REFUSAL_TIME
     return is_from_proxy(error) and not (is_permanent and outcome.fallback(str(error)))
 
@@ -65,7 +74,8 @@ class Reporter:
         with self._changed:
             self._count += 1
             self._bytes += len(report.data)
-        # The report ends the lease, after which the server refuses the job's output.
+        # Send the job's output first, because the report ends the lease, after which the server refuses
+        # output.
         if sent := self.flows.output.flush(job):
             sent.add_done_callback(lambda _: self._queue(report))
         else:

@@ -7,15 +7,16 @@ from .call import Call
 from .fetcher import Fetcher
 from .leases import LeasedJob
 
-#: How long a job waits for a slot that another namespace has taken, in seconds. Then it returns to its queue, because
-#: another worker may be idle.
+#: How long a job waits for a slot if another namespace has taken the free ones, in seconds. The job then
+#: returns to its queue, because another worker may be idle.
 SLOT_WAIT_MAX = 1.0
 
 
 class SpreadFetcher(Fetcher):
-    """While its namespace has jobs, it reserves slots and fetches without waiting.
+    """A fetcher that shares the worker's slots with the fetchers of other namespaces.
 
-    An idle namespace must not block slots, so the fetcher then waits for a single job without a reservation.
+    While its namespace has jobs, it reserves slots and fetches without waiting. An idle namespace must not
+    block slots, so the fetcher then waits for a single job without a reservation.
     """
 
     def __post_init__(self) -> None:
@@ -50,7 +51,7 @@ class SpreadFetcher(Fetcher):
         if call.jobs:
             return super()._add(job, call)
         if self._reserved == 0:
-            # Older servers count the wait towards the job's timeout, so it takes at most a tenth of it.
+            # Wait at most a tenth of the job's timeout, because older servers count the wait towards it.
             self._free_slots(min(SLOT_WAIT_MAX, (job.timeout_ms or math.inf) / 10_000))
         if self._reserved == 0 or not super()._add(job, call):
             return False

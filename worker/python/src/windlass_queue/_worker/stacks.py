@@ -21,7 +21,8 @@ def log_stack(job: RunningJob, task: asyncio.Task[Any] | None, native_thread: in
         return
     frames = _frames_of_task(task) if task is not None else []
     frames = frames or _frames_of_thread(native_thread)
-    # The frames of this package lead to the handler, and those before them belong to the thread or the loop.
+    # Keep only the frames after this package's call of the handler. The earlier ones belong to the thread or
+    # the event loop.
     start = max((n + 1 for n, frame in enumerate(frames) if _is_caller(frame)), default=len(frames))
     if stack := _format(frames[start:]):
         job.log.add(log_entry("WARN", safe_text(f"at the timeout, the handler was here:\n{stack}")))

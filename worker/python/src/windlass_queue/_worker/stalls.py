@@ -1,4 +1,4 @@
-"""Measures how long jobs stand still because a neighbour holds the GIL or blocks the event loop.
+"""Measures how long jobs cannot run because another job holds the GIL or blocks the event loop.
 
 That time does not count towards their timeouts. The job that causes it gets no extra time.
 """
@@ -14,18 +14,18 @@ from .call import Call
 from .stacks import stack_of
 from .status import SharedStatus
 
-#: The control thread runs at every tick. After this many seconds without it, the process counts as blocked.
+#: If the control thread has not run for this many seconds, the whole process counts as blocked.
 STALL_MIN = 0.5
 #: The event loop counts as blocked once it has kept coroutines from running for this many seconds.
 BLOCKED_MIN = 3.0
 
 
 class Stalls:
-    """Runs in the worker's control thread."""
+    """Detects a blocked process or event loop. The worker's control thread calls `tick`."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, status: SharedStatus | None) -> None:
         self._loop, self._status = loop, status
-        #: When `tick` last ran, and the length of the stalls before that.
+        #: When `tick` last ran, and the total length of the stalls until then.
         self._state = time.monotonic(), 0.0
         self._is_probing = False
         self._loop_thread, self._silence = threading.get_native_id(), 0.0
@@ -42,7 +42,8 @@ class Stalls:
 
     def tick(self, calls: Sequence[Call]) -> None:
         now = time.monotonic()
-        # During a longer gap the GIL was held, which the supervisor measures.
+        # A longer gap between ticks means that the GIL was held. The supervisor measures that time, so it is
+        # not counted here.
         elapsed, self._state = min(now - self._state[0], STALL_MIN), (now, self.total())
         if self._status is not None:
             self._status.ticked_at = now
@@ -63,7 +64,7 @@ class Stalls:
                 self._loop.call_soon_threadsafe(setattr, self, "_is_probing", False)
 
     def _credit(self, coroutines: Sequence[Call], elapsed: float) -> None:
-        """The loop has not run the probe since the last tick."""
+        """Extends the timeouts of the coroutines that another job has kept from running since the last tick."""
         task = asyncio.current_task(self._loop) if coroutines else None
         blocker = next((call for call in coroutines if task is not None and call.owns(task)), None)
         if blocker is not None:

@@ -32,7 +32,7 @@ class SharedLease(NamedTuple):
 
     @property
     def key(self) -> tuple[str, str]:
-        """A lease is unique only together with its job."""
+        """Identifies the lease. The value of `lease` alone is unique only within one job."""
         return self.id, self.lease
 
     def encode(self) -> bytes:
@@ -61,9 +61,10 @@ class SharedStatus(ctypes.Structure):
         ("has_declared", ctypes.c_bool),
         # Whether the child leaves the isolated kinds to another process.
         ("omits_isolated_kinds", ctypes.c_bool),
-        # Whether a fetch has succeeded. The supervisor sets it in advance if that of an earlier child has.
+        # Whether a fetch has succeeded. The supervisor sets it at the start if a fetch of an earlier child
+        # has succeeded.
         ("has_fetched", ctypes.c_bool),
-        # Whether the child has stopped fetching, and how many slots it has used since then.
+        # Whether the child has stopped fetching, and how many slots its remaining jobs are using.
         ("is_retiring", ctypes.c_bool),
         ("used_slots", ctypes.c_int),
         # Written by the supervisor: the number of slots that the child must leave empty.

@@ -43,12 +43,13 @@ from .supervision import Supervision
 REPORT_GRACE = 5.0
 #: How long cancelled coroutines may clean up before the lifespan ends, in seconds.
 _CANCEL_GRACE = 1.0
-#: How often a blocked worker says so to the server, in seconds.
+#: How often a blocked worker reports that state to the server, in seconds.
 _ANNOUNCE_INTERVAL = 1.0
 #: How long all handlers may wait for other jobs before the worker warns, in seconds.
 DEADLOCK_TIME = 10.0
-#: For how many stuck timeouts a handler that does not stop keeps its slot, if no supervisor replaces the process.
-#: It may never end, but it still uses a thread and memory, so the delay limits how fast such handlers accumulate.
+#: In a worker without a supervisor, a handler that does not stop keeps its slot for this many stuck timeouts.
+#: It may never end, so the slot is freed eventually. The long delay limits how fast such handlers accumulate,
+#: because each still uses a thread and memory.
 _KEPT_SLOT_STUCK_TIMEOUTS = 20
 
 
@@ -86,16 +87,17 @@ class Worker:
         self.finished = threading.Event()
         """Set once the worker has stopped and left the server."""
         self._result: Future[None] = Future()
-        # A cancelled `wait` must not cancel the future.
+        # A running future cannot be cancelled, so the cancellation of a call of `wait` does not affect it.
         self._result.set_running_or_notify_cancel()
         self._error: BaseException | None = None
-        #: The deadlines of requests to stop, and `None` for one to retire. Unlike a lock or an event, this queue is safe
-        #: in a signal handler.
+        #: The requests to stop, each as its deadline, or as `None` to retire without one. Unlike a lock or an
+        #: event, this queue is safe to use in a signal handler.
         self._stop_requests: queue.SimpleQueue[float | None] = queue.SimpleQueue()
         self.has_left_work = False
         """@private Whether work that an interrupted handler has started was still running at the job's release."""
         self._stuck: set[Call] = set()
-        #: When to warn that all slots wait for results. It is `None` while they do not.
+        #: When to warn that all slots are waiting for the results of other jobs. It is `None` while they are
+        #: not.
         self._deadlock_at: float | None = None
         self._health: Health = "not ready"
         self._announced_at = 0.0
@@ -110,7 +112,10 @@ class Worker:
             raise ValueError("--max-memory can be combined with isolated jobs only on Linux; use --max-jobs")
 
     def _check_memory(self) -> None:
-        """The process of an isolated job has the same imports and lifespan as this one, and so the same size."""
+        """Refuses to start if a process for isolated jobs would exceed the memory limit before its first job.
+
+        Such a process has the same imports and lifespan as this one, and so the same size.
+        """
         limit = self._options.max_memory_bytes
         is_isolated = self._options.isolate or all(handler.isolate for handler in self._app_of)
         if is_isolated and limit is not None and (problem := describe_excess(resident_bytes(), limit)):
@@ -180,7 +185,8 @@ class Worker:
         weights = options.queues or dict.fromkeys(sorted(handler.queue for handler in handlers), 1)
         own = self._own_handlers()
         kinds = sorted({kind for handler in own for kind in handler.kinds})
-        # Subscribers of both processes may have the same topic, and then only the queue tells their jobs apart.
+        # Leave out the queues of the other process's subscribers. Subscribers of both processes may have the
+        # same topic, and so the same kind, and then only the queue tells their jobs apart.
         others = {it.queue for it in handlers if it.is_subscriber} - {it.queue for it in own}
         weights = {name: weight for name, weight in weights.items() if name not in others} or weights
         host = socket.gethostname()
@@ -216,7 +222,8 @@ class Worker:
     def _own_handlers(self) -> list[Handler]:
         """Returns the handlers whose kinds this process fetches.
 
-        An isolated job ends with the process that holds its lease, so that process must run no shared handler.
+        Isolated kinds get a process of their own. An isolated job ends with the process that holds its lease,
+        so that process must not run other handlers, which could crash it.
         """
         options, handlers = self._options, self._handlers.all()
         if options.isolate and not options.only_isolated_kinds:
@@ -234,7 +241,7 @@ class Worker:
         return self._spawn("fetcher", partial(self._fetch, fetcher))
 
     def _spawn(self, name: str, function: Callable[[], None]) -> threading.Thread:
-        """Starts a thread without which the worker cannot go on."""
+        """Starts a thread that the worker needs. If it raises, the worker stops with that error."""
 
         def run() -> None:
             try:
@@ -255,7 +262,10 @@ class Worker:
         self._stop_requests.put(None)
 
     def _control(self) -> None:
-        """Watches the running jobs, and carries out a stop. It is a thread because a handler may block the loop."""
+        """Watches the running jobs, and carries out a stop.
+
+        It runs in a thread, because a handler may block the event loop.
+        """
         try:
             while True:
                 self._check_times()
@@ -318,7 +328,8 @@ class Worker:
             log.warning("the subprocesses of a job were killed; this process finishes its other jobs and is replaced")
             self._retire()
         if self._supervision is not None and self._supervision.pool.is_broken and not self._calls.is_closed:
-            # A replacement fetches only if it can start. Until then, the server reports the jobs as without a worker.
+            # The replacement fetches jobs only if it can import the application. Until then, the server shows
+            # that the jobs have no worker.
             log.warning("no process for isolated jobs can be started; this process finishes its jobs and is replaced")
             self._retire()
 
@@ -370,7 +381,8 @@ class Worker:
         while (remaining := deadline - time.monotonic()) > 0:
             active = set(self._calls.in_progress()) - self._stuck
             if self._status is not None:
-                # After an error, the exit status decides whether this process is replaced.
+                # After an error the process does not count as retiring, so the supervisor waits for its exit
+                # status before it decides whether to replace it.
                 self._status.used_slots, self._status.is_retiring = len(active), self._error is None
             if active:
                 self._calls.wait_until_idle(min(remaining, TICK))
@@ -382,7 +394,9 @@ class Worker:
         return deadline
 
     def _interrupt_jobs(self) -> None:
-        """Lets the remaining handlers clean up before their jobs can start elsewhere."""
+        """Interrupts the remaining handlers, and gives them time to clean up before their jobs can start
+        elsewhere.
+        """
         has_jobs = self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE)
         if self._supervision is not None:
             # This includes abandoned handlers, whose subprocesses are killed when this process ends.
@@ -409,7 +423,11 @@ class Worker:
             self._leave_again(deadline)
 
     def _leave_again(self, deadline: float) -> None:
-        """Retries while the server may hold a job that never arrived, which would otherwise lose an attempt."""
+        """Keeps trying to sign off while the response to a fetch may have been lost.
+
+        Signing off releases the jobs of that fetch, which would otherwise lose an attempt when their leases
+        expire.
+        """
         has_warned = False
         while servers := [it for it in self._servers if time.monotonic() < min(it.in_doubt_until, deadline)]:
             if not has_warned:
@@ -429,7 +447,7 @@ class Worker:
         is_fetching = fetch_thread.is_alive()
         has_left = leave(server, self.id)
         if is_fetching:
-            # A fetch that was on its way to the server has registered the worker again.
+            # A fetch that was in flight may register the worker again, so sign off again after it has ended.
             fetch_thread.join(REPORT_GRACE)
             has_left = leave(server, self.id)
             reporter.flush(TICK)
