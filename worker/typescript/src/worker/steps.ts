@@ -11,7 +11,10 @@ import { receive } from "./steps/series.js";
 import { tryStep } from "./steps/try-step.js";
 import { now, sleep, sleepUntil, waitFor, waitForFirst } from "./steps/waits.js";
 
-/** `options` are the keys that an object after the method's `parameters` may have. */
+/**
+ * A method's implementation and its number of parameters. `options` lists the keys that are allowed in an
+ * object that is passed after these parameters.
+ */
 type Method = [
   perform: (run: StepRun, operation: Operation, ...args: never[]) => Promise<unknown>,
   parameters: number,

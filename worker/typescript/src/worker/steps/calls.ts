@@ -7,13 +7,13 @@ import type { StepRun } from "./run.js";
 
 /** These methods do the same inside and outside of a turn. */
 const TURNLESS_METHODS = ["save", "saved", "now", "closeSeries"];
-/** These calls may never end, so a handler can return without them after they have lost a race. */
+/** A call of these methods may never end, so the handler may return without it once it has lost a race. */
 const LOSING_METHODS = ["loop", "tryStep"];
 
 export class Calls {
   /** The calls that have not settled, in the order of their start. */
   readonly pending = new Set<Operation>();
-  /** Those whose function or request is running. A suspension and the end of the run wait for them. */
+  /** The calls whose function or request is running. A suspension and the end of the run wait for them. */
   readonly running = new Set<Operation>();
   readonly unawaited = new Set<Operation>();
   readonly loops = new Set<Operation>();
@@ -26,7 +26,10 @@ export class Calls {
     this.#run = run;
   }
 
-  /** Calls a function of the handler. The methods that it calls have the place of `operation`, with these changes. */
+  /**
+   * Runs a callback of the application. The steps and waits that it calls get the place of `operation`, with
+   * `changes` applied.
+   */
   within<Value>(
     { inside, stepTry, turn, isCompensation }: Operation,
     changes: Partial<Place>,
@@ -75,7 +78,10 @@ export class Calls {
     return undefined;
   }
 
-  /** Records a call. If its context is lost, it joins the running turn, unless another branch may have made it. */
+  /**
+   * Records a new call. A call that has lost its async context is assigned to the running turn. It is refused
+   * if the handler has other branches, because one of those may have made it.
+   */
   add(operation: Operation, isLost: boolean): void {
     this.pending.add(operation);
     this.unawaited.add(operation);
@@ -90,7 +96,8 @@ export class Calls {
         );
       operation.turn = turn;
     } else if (turn && !hasBranches) {
-      // The first call of another branch looks the same as a callback that a limiter runs in the handler's context.
+      // This is only a warning, because the call may be the first of another branch, which is valid. It may
+      // also be part of the turn, in a callback that a limiter runs in the handler's context.
       this.#run.warnOnce(
         "outside of a turn",
         `${operation.label} is not part of the running turn of ${turn.loop.label}, so it runs only once; ${BIND_ADVICE}`,
@@ -118,8 +125,9 @@ export class Calls {
   }
 
   /**
-   * Returns the error if a function has returned before one of its calls. A wait does not count if it has lost a race
-   * or has only listeners, and a step does not if it has lost a race and is saved.
+   * Returns an error message if a function has returned without waiting for one of its calls. `isOwn` selects
+   * the function's calls. It need not wait for a wait that has lost a race or has only `then` listeners, nor
+   * for a step that has lost a race and is already saved.
    */
   forgottenBy(subject: string, isOwn: (operation: Operation) => boolean): string | undefined {
     const isOptional = (call: Operation): boolean =>

@@ -1,5 +1,5 @@
-// Starts the jobs of `runAll` as a workflow with one batch and reads their results, and adds jobs to the job's own
-// batch.
+// Implements `runAll`, which starts jobs as a workflow with one batch and reads their results, and
+// `addToBatch`, which adds jobs to the batch that the running job belongs to.
 
 import { createHash } from "node:crypto";
 import { type Draft, draftOf, type JobRequest } from "../../client/draft.js";
@@ -26,10 +26,10 @@ const NODE = "jobs";
 const OTHER_CHILDREN =
   "has other jobs than in an earlier run, or has them in another order; compute their data in a step, " +
   "or if a deployment has changed the values that they get, keep the old values for the jobs that have already started them";
-/** The server's words for a batch that has ended as it should, but whose results do not fit into a signal. */
+/** Matches the server's errors for a batch that has finished, but whose results do not fit into a signal. */
 const UNUSABLE_RESULTS = /^the result of \S+ cannot be passed on|^the results of the earlier jobs exceed/;
 
-/** The server has a batch for this wait, with other jobs. */
+/** The server already has a batch for this wait, and that batch has different jobs. */
 class OtherChildren extends Error {}
 
 export async function runAll(
@@ -64,7 +64,7 @@ export async function runAll(
     error = "the signal with this name was not sent by a batch that keeps its results",
   } = Object(signal);
   const hasSucceeded = result === undefined && UNUSABLE_RESULTS.test(error);
-  // A deployment has added the option for a batch that keeps its results.
+  // The batch was started before a deployment added `results: false`, and its results are no longer needed.
   if (hasSucceeded && !results) return undefined;
   const count = Array.isArray(result) ? result.length : results ? undefined : result?.total;
   if (count === undefined) {
@@ -101,7 +101,10 @@ function waitNameOf(name: string, { turn }: Operation): string {
     : `runAll@${createHash("sha256").update(whole).digest("hex")}`;
 }
 
-/** Every request can be repeated, so a run continues where a crash has ended the one before. */
+/**
+ * Creates, fills and closes the batch. Each request is idempotent, so after a crash the next run can repeat
+ * them all.
+ */
 async function startChildren(
   { producer, backend: { workflows: backend } }: StepRun,
   parent: Parent,
@@ -119,7 +122,7 @@ async function startChildren(
     await addAll({ producer, backend, workflow: id, node: NODE }, drafts, keysByPosition(), draftOf);
     await backend.close(id, NODE);
   } catch (error) {
-    // The batch has ended or was cancelled, and the signal says which.
+    // A conflict means that the batch has already ended or was cancelled. The wait's signal reports which.
     if (!hasCode(error, "conflict")) throw error;
   }
 }

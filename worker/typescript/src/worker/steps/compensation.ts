@@ -30,7 +30,10 @@ export async function onCancel(
   if ((run.producer.options.defaults ?? 0) >= 2028) currentCall.exit(() => stopWhenCancelled(run));
 }
 
-/** The server does not interrupt a job with a compensation, because it cannot know whether a step is running. */
+/**
+ * Polls for a cancellation, and then stops the handler if it is in no step. The server does not interrupt a
+ * job with a compensation, because it cannot know whether a step is running.
+ */
 function stopWhenCancelled(run: StepRun): void {
   const { job, backend } = run;
   const isOver = (): boolean => job.hasReturned || job.isInterrupted || job.stopReason !== undefined;
@@ -53,7 +56,10 @@ async function register(run: StepRun, operation: Operation): Promise<void> {
   run.onCancelState = "wake";
 }
 
-/** Ends the run. The handler sees neither the end nor an error, because it would go on with its ordinary work. */
+/**
+ * Runs the compensation, and then ends the run. `onCancel` neither returns nor passes on an error of the
+ * compensation, because the handler would then continue with its ordinary work.
+ */
 async function compensate(run: StepRun, operation: Operation, undo: () => unknown): Promise<never> {
   run.onCancelState = "compensating";
   await run.checkAwaited(operation);

@@ -1,7 +1,8 @@
-// Wakes a job that was suspended while one of its branches was still on the way to a step or wait.
+// Wakes a job that was suspended before one of its branches had reached its step or wait.
 //
-// The worker cannot see such a branch, which may be queued at a limiter that other jobs share. The server stores the
-// name of the late call, and later runs give it time to come.
+// The worker cannot see such a branch, which may be queued at a limiter that other jobs share. When its call
+// comes late, the worker wakes the job, and the server stores the name of the call. Later runs delay their
+// suspension until that call has been made.
 
 import { nextTick } from "node:process";
 import { messageOf } from "../../common.js";
@@ -10,16 +11,16 @@ import type { Operation } from "./place.js";
 import type { StepRun } from "./run.js";
 import { LATE_CALLS_HEADER } from "./step-backend.js";
 
-/** How long a call postpones a suspension after it has woken the job once, twice and three times. */
+/** How long a suspension waits for a late call that has woken the job once, twice or three times before. */
 const DELAYS_MS = [2_000, 10_000, 60_000];
 
 export class LateCalls {
   /** Whether a request that may suspend the job at its waits is in flight. */
   isAsking = false;
-  /** The names of the late calls of earlier runs that have not come in this one. */
+  /** The names of the calls that came late in earlier runs, and that this run has not made yet. */
   readonly expected: Set<string>;
   readonly #run: StepRun;
-  /** One name for each wake. */
+  /** The name of the late call for each time that the job was woken. A name can occur more than once. */
   readonly #wakes: string[];
   #duringRequest: Operation | undefined;
   #isReacting = false;
@@ -31,7 +32,7 @@ export class LateCalls {
     this.expected = new Set(this.#wakes);
   }
 
-  /** How long the expected calls may take. */
+  /** How long a suspension must wait for the calls in `expected`. */
   get allowedMs(): number {
     return Math.max(0, ...[...this.expected].map((name) => DELAYS_MS[this.#wakesOf(name) - 1]));
   }
@@ -47,20 +48,31 @@ export class LateCalls {
     else if (operation.isWait) this.#warn(operation);
   }
 
-  /** Call this when the response to the request has taken effect. */
+  /**
+   * Call this after the response to a request about waits has been handled. If it has suspended the job, a
+   * call that was made during the request wakes the job again.
+   */
   noteResponse(): void {
     if (this.#duringRequest && this.#run.job.isSuspended) this.#wake(this.#duringRequest, false);
     [this.isAsking, this.#duringRequest] = [false, undefined];
   }
 
-  /** The calls that follow the end of the run without I/O come from `finally`, or from the job's own limiter. */
+  /**
+   * Keeps the calls of the current microtasks from waking the job. A call that follows the end of the run
+   * without any I/O is a reaction to that end: it comes from a `finally` block, or from a limiter that the
+   * job's own branch has released.
+   */
   readonly ignoreReactions = (): void => {
     this.#isReacting = true;
-    // From a microtask, this runs after all other microtasks.
+    // When `nextTick` is called from a microtask, its callback runs after all other microtasks.
     void Promise.resolve().then(() => nextTick(() => (this.#isReacting = false)));
   };
 
-  /** A handler that is unwinding may make the call in a `finally` block, where no delay would let it come sooner. */
+  /**
+   * Wakes the job for a late call, at most once per run. While the handler is unwinding, each name wakes the
+   * job only once, because the call may be in a `finally` block, and no delay would make it come before the
+   * suspension.
+   */
   #wake(operation: Operation, isUnwinding = !!this.#run.job.unwinding && !this.#run.job.hasReturned): void {
     if (this.#hasWoken) return;
     if (this.#wakesOf(operation.name) >= (isUnwinding ? 1 : DELAYS_MS.length)) return this.#warn(operation);

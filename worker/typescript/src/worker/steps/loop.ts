@@ -21,7 +21,8 @@ export async function loop(run: StepRun, operation: Operation, work: TurnFunctio
     run.refuse(`${operation.label} needs a function and a first state, as in loop("pages", copyPage, 0)`);
   let json = await run.work(operation, () => savedOutcome(run, operation));
   if (!json) {
-    // This keeps the first state, and marks the start of the first turn, so that it inherits no earlier step.
+    // This record stores the initial state. Its time also marks the start of the first turn, so that earlier
+    // steps do not count as part of that turn.
     json = toJson({ turn: 0, done: false, series: {}, state: encodeState(run, name, start) });
     run.checkMayWork(operation);
     await store(run, operation, name, json);
@@ -63,7 +64,8 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   const losers = run.waits
     .abandon(isOwn)
     .flatMap(({ operation: wait }) => (wait.method === "waitFor" ? wait.name : []));
-  // The turn may have returned early because of the stop.
+  // If the handler can see a stop request, the turn may have returned early, and must not be saved as
+  // complete.
   if (run.job.canNoticeStop) run.job.throwIfStopped();
   const done = next === undefined || next === null;
   if (!done && turn.keptSignal !== undefined) {

@@ -16,7 +16,10 @@ export const BIND_ADVICE =
 export class Turn {
   readonly loop: Operation;
   readonly outer: Turn | undefined;
-  /** Differs from that of every other turn of the job, as in `@pages:3`. */
+  /**
+   * Identifies the turn within the job, by its loop and number and those of the enclosing turns, as in
+   * `@pages:3`.
+   */
   readonly suffix: string;
   /** The names that are deleted at the end of the turn. */
   readonly used: Record<Table, Set<string>> = { steps: new Set(), waits: new Set() };
@@ -28,7 +31,10 @@ export class Turn {
   hasEnded = false;
   readonly #beganAt: number;
 
-  /** `beganAt` is when the loop's record was saved. It is absent if this run has saved it, after all loaded entries. */
+  /**
+   * `beganAt` is the time at which the loop's record was saved. It is omitted if this run has saved the
+   * record, because the turn is then newer than all loaded entries.
+   */
   constructor(loop: Operation, name: string, number: number, beganAt = Infinity) {
     this.loop = loop;
     this.outer = loop.turn;
@@ -36,12 +42,15 @@ export class Turn {
     this.suffix = `${this.outer?.suffix ?? ""}@${name}:${number}`;
   }
 
-  /** Returns whether an entry is left from before this turn, as when other code has finished the turn that wrote it. */
+  /**
+   * Returns whether an entry was stored before this turn began. Such an entry is left if changed code has
+   * finished the turn that wrote it.
+   */
   isNewerThan(known: Known | undefined): boolean {
     return (known?.at ?? Infinity) < this.#beganAt;
   }
 
-  /** Throws a `TypeError` if the turn has too many names. */
+  /** Adds a name to those that the turn deletes at its end. Throws a `TypeError` if there are too many. */
   add(table: Table, name: string): void {
     this.used[table].add(name);
     if (this.used.steps.size + this.used.waits.size <= TURN_NAMES_MAX) return;
@@ -63,7 +72,10 @@ export const later = (one: SeriesPosition, other: SeriesPosition): SeriesPositio
 ];
 
 export class Names {
-  /** By the step that adds the jobs. A finished step is skipped, so its additions must not shift the other keys. */
+  /**
+   * The idempotency keys of `addToBatch`, separately for each step that adds jobs. A later run skips the
+   * finished steps, and the keys of the remaining additions must not change because of that.
+   */
   readonly batchKeys = new Map<string, Keys>();
   readonly readers = new Map<string, Reader>();
   /** The steps whose last call has thrown an error into the handler. */
@@ -101,8 +113,8 @@ export class Names {
   }
 
   /**
-   * A position never goes back. The record of a loop is behind it if a deployment has added a `receive` before the
-   * loop.
+   * Moves the position of a series forward, but never back. If a deployment has added a `receive` before a
+   * loop, the position may be ahead of that in the loop's record.
    */
   advance(series: string, position: SeriesPosition, turn: Turn | undefined): void {
     this.#series.set(series, later(this.positionOf(series), position));

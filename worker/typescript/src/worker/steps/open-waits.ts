@@ -13,7 +13,7 @@ import type { StepRun } from "./run.js";
 import { type StepJson, timeoutIn, type WaitJson } from "./step-backend.js";
 import type { Known } from "./values.js";
 
-/** The server's limit for one request. */
+/** The server's limit for the number of waits in one request. */
 const WAITS_MAX = 256;
 /** How often a job with a stored order asks for the ends of its waits while it is not suspended. */
 const CHECK_INTERVAL_MS = 500;
@@ -22,9 +22,12 @@ interface OpenWait {
   operation: Operation;
   request: WaitJson;
   end: Known | undefined;
-  /** Its end is later than this time of the server. A wait that this run has not sent may have ended at any time. */
+  /**
+   * The server's time up to which the wait is known not to have ended. It is `-Infinity` if nothing is known,
+   * as before this run has sent the wait.
+   */
   openUntil: number;
-  /** When to ask for its end, by `performance.now()`. */
+  /** When the server should next be asked whether the wait has ended, by `performance.now()`. */
   checkAt: number;
   /** The number of saves that had begun when its end became known. */
   savesBefore: number;
@@ -32,7 +35,7 @@ interface OpenWait {
   reject(error: unknown): void;
 }
 
-/** The server sorts ends in the same way: by time, timeouts first, and by name. */
+/** Compares two ended waits as the server does: by time, then timeouts before signals, then by name. */
 function endsBefore(one: OpenWait, other: OpenWait): boolean {
   const [a, b] = [one.end, other.end] as Required<Known>[];
   if (a.at !== b.at) return a.at < b.at;
@@ -45,9 +48,12 @@ export class OpenWaits {
   checking: Promise<void> | undefined;
   readonly #run: StepRun;
   readonly #open = new Set<OpenWait>();
-  /** The waits that ended turns have left. They are kept only to run their `finally` blocks. */
+  /**
+   * The waits that were still open when their turn ended. They are kept only to be rejected at the end of the
+   * run, so that the `finally` blocks around them run.
+   */
   readonly #abandoned: OpenWait[] = [];
-  /** When the handler has last got a result. */
+  /** When a step or wait last returned to the handler, by `performance.now()`. */
   #resumedAt = performance.now();
   #timer: NodeJS.Timeout | undefined;
   #checkTimer: NodeJS.Timeout | undefined;
@@ -64,7 +70,8 @@ export class OpenWaits {
     values.noteTime(end?.at);
     const wait = { operation, request, end, openUntil: -Infinity, checkAt: 0, savesBefore: 0 };
     const stored = values.waits.get(request.name);
-    // The signal would have replaced this entry. A replay of many branches thus needs no request for each of them.
+    // A signal would have replaced this entry, so the wait was still open when the steps were loaded. A
+    // replay of many branches thus needs no request for each of their waits.
     if (order.isOn && stored?.state === "suspended" && !request.signals) {
       wait.openUntil = Math.min(values.latestLoaded, (stored.deadline ?? Infinity) - 1);
       wait.checkAt = performance.now() + CHECK_INTERVAL_MS;
@@ -72,7 +79,10 @@ export class OpenWaits {
     return new Promise((resolve, reject) => this.#open.add({ ...wait, resolve, reject }));
   }
 
-  /** Call this before a branch of the handler goes on. */
+  /**
+   * Call this before a step or wait returns to the handler. It restarts the time limit for work outside
+   * steps.
+   */
   noteResumed(): void {
     this.#resumedAt = performance.now();
     if (this.#open.size > 0) this.otherWork.observe();
@@ -97,7 +107,10 @@ export class OpenWaits {
     clearRealTimeout(this.#checkTimer);
   }
 
-  /** Takes the next action, if there is one. The handler has reacted to all earlier events by now. */
+  /**
+   * Lets the next outcome return, suspends the job or checks the open waits, if one of these is due. It is
+   * called only after the handler has reacted to all earlier events.
+   */
   advance(): void {
     clearTimeout(this.#timer);
     clearRealTimeout(this.#checkTimer);
@@ -113,7 +126,10 @@ export class OpenWaits {
     else if (open.length > 0) this.#checkTimer = setRealTimeout(run.notify, leftMs);
   }
 
-  /** Returns whether it has let an outcome return, or has sent a request. */
+  /**
+   * Lets the next outcome return, or sends the waits to the server. Returns `true` if `advance` has nothing
+   * more to do for now.
+   */
   #returnOrSuspend(waits: OpenWait[]): boolean {
     const { order, onCancelState, isIdle } = this.#run;
     let first: OpenWait | undefined;
@@ -125,7 +141,8 @@ export class OpenWaits {
 
     const unsent = order.isOn ? [] : waits.filter(({ end, openUntil }) => !end && openUntil === -Infinity);
     if (unsent.length > 0) {
-      // After a cancellation the request ends the lease, and a running step could not be saved.
+      // If the job was cancelled, the request would end the lease, and a running step could not be saved. A
+      // job with a compensation therefore sends it only when no step runs.
       if (isIdle() || onCancelState !== "wake") this.#send(unsent, first);
       return true;
     }
@@ -137,7 +154,10 @@ export class OpenWaits {
     return true;
   }
 
-  /** Returns whether no step or wait can still get a place before this time, and otherwise asks the server. */
+  /**
+   * Returns whether an outcome with the time `at` is the next one, because no save in flight and no open wait
+   * can still get an earlier time. If an open wait could, this asks the server about it.
+   */
   #isNext(at: number, savesBefore: number, waits: OpenWait[]): boolean {
     if (!this.#run.order.isOn) return true;
     if (this.#run.order.isSaving(savesBefore)) return false;
@@ -150,7 +170,8 @@ export class OpenWaits {
     const run = this.#run;
     if (!run.isIdle() && !run.order.isOn) run.explainDelay();
     if (!run.isIdle() || this.checking) return false;
-    // A slower branch may still reach the wait that has woken the job, or a call that has come too late before.
+    // Give a slower branch time to reach a wait that an earlier run has reached, or to make a call that came
+    // too late in an earlier run.
     const replayMs = run.isWoken
       ? 0
       : Math.max(run.values.unreached("waits") ? DOUBT_MS_MAX : 0, run.lateCalls.allowedMs);
@@ -190,7 +211,8 @@ export class OpenWaits {
   #noteEnds(waits: OpenWait[], ended: StepJson[], notBefore = 0): void {
     const { values, order } = this.#run;
     for (const wait of waits) {
-      // The response omits later ends if the values are large.
+      // The response omits later ends if the values are large, so a wait is only known to be open until the
+      // last end in it.
       wait.openUntil = ended.at(-1)?.at ?? notBefore;
       wait.checkAt = performance.now() + CHECK_INTERVAL_MS;
       const step = ended.find(({ name }) => name === wait.request.name);
@@ -202,7 +224,11 @@ export class OpenWaits {
     }
   }
 
-  /** A wait that may have lost a race consumes its signal only when the handler cannot go on without it. */
+  /**
+   * Returns whether an ended wait may return now. A wait that may have lost a race is delayed, because
+   * returning would consume a signal that a later turn or `receive` should get. It returns once the handler
+   * seems unable to continue without it.
+   */
   #mayReturn({ operation: { mayHaveLost, method, turn }, end }: OpenWait): boolean {
     if (!mayHaveLost) return true;
     const isMessage = method === "receive";
@@ -210,14 +236,20 @@ export class OpenWaits {
     return this.#hasPassed(Math.min(this.otherWork.allowedMs, isMessage ? WORK_MS_MAX : DOUBT_MS_MAX));
   }
 
-  /** Returns whether the handler has had this much time since its last result, and otherwise sets the timer. */
+  /**
+   * Returns whether `ms` have passed since a step or wait last returned, or half of the job's timeout has.
+   * Otherwise it sets a timer for that moment.
+   */
   #hasPassed(ms: number): boolean {
     const leftMs = Math.min(this.#resumedAt + ms, this.#run.job.halfTimeAt) - performance.now();
     if (leftMs > 0) this.#timer = setTimeout(this.#run.notify, leftMs);
     return leftMs <= 0;
   }
 
-  /** A wait that has `ended` keeps the request from suspending the job. */
+  /**
+   * Sends waits to the server, the most urgent first. If `ended` is given, that wait is sent too, so that the
+   * server does not suspend the job.
+   */
   #send(waits: OpenWait[], ended?: OpenWait): void {
     const { values } = this.#run;
     const urgency = ({ request }: OpenWait): number => {

@@ -9,13 +9,16 @@ import { ORDER_HEADER } from "./step-backend.js";
 
 const ORDERED_METHODS = ["step", "tryStep", "loop"];
 
-/** A later run skips the steps inside a finished one, so they need no order. */
+/**
+ * Returns whether a call takes part in the order. Steps inside a step do not, because a later run skips them
+ * once the outer step has finished.
+ */
 const hasOrder = ({ method, inside }: Operation): boolean => !inside && ORDERED_METHODS.includes(method);
 
 export interface Outcome {
   operation: Operation;
   at: number;
-  /** The number of saves that had begun when it became known. */
+  /** The number of saves that had begun when this outcome became known. */
   savesBefore: number;
   resolve(): void;
   reject(error: unknown): void;
@@ -24,7 +27,7 @@ export interface Outcome {
 const laterFirst = (a: Outcome, b: Outcome): number => b.at - a.at || (a.operation.name < b.operation.name ? 1 : -1);
 
 export class StepOrder {
-  /** The number of saves of outcomes that have begun. */
+  /** The number of saves that have begun in this run. */
   saveCount = 0;
   readonly #run: StepRun;
   readonly #queue: Outcome[] = [];
@@ -38,7 +41,10 @@ export class StepOrder {
     this.#run = run;
   }
 
-  /** A job keeps the rule with which it has begun. This is valid once its steps are loaded. */
+  /**
+   * Whether outcomes return in their stored order. This is decided when a job stores its first record, and
+   * does not change if the worker's `defaults` do. The value is valid only once the steps are loaded.
+   */
   get isOn(): boolean {
     const { job, producer, values } = this.#run;
     const isChosen = ORDER_HEADER in job.headers || ((producer.options.defaults ?? 0) >= 2028 && !values.latestLoaded);
@@ -56,13 +62,19 @@ export class StepOrder {
     for (const other of this.#run.calls.pending) this.#hasBranches ||= hasOrder(other) && !isWithin(operation, other);
   }
 
-  /** Returns whether one of the first `count` saves is in flight. It may get an earlier time than a known outcome. */
+  /**
+   * Returns whether one of the first `count` saves is still in flight. Such a save may get an earlier time
+   * than an outcome that is already known, so that outcome must wait.
+   */
   isSaving(count: number): boolean {
     const [oldest = Infinity] = this.#saving;
     return oldest <= count;
   }
 
-  /** Sends a request with the earliest time for its records, or without one if the job has no stored order. */
+  /**
+   * Calls `request` with the earliest time that the server may give to its records. The time is omitted if
+   * the job has no stored order, or the server is too old for it.
+   */
   async send<Value>(request: (notBefore?: number) => Promise<Value>, marginMs = 0): Promise<Value> {
     try {
       if (this.isOn) return await request(this.#run.values.latest + marginMs);
@@ -73,7 +85,10 @@ export class StepOrder {
     return request();
   }
 
-  /** Saves a record. If it is an outcome beside other calls, `await pass(…)` must follow at once. */
+  /**
+   * Saves a record. If it is the outcome of a call that has concurrent calls, the caller must await `pass`
+   * immediately afterwards, so that no later outcome returns first.
+   */
   async save<Saved extends { at?: number }>(
     operation: Operation,
     request: (notBefore?: number) => Promise<Saved>,
@@ -86,7 +101,10 @@ export class StepOrder {
     return saved;
   }
 
-  /** Resolves when it is the turn of a record that was saved at this time. The operation must count as running. */
+  /**
+   * Queues the outcome of a record with the time `at`, and resolves when it may return to the handler. The
+   * operation must be in `calls.running` meanwhile, so that the job is not suspended.
+   */
   pass(operation: Operation, at: number | undefined): Promise<void> | undefined {
     if (at === undefined || !this.isOn || !hasOrder(operation)) return undefined;
     this.#isSorted = false;

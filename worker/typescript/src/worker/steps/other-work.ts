@@ -1,18 +1,23 @@
-// Tells whether a branch that has got a result is still working outside of steps, while other waits are open.
+// Finds out whether a branch that has got a result is still working outside of steps, while other waits are
+// open.
 //
-// After `Promise.all([a(), b()])` has got one result, the job should be suspended, and after `Promise.race` it must not
-// be. The difference is that a handler that goes on creates promises. The hook is installed only while that matters.
+// If one of the waits in `Promise.all([a(), b()])` returns, the job should be suspended for the other. With
+// `Promise.race`, the handler continues, and the job must not be suspended. A handler that continues creates
+// new promises, which a promise hook of V8 detects. The hook is installed only while a job needs it.
 
 import { promiseHooks } from "node:v8";
 import { currentCall } from "../call-context.js";
 import { currentPlace } from "./place.js";
 
-/** How long new work can delay a suspension. There is a limit, because that work may depend on an open wait. */
+/**
+ * How long work outside of steps can delay a suspension. There is a limit, because that work may depend on an
+ * open wait.
+ */
 export const WORK_MS_MAX = 30_000;
-/** The same for a handler that is probably waiting. */
+/** How long a suspension is delayed if the handler is probably only waiting, but that is not certain. */
 export const DOUBT_MS_MAX = 2_000;
 
-/** By the call of the handler. */
+/** The observers that are active, by the context of their handler's call. */
 const observers = new Map<unknown, OtherWork>();
 const owners = new WeakMap<object, OtherWork>();
 let removeHook: (() => void) | undefined;
@@ -20,7 +25,10 @@ let removeHook: (() => void) | undefined;
 export class OtherWork {
   readonly #call: unknown;
   readonly #onChange: () => void;
-  /** The pending promises, each with whether it is new work. The others only follow an existing promise. */
+  /**
+   * The handler's pending promises. The flag is true for new work, and false for a promise that only
+   * continues an existing one, as `then` and `await` do.
+   */
   readonly #pending = new Map<object, boolean>();
 
   constructor(call: unknown, onChange: () => void) {
@@ -50,12 +58,15 @@ export class OtherWork {
         },
       }) as () => void;
     } catch {
-      // Bun has no such hooks, so the doubt remains.
+      // Bun has no promise hooks. This entry makes `allowedMs` assume that the handler may still be working.
       this.#pending.set(this, false);
     }
   }
 
-  /** Call this when the branch has reached a wait, on which its promises now depend. */
+  /**
+   * Stops observing. Call this when the branch has reached a wait, because its pending promises then depend
+   * on that wait and are no sign of work.
+   */
   stop(): void {
     this.#pending.clear();
     observers.delete(this.#call);

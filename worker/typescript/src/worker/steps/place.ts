@@ -5,9 +5,15 @@ import type { Turn } from "./names.js";
 
 /** The place in the handler from which a method is called. */
 export interface Place {
-  /** The step whose function is running. A wait inside it would wait for that step for ever. */
+  /**
+   * The step in whose function the call is made. Waits are refused there, because a wait lets the running
+   * steps finish first.
+   */
   inside?: Operation;
-  /** The call of that function. One that has timed out may still run beside the next try. */
+  /**
+   * The current try of the step `inside`. Each try has its own object, because one that has timed out may
+   * still run during the next.
+   */
   stepTry?: { hasEnded: boolean; hasEmitted: boolean };
   turn?: Turn;
   /** Whether the code runs in the function of `onCancel`. */
@@ -17,12 +23,12 @@ export interface Place {
 /** A call of a method by the handler. */
 export interface Operation extends Place {
   method: string;
-  /** The first argument, with the prefix of a compensation. */
+  /** The name that the handler has passed. In a compensation with its own names, it includes the prefix. */
   name: string;
   isWait: boolean;
   /** The promise that the handler has got. */
   promise?: { hasLost: boolean; hasOnlyListeners: boolean };
-  /** Describes it in messages, such as `sleep("grace")`. */
+  /** Describes the call in messages, such as `sleep("grace")`. */
   label: string;
   /** Whether a step inside this one has thrown the job's reason to stop. */
   wasStopped?: boolean;
@@ -30,16 +36,23 @@ export interface Operation extends Place {
   wasAbandoned?: boolean;
   /** Whether this is a `tryStep` whose last attempt has failed. */
   hasFailed?: boolean;
-  /** Whether another wait has returned or a call has failed during this wait, which can settle a combinator. */
+  /**
+   * Whether this wait may have lost a race, because another wait has returned or a call has failed while it
+   * was open. Either can settle a `Promise.race` or `Promise.all`.
+   */
   mayHaveLost?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
-  /** Whether the handler has had a step or wait beside this loop, which shows that it has another branch. */
+  /**
+   * Whether a step or wait outside of this loop was pending while the loop ran, which shows that the handler
+   * has another branch.
+   */
   hasNeighbour?: boolean;
 }
 
 /**
- * A connection keeps the context in which it was opened, so `owner` identifies the run without keeping it in memory.
+ * The place of the running code. `owner` identifies the run. It is a symbol instead of the run itself,
+ * because a connection keeps the context in which it was opened, and would keep the run in memory.
  */
 export const currentPlace = new AsyncLocalStorage<Place & { owner: symbol }>();
 

@@ -11,7 +11,7 @@ export interface LoopPosition {
 }
 
 export function loopIn(json: string | undefined): LoopPosition | undefined {
-  // Other steps may be large, and need not be parsed.
+  // This cheap test avoids parsing the values of ordinary steps, which may be large.
   if (!json?.includes('"series":{')) return undefined;
   const { turn, done, series, ...others } = JSON.parse(json);
   const isRecord = Number.isInteger(turn) && typeof done === "boolean" && Object.keys(others).join() === "state";
@@ -25,7 +25,7 @@ export interface Failure {
   wait: string | null;
   /** When the next attempt is due, in milliseconds since 1970 by the worker's clock. */
   due?: number | undefined;
-  /** Whether the function has returned, and only its value was refused. */
+  /** Whether the step's function has succeeded, and only its value could not be saved. */
   unsaved?: boolean;
 }
 

@@ -22,26 +22,36 @@ import { WatchedPromise } from "./watched-promise.js";
 /** Unwinds an operation after the run has ended. The handler never sees it. */
 export const RUN_HAS_ENDED = Symbol("the run has ended");
 
-/** How long an error or the end of a run waits for other steps. One of them may be waiting for that error or end. */
+/**
+ * How long an error or the end of a run waits for concurrent steps. There is a limit, because one of these
+ * steps may be waiting for that error or end.
+ */
 export const SIBLINGS_WAIT_MS = 60_000;
 
-/** A run only moves down this list. From `releasing` on, it ends as soon as no step is running. */
+/**
+ * The phases of a run, which only moves down this list. From `releasing` on, the run ends as soon as no step
+ * is running.
+ */
 const PHASES = [
   "running",
   // The job's expiry has passed, so no further step begins.
   "expired",
-  // A step was left for the next run. A suspension would delay it.
+  // A step was not begun because the worker is stopping or the job has expired. The job returns to its queue,
+  // because a suspension would delay that step.
   "releasing",
   // A save has shown that the job was cancelled. Its compensation follows in the next run.
   "cancelled",
-  // The same, but the server has already ended the lease.
+  // The job was cancelled, and the server has already ended the lease.
   "revoked",
   "misused",
 ] as const;
 type Phase = (typeof PHASES)[number];
 
 const WAIT_METHODS = ["sleep", "sleepUntil", "waitFor", "waitForFirst", "receive", "runAll"];
-/** A compensation can have its own names for these. Senders know the names of the other waits. */
+/**
+ * These methods get the prefix of a compensation with its own names. The other waits keep their names,
+ * because applications send signals to them.
+ */
 const PREFIXED_METHODS = ["step", "tryStep", "loop", "sleep", "sleepUntil", "runAll"];
 
 export class StepRun {
@@ -57,7 +67,10 @@ export class StepRun {
   /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
   onCancelState: string | undefined;
   #phase: Phase = "running";
-  /** The outcome of the run, whatever the handler does: a misuse, or the error with which a `tryStep` has snoozed. */
+  /**
+   * An error that ends the run even if the handler catches it: a misuse, or the error with which a `tryStep`
+   * has snoozed.
+   */
   #verdict: unknown;
   #hasHandlerEnded = false;
   /** The number of reasons for which no step may start, such as a request that may suspend the job. */
@@ -84,7 +97,8 @@ export class StepRun {
 
   readonly notify = (): void => {
     this.#tick ??= setImmediate(() => this.#advance());
-    // Only cleanup is left, which an isolated process must not take for work of the handler.
+    // After an interruption only cleanup is left. The callback must not keep the event loop busy, or an
+    // isolated process would conclude that the handler is still working.
     if (this.job.isInterrupted && !this.job.unwinding) this.#tick.unref();
   };
 
@@ -97,10 +111,12 @@ export class StepRun {
       this.notify();
     }
     if (this.#tick) return;
-    // The server may have stored an earlier outcome that this run will never learn of.
+    // After the loss of the lease, the server may have stored an earlier outcome that this run will never
+    // learn of, so the queued outcomes must not return.
     const isOrderLost = this.job.stopReason instanceof LeaseLost && this.order.isOn;
     if (isOrderLost) this.order.rejectAll(this.job.stopReason);
-    // The steps that finish before a release need the waits in order to find their places.
+    // In an ordered run, the waits stay open during `releasing`, because the steps that are still finishing
+    // must be ordered against them.
     const endOfWaits = this.order.isOn ? "cancelled" : "releasing";
     if (this.job.isInterrupted || this.#hasHandlerEnded || this.#hasReached(endOfWaits)) {
       this.waits.rejectAll(RUN_HAS_ENDED);
@@ -108,7 +124,8 @@ export class StepRun {
     } else if (isOrderLost) {
       this.waits.rejectAll(this.job.stopReason);
     } else if (this.#holds === 0 && ![...this.calls.running].some(({ isWait }) => isWait)) {
-      // A wait that is still starting its children belongs to the same race as the open ones.
+      // No wait may act while a `runAll` is still starting its children, because it may be in a race with the
+      // open waits.
       this.waits.advance();
     }
   }
@@ -125,7 +142,7 @@ export class StepRun {
     this.#phase = phase;
     if (phase === "expired") return;
     this.explainDelay();
-    // A step that contains an abandoned one may never end.
+    // After a misuse, do not wait for a step whose inner step was abandoned, because it may never end.
     if (phase === "misused")
       await within(
         this.until(() => [...this.calls.running].every((step) => step.wasAbandoned)),
@@ -143,7 +160,10 @@ export class StepRun {
     return PHASES.indexOf(this.#phase) >= PHASES.indexOf(phase);
   }
 
-  /** Runs a call of the handler. The promise is abandoned if the run ends first. */
+  /**
+   * Starts one call of a step method, and returns the promise for the handler. If the run ends first, that
+   * promise never settles, or with `unwind` rejects with `RunEnded`.
+   */
   begin<Value>(method: string, name: string, perform: (operation: Operation) => Promise<Value>): Promise<Value> {
     const { isLost, ...place } = this.calls.place();
     const hasName = typeof name === "string";
@@ -203,7 +223,8 @@ export class StepRun {
     this.notify();
     if (operation.inside || this.job.isInterrupted) return;
     this.waits.noteResumed();
-    // Calls of `receive` for one series take turns instead of racing.
+    // Calls with the same label do not count as rivals, because concurrent calls of `receive` for one series
+    // each get a signal.
     if (mayDecideRace)
       for (const other of this.calls.pending) other.mayHaveLost ||= other.isWait && other.label !== operation.label;
   }
@@ -249,10 +270,14 @@ export class StepRun {
     });
   }
 
-  /** Sends a request that returns whether it has suspended the job, and then ends the run. */
+  /**
+   * Sends a request that may suspend the job, and ends the run if it does. `send` returns whether the job was
+   * suspended.
+   */
   async maySuspend(operation: Operation, send: () => Promise<boolean>): Promise<void> {
     this.job.isWaitInFlight = true;
-    // After `stale_lease`, the job was cancelled and woken, or an earlier try has suspended it and lost its response.
+    // `stale_lease` counts as a suspension. Either the job was cancelled and woken, or an earlier try of the
+    // request has suspended it and the response was lost.
     const sending = send()
       .catch((error) => hasCode(error, "stale_lease") || Promise.reject(error))
       .then((isSuspended) => isSuspended && this.job.suspend())
@@ -282,7 +307,8 @@ export class StepRun {
   }
 
   #checkNotStopped({ label }: Operation): void {
-    // All steps and waits before `onCancel` had finished when it was first called, so any other one is new work.
+    // The job was cancelled, and the handler has not reached `onCancel` yet. All steps and waits before that
+    // call had finished in an earlier run, so an unfinished one is new work.
     if (this.onCancelState === "woken")
       this.refuse(
         `the job was cancelled, but its handler has reached the unfinished ${label} before onCancel(); call onCancel() first and retry the job, or terminate it`,
@@ -295,21 +321,27 @@ export class StepRun {
       this.refuse(`${label} is inside ${inside.label}, but a step cannot be suspended; wait between the steps`);
   }
 
-  /** Holds back all steps until it is known that the handler awaits the operation. A wait may be awaited later. */
+  /**
+   * Refuses an operation that the handler does not await, and holds back all steps until that is known. A
+   * wait is not refused, because it may be awaited later.
+   */
   async checkAwaited(operation: Operation): Promise<void> {
     await this.holdSteps(this.until(() => true));
     if (!operation.isWait && this.calls.unawaited.has(operation) && !this.#hasHandlerEnded)
       this.refuse(`${operation.label} is not awaited; write await before it`);
   }
 
-  /** The step has no outcome yet, so a handler that catches the error must neither go on nor undo its work. */
+  /**
+   * Makes a snooze from a `tryStep` end the run even if the handler catches it. The step has no outcome yet,
+   * so the handler must neither continue nor undo its work.
+   */
   keepSnooze({ inside }: Operation, error: unknown): void {
     if (!inside && !this.#hasHandlerEnded) this.#verdict ??= error;
   }
 
   /**
-   * Call this when the handler has ended, or with `isCompensation` the function of `onCancel`. It lets the running
-   * steps finish, so that the next attempt does not repeat them.
+   * Call this when the handler has ended, or, with `isCompensation`, when the function of `onCancel` has. It
+   * lets the running steps finish, so that the next attempt does not repeat them.
    */
   async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
     this.#hasHandlerEnded = true;
@@ -320,14 +352,18 @@ export class StepRun {
     const forgotten = hasReturned && this.calls.forgottenBy(subject, isOwn);
     if (!this.isIdle()) await this.until(this.isIdle);
     if (this.#phase === "cancelled") this.job.release();
-    // The server does not interrupt a job with a compensation, but runs that instead of a retry.
+    // The server does not interrupt a job with a compensation, so a failed handler may have been cancelled
+    // without knowing it. The server then runs the compensation instead of a retry.
     const mayBeCancelled = !hasReturned && this.onCancelState && !this.isWoken && !this.job.isInterrupted;
     if (mayBeCancelled && (await this.backend.isCancelRequested().catch(() => false))) this.job.abort(new Cancelled());
     if (this.#verdict) throw this.#verdict;
     if (forgotten) throw new Dead(forgotten);
   }
 
-  /** Makes the job dead. The handler cannot catch a misuse, because it might undo work that has not failed. */
+  /**
+   * Makes the job dead because of a misuse. The handler cannot catch this error, because it might then undo
+   * work that has not failed.
+   */
   refuse(message: string): never {
     if (this.#phase !== "misused") this.#verdict = new Dead(message);
     void this.enter("misused");
@@ -343,7 +379,7 @@ export class StepRun {
     }
   }
 
-  /** Fails the attempt after the running steps have finished. The handler cannot catch this error either. */
+  /** Fails the attempt after the running steps have finished. The handler cannot catch this error. */
   async fail(error: unknown): Promise<never> {
     await this.finish(false).catch((earlier) => (error = earlier));
     this.job.interrupt(error);
@@ -367,7 +403,10 @@ export class StepRun {
     this.producer.warnOnce(`${subjectOf([this.job])}: ${message}`, `${topic}:${this.job.kind}`);
   }
 
-  /** Names the step that keeps the run from ending, because it may be waiting for a branch that waits for that end. */
+  /**
+   * Logs a warning if a step keeps the run from ending for too long. The step may be in a deadlock with a
+   * branch that waits for the end of the run.
+   */
   explainDelay(): void {
     if (this.#delayWarning) return;
     const timer = setTimeout(() => {
@@ -393,11 +432,15 @@ export class StepRun {
   #isHidden({ inside, isCompensation }: Operation): boolean {
     if (this.job.isInterrupted || this.#phase === "misused") return true;
     if (this.onCancelState === "compensating") return !isCompensation;
-    // After a cancellation, a step that still runs may need this one's value, or a lock of its caller.
+    // After a cancellation, outcomes still return while other steps run, because these may need the value, or
+    // a lock that the caller holds.
     return !inside && this.#hasReached(this.isIdle() ? "cancelled" : "revoked");
   }
 
-  /** After the end of the handler, only the steps that are still running may begin further ones. */
+  /**
+   * Returns whether the operation must not begin. After the end of the handler or a cancellation, only calls
+   * inside a running step may begin.
+   */
   #isOver(operation: Operation): boolean {
     return this.#isHidden(operation) || ((this.#hasHandlerEnded || this.#hasReached("cancelled")) && !operation.inside);
   }

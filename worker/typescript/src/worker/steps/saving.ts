@@ -28,7 +28,10 @@ import { type Known, PATCH_PREFIX } from "./values.js";
 
 export type Work = (signal?: AbortSignal) => unknown;
 
-/** The job's limits or a proxy have refused a value, and would do so again. */
+/**
+ * A value exceeds the limits of the job or of a proxy, or cannot be encoded. A retry would fail in the same
+ * way.
+ */
 class Refused extends Error {}
 
 export async function step(run: StepRun, operation: Operation, given: Work, options?: StepOptions): Promise<unknown> {
@@ -107,7 +110,10 @@ export function claimStep(run: StepRun, operation: Operation, work: Work, option
   };
 }
 
-/** Returns the record of a step that the run has reached. One from before `turn` counts as absent. */
+/**
+ * Marks a step as reached, and returns its record if it has one. A record from before `turn` counts as
+ * absent.
+ */
 export async function replayed(
   run: StepRun,
   { name, turn }: Pick<Operation, "name" | "turn">,
@@ -116,7 +122,10 @@ export async function replayed(
   return known && turn?.isNewerThan(known) ? undefined : known;
 }
 
-/** Like `replayed`, for the record of the operation itself. It returns at its place in the stored order. */
+/**
+ * Returns the JSON of the operation's own record, like `replayed`, but waits until that record is the next
+ * outcome in the stored order.
+ */
 export async function savedOutcome(run: StepRun, operation: Operation): Promise<string | undefined> {
   const known = await replayed(run, operation);
   await run.order.pass(operation, known?.at);
@@ -156,11 +165,12 @@ export async function runStep(
   const stepTry = { hasEnded: false, hasEmitted: false };
   const checkTransactions = checks?.watchStep(run, operation);
   try {
-    // A query builder, as of Knex, runs only when it is awaited, which must also happen inside the step.
+    // The function is async so that its result is awaited inside the step. A query builder such as that of
+    // Knex runs only when it is awaited.
     value = await run.calls.within(operation, { inside: operation, stepTry }, async () => work());
   } catch (error) {
     stepTry.hasEnded = true;
-    // A cancelled job keeps its partial output.
+    // Discard the output of the failed try. A job that is being stopped keeps its partial output.
     if (stepTry.hasEmitted && !job.stopReason) job.sendEvent(JSON.stringify({ discard: name }));
     if (!onError || operation.wasAbandoned) throw error;
     await job.awaitStopSignal(error);
@@ -173,8 +183,8 @@ export async function runStep(
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
   checkFinished(run, name, value);
 
-  // A later run skips the steps inside a finished one, so the turn could not find them, and the next turn would reuse
-  // their values.
+  // Delete the inner steps with this save. A later run skips them and never learns their names, so the turn
+  // could not delete them, and the next turn would reuse their values.
   const steps = operation.turn && !failureIn(failure)?.wait ? [...(operation.inner ?? [])] : [];
   const forget = retryWait || steps.length > 0 ? { steps, waits: retryWait ? [retryWait] : [] } : undefined;
   try {
@@ -265,13 +275,15 @@ async function write(
   run.checked(() => values.checkRoom("steps", name));
   values.isReplayOver = true;
   const isProgress = forget || !values.steps.has(name);
-  // This is set before the request, so that `isLastAttempt()` in another branch already knows of the restored attempts.
+  // The save resets the job's attempts. This is noted before the request, so that `isLastAttempt()` in
+  // another branch already takes it into account.
   if (isProgress && !job.keepsAttempts) job.advance();
-  // Only these values are never replaced or deleted later in the run.
+  // A save may be sent on a second connection if the first is slow. That is safe only for a plain step
+  // outside of loops, whose record is never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
   let at: number | undefined;
   try {
-    // A request that is in flight could begin the deleted waits again.
+    // A check of the open waits that is in flight could register a wait again after this save has deleted it.
     if (forget) await run.waits.checking;
     const saved = await run.order.save(operation, (notBefore) =>
       run.backend.save(name, json, { ...options, keepsAttempts: job.keepsAttempts, mayRace, notBefore }),
@@ -281,7 +293,8 @@ async function write(
   } catch (error) {
     if (lacksKey(error)) {
       if (close || operation.method === "loop") run.refuse(tooOld(operation.label, close && "0.1.3"));
-      // Outside of loops no name is used again, so an old server may keep them all.
+      // An older server does not support `forget`. Outside of loops no name is used again, so the records can
+      // stay.
       if (forget) return write(run, operation, name, json, {});
     }
     throw hasCode(error, "http", "too_large")

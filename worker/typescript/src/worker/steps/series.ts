@@ -1,5 +1,5 @@
-// Receives the signals of a series. It finds them by the stored entries, because a count of the replayed calls is wrong
-// after a deployment or a reset.
+// Receives the signals of a series. The next signal is found from the stored entries, because counting the
+// replayed calls would be wrong after a deployment or a reset.
 
 import type { WaitOptions } from "../../client/steps.js";
 import { seriesName } from "../../common.js";
@@ -21,7 +21,10 @@ export interface Reader {
   unread: number[];
   /** The highest number that the series is known to have used. */
   highest: number;
-  /** The latest call, and the number of its signal, until it returns. */
+  /**
+   * The latest call of `receive` and the number of the signal that it waits for. It is unset when that call
+   * returns.
+   */
   open?: { operation: Operation; number: number };
 }
 
@@ -33,13 +36,14 @@ export async function receive(run: StepRun, operation: Operation, options: WaitO
   if (operation.isCompensation) await skipEarlierCalls(run, operation);
   const reader = names.readers.get(series) ?? readerOf(values, series);
   names.readers.set(series, reader);
-  // Concurrent calls get one signal each. The loser of a race passes its signal on.
+  // Concurrent calls take turns, and get one signal each. A call that has lost a race does not block the next
+  // one, which then waits for the same signal.
   const isNext = (): boolean => !reader.open || isLoser(reader.open.operation);
   while (!isNext() && !run.job.isInterrupted) await run.until(isNext);
 
   const [calls, received] = names.positionOf(series);
   let call = calls + 1;
-  // Another loop may have left waits before this turn.
+  // Skip the waits that another loop has left from before this turn.
   while (turn?.isNewerThan(values.waits.get(`${series}@${call}`))) call++;
   const name = `${series}@${call}`;
   run.claim(operation, "waits", name);
@@ -47,7 +51,8 @@ export async function receive(run: StepRun, operation: Operation, options: WaitO
 
   const next = takenBy(values.waits.get(name), series) || nextNumber(reader, received);
   const [signal, following] = [next, received + 1].map((number) => `${series}#${number}`);
-  // The steps are loaded in pages, which can miss a signal and include a later one.
+  // The entries are loaded in pages while signals arrive, so a signal can be missing although a later one was
+  // loaded. The wait then asks for both.
   const signals = following === signal || values.waits.has(following) ? [signal] : [signal, following];
   reader.open = { operation, number: next };
   const first = await firstOf(run, operation, name, signals, options).finally(() => {
@@ -66,8 +71,8 @@ function nextNumber({ unread, highest, open }: Reader, received: number): number
 }
 
 /**
- * A compensation does not replay the earlier calls of `receive`. It saves the position after them, because its own
- * calls change the stored waits.
+ * Moves the series past the handler's calls of `receive`, which a compensation does not replay. The position
+ * is taken from the stored entries and then saved, because the compensation's own calls change these entries.
  */
 async function skipEarlierCalls(run: StepRun, operation: Operation): Promise<void> {
   const json =
@@ -99,7 +104,7 @@ function readerOf(values: StepValues, series: string): Reader {
   return { unread, highest: Math.max(unread[0] ?? 0, storedPositions(values).get(series)?.[1] ?? 0) };
 }
 
-/** Returns the positions that the stored loops and waits show. */
+/** Returns the position of each series according to the stored loops and waits. */
 function storedPositions(values: StepValues): Map<string, SeriesPosition> {
   const positions = new Map<string, SeriesPosition>();
   const raise = (series: string, position: SeriesPosition): unknown =>

@@ -1,4 +1,5 @@
-// The requests that a running job makes under its lease. The fake of `windlass-queue/testing` also implements them.
+// The requests that a running job makes under its lease. The fake server of `windlass-queue/testing`
+// implements the same interface.
 
 import { withMember } from "../../common.js";
 import { lacksRoute, segment } from "../../transport.js";
@@ -8,7 +9,7 @@ import type { Delivery } from "../protocol.js";
 /** Its value is `wake` once the handler has called `onCancel`, and `woken` in the runs after a cancellation. */
 export const ON_CANCEL_HEADER = "windlass-on-cancel";
 
-/** A job has it if its steps and waits return in the order of their stored times. */
+/** A job has this header if its steps and waits return in the order of their stored times. */
 export const ORDER_HEADER = "windlass-step-order";
 /** A JSON list with the name of each call that has come after a suspension and woken the job. */
 export const LATE_CALLS_HEADER = "windlass-late-calls";
@@ -23,7 +24,10 @@ export interface StepJson {
   deadline?: number | null;
 }
 
-/** A wait in the HTTP API. With `signals`, its value is `{ signal, value }` of the first. */
+/**
+ * A wait in the HTTP API. With `signals`, its value is the `{ signal, value }` of the first signal that
+ * arrives.
+ */
 export interface WaitJson {
   name: string;
   timeout_ms?: number;
@@ -43,13 +47,16 @@ export interface Forget {
 
 export interface SaveOptions {
   forget?: Forget;
-  /** Further waits to delete, whose signals stay. */
+  /** Further waits to delete. Unlike with `forget`, signals with these names are kept. */
   abandon?: string[];
-  /** A series that takes no further signals. */
+  /** The name of a series to close, so that it accepts no further signals. */
   close?: string;
   keepsAttempts?: boolean;
   mayRace?: boolean;
-  /** The earliest time for the record. The response then has `at`. An older server refuses it. */
+  /**
+   * The earliest time that the server may give to the record. The response then has the actual time in `at`.
+   * An older server refuses this option.
+   */
   notBefore?: number | undefined;
 }
 
@@ -57,13 +64,18 @@ export interface StepBackend {
   /** The workflows of the job's namespace. */
   readonly workflows: WorkflowBackend;
   load(): Promise<StepJson[]>;
-  /** `cancelled` means that the job should be released for its compensation. */
+  /**
+   * Saves a record. In the response, `cancelled` means that the job should be released for its compensation.
+   */
   save(
     name: string,
     json: string,
     options: SaveOptions,
   ): Promise<{ cancelled?: boolean; expired?: boolean; at?: number }>;
-  /** Returns the waits that have ended, or none if the job is suspended. An older server gets only the first. */
+  /**
+   * Returns the waits that have ended. If none has, the server suspends the job, and the list is empty. An
+   * older server is sent only the first wait.
+   */
   wait(waits: WaitJson[], keepsAttempts: boolean, notBefore?: number): Promise<StepJson[]>;
   /** Like `wait`, but the job keeps its lease. The waits that have not ended will end after `notBefore`. */
   check(waits: WaitJson[], notBefore: number): Promise<{ ended: StepJson[]; cancelled?: boolean }>;

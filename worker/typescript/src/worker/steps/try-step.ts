@@ -24,7 +24,7 @@ import { claimStep, runStep, savedStep, valueOf, type Work } from "./saving.js";
 import { outcomeOf } from "./waits.js";
 
 const ATTEMPTS_MAX = 1_000_000;
-/** Doubling stops here. A longer delay that the handler has asked for is kept. */
+/** The backoff stops doubling at this delay. A longer delay that the handler has asked for is kept. */
 const BACKOFF_MS_MAX = 3_600_000;
 
 export async function tryStep(
@@ -47,10 +47,11 @@ export async function tryStep(
   /** The delay after the last failure, if that was in this run. */
   let delayMs: number | undefined;
   const record = (failures: number, error: unknown): string => {
-    // The job is interrupted here, so that a handler that catches the error cannot go on as if the step had failed.
+    // If the worker's stop has caused the error, abort the job, so that a handler that catches the error
+    // cannot continue as if the step had failed.
     const isChosen = error instanceof Dead || error instanceof Retry || error instanceof Snooze;
     if (!run.job.stopReason && !isChosen && run.job.isCausedByStopping(error)) run.job.abort(new EndedByStop());
-    // These end the run, and say nothing about the step.
+    // A stop or a lost lease ends the run, and does not count as a failure of the step.
     if (run.job.stopReason || hasCode(error, "stale_lease")) throw error;
     if (error instanceof Snooze || waitsForRoom(run.job, error)) {
       run.keepSnooze(operation, error);
@@ -72,11 +73,13 @@ export async function tryStep(
       if (!operation.inside) await awaitSiblings(run, operation);
       throw new StepFailed(operation.name, failure.error, run.job.id);
     }
-    // The failure has a wait although the step is inside another one only if the code has changed.
+    // A step inside another one cannot wait, so it is retried at once. Its record has a backoff only if a
+    // deployment has moved it there.
     if (failure && !operation.inside) {
       const dueMs = failure.due === undefined ? backoffAfter(failure.failures) : failure.due - Date.now();
       const leftMs = deadlineIn(delayMs ?? Math.min(dueMs, DELAY_MS_MAX));
-      // The job cannot be suspended while steps run, and they may be waiting for this one.
+      // The job cannot be suspended while other steps run, and they may be waiting for this one. The backoff
+      // then passes in the worker.
       if (run.isIdle() || (await within(run.until(run.isIdle), leftMs())))
         await outcomeOf(run, operation, { name: failure.wait, timeout_ms: leftMs() });
       run.names.free("steps", operation.inner ?? []);
@@ -87,18 +90,22 @@ export async function tryStep(
   }
 }
 
-/** Holds back a step's last failure until the steps beside it have ended, so that the handler knows what to undo. */
+/**
+ * Holds back a step's last failure until the concurrent steps have ended, so that the handler knows what to
+ * undo.
+ */
 async function awaitSiblings(run: StepRun, operation: Operation): Promise<void> {
   await run.until(() => true);
   operation.hasFailed = true;
   const { pending } = run.calls;
-  // Another loop deletes its steps after each turn, so a later run would not wait for them and get another order.
+  // In an ordered run, ignore the steps of other loops. Those loops delete their steps after each turn, so a
+  // later run could not wait for the same steps, and would get a different order.
   const isReplayed = ({ turn }: Operation): boolean => !run.order.isOn || !turn || isWithin(operation, turn.loop);
   const steps = [...pending].filter((call) => ["step", "tryStep"].includes(call.method) && isReplayed(call));
   const own = steps.indexOf(operation);
   let next = 0;
   const haveEnded = (): boolean => {
-    // Failures arrive in the order of the calls, so that every run catches the same one.
+    // Concurrent failures are thrown in the order of their calls, so that every run catches the same one.
     while (next < steps.length && (!pending.has(steps[next]) || (next >= own && steps[next].hasFailed))) next++;
     return next === steps.length;
   };

@@ -5,11 +5,14 @@ import { never, RunEnded } from "../../common.js";
 
 /** How long the end of a run waits for the handler to clean up. */
 export const UNWIND_MS = 5_000;
-/** How many calls after that time are still rejected, and the delay of each. */
+/**
+ * After `UNWIND_MS`, new calls are rejected only after a delay, and only this many. Further ones never
+ * settle.
+ */
 const LATE_CALLS_MAX = 100;
 const LATE_CALL_DELAY_MS = 100;
 
-/** One call of a handler that has the option `unwind`. */
+/** The state of unwinding for one call of a handler that has the option `unwind`. */
 export class Unwinding {
   #begin = (): void => {};
   readonly #begun = new Promise<void>((resolve) => (this.#begin = resolve));
@@ -17,7 +20,8 @@ export class Unwinding {
   #lateCalls = 0;
 
   /**
-   * Returns the promise for a step or wait that will have no outcome in this run. `isNew` means that it has not begun.
+   * Returns the promise for a step or wait that will have no outcome in this run. It rejects with `RunEnded`
+   * once `begin` was called. `isNew` means that the call was made after the run had ended.
    */
   async abandon(isNew: boolean): Promise<never> {
     await this.#begun;
@@ -28,7 +32,7 @@ export class Unwinding {
     throw new RunEnded();
   }
 
-  /** Rejects those promises. */
+  /** Rejects the promises that `abandon` has returned, and starts the time for the cleanup. */
   begin(): void {
     this.#deadline = Math.min(this.#deadline, performance.now() + UNWIND_MS);
     this.#begin();

@@ -9,10 +9,13 @@ const STEPS_BYTES_MAX = 64 * 1024 * 1024;
 
 export const PATCH_PREFIX = "windlass:patch:";
 
-/** Steps have their own names, and waits share theirs with signals. */
+/** The two name spaces of a job. Steps have their own, and waits share theirs with signals. */
 export type Table = keyof Forget;
 
-/** The value stays JSON, so that a handler that changes a returned object does not change the next one. */
+/**
+ * A stored step, wait or signal. Its value is kept as JSON and decoded for each use, so that a handler that
+ * changes a returned object does not affect later reads.
+ */
 export interface Known {
   state: StepJson["state"];
   json: string;
@@ -21,30 +24,42 @@ export interface Known {
   deadline?: number | null;
 }
 
-/** A handler cannot limit the unread signals of a series, so the server does, and they do not count here. */
+/**
+ * Returns whether an entry counts towards the job's limits. The signals of a series do not, because the
+ * handler has no control over their backlog. The server limits them instead.
+ */
 const isCounted = (table: Table, name: string): boolean => table === "steps" || !/#\d+$/.test(name);
 
-/** A run that ends at a wait has saved its steps first, even within the same millisecond. */
+/**
+ * Compares the times of two entries. An open wait sorts after other entries of the same millisecond, because
+ * a run saves its steps before it is suspended.
+ */
 const isBefore = (one: Known, other: Known): boolean =>
   one.at === other.at ? one.state !== "suspended" && other.state === "suspended" : Number(one.at) < Number(other.at);
 
 export class StepValues {
-  /** Both tables are valid only after `load`. */
+  /** `steps` and `waits` are valid only after `load`. */
   readonly steps = new Map<string, Known>();
   readonly waits = new Map<string, Known>();
-  /** Whether the run has begun new work, or has read a cursor from which it continues. */
+  /**
+   * Whether the run has begun new work, or has read a saved value, which may be a cursor from which the
+   * handler continues.
+   */
   isReplayOver = false;
   /** The highest time of the steps and waits of earlier runs, or 0 if the job has not begun. Signals do not count. */
   latestLoaded = 0;
-  /** The same with the saves of this run, and the ends of its waits. */
+  /** Like `latestLoaded`, but including the saves of this run and the ends of its waits. */
   latest = 0;
   readonly #backend: StepBackend;
   readonly #wokenBy: string | undefined;
   /** The entries of earlier runs that this run has not reached. */
   readonly #ahead = new Set<Known>();
-  /** The newest entry that it has reached. Older ones were skipped, as a step inside a finished one is. */
+  /**
+   * The newest entry that this run has reached. Older entries in `#ahead` were skipped, like the steps inside
+   * a finished step.
+   */
   #reached: Known | undefined;
-  /** The ended waits that it has reached since the last step began or wait returned. */
+  /** The ended waits that this run has reached since the last step began or the last wait returned. */
   readonly #awaited = new Set<Known>();
   #count = 0;
   #bytes = 0;
@@ -62,7 +77,8 @@ export class StepValues {
         const known = { ...rest, json: stringifyExactly(value) };
         this.set(name, known);
         if (known.state !== "signalled") this.noteTime((this.latestLoaded = Math.max(this.latestLoaded, known.at)));
-        // Any other signal may have arrived before the job has reached its wait.
+        // A signal proves that an earlier run has reached its wait only if it has woken the job. Other
+        // signals may have arrived early.
         if (known.state !== "signalled" || name === this.#wokenBy) this.#ahead.add(known);
       }
     }));
@@ -78,20 +94,27 @@ export class StepValues {
     const known = this[table].get(name);
     if (table === "steps") this.#awaited.clear();
     if (!known || !this.#ahead.delete(known)) return known;
-    // The answer of `patched` and the end of a wait that has lost a race can be newer than the steps after them.
+    // Two kinds of entries do not advance `#reached`, because they can be newer than the steps that follow
+    // them in the code: the answer of `patched`, and an ended wait, which may have lost a race.
     const isInOrder = table === "steps" ? !name.startsWith(PATCH_PREFIX) : known.state === "suspended";
     if (!isInOrder) this.#awaited.add(known);
     else if (!this.#isPassed(known)) this.#reached = known;
     return known;
   }
 
-  /** Moves to the end of a wait that returns, unless the handler has gone on without it. */
+  /**
+   * Advances `#reached` to the end of a wait that is returning to the handler. It does not if another step or
+   * wait has come in between, because the handler has then continued without this one.
+   */
   passWait(end: Known | undefined): void {
     if (end && this.#awaited.has(end) && !this.#isPassed(end)) this.#reached = end;
     this.#awaited.clear();
   }
 
-  /** Passes the handler's entries and the wait for its children, which a compensation never reaches. */
+  /**
+   * Marks the entries from before the cancellation, and the wait for the job's earlier children, as passed. A
+   * compensation never reaches them.
+   */
   async passHandler(cancelledAt: number): Promise<void> {
     await this.load();
     for (const [name, known] of [...this.steps, ...this.waits])

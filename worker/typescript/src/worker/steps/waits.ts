@@ -21,7 +21,7 @@ import { store } from "./saving.js";
 import type { WaitJson } from "./step-backend.js";
 import type { Known } from "./values.js";
 
-/** The server's limit for one wait. */
+/** The server's limit for the number of signals in one wait. */
 const SIGNALS_MAX = 16;
 /** The step that a turn saves in order to delete a wait that an earlier turn has left. */
 const CLEANUP_STEP = "windlass:cleanup";
@@ -72,7 +72,10 @@ export async function waitForFirst(
   return { name: first.signal, value: await checkedValue(run, first.signal, first.value, options) };
 }
 
-/** Returns the value of the signal, or undefined after the timeout. `prepare` runs first, unless the wait has ended. */
+/**
+ * Waits, and returns the value of the signal, or undefined after the timeout. `prepare` runs before the wait,
+ * unless the wait has already ended.
+ */
 export async function outcomeOf(
   run: StepRun,
   operation: Operation,
@@ -81,7 +84,8 @@ export async function outcomeOf(
 ): Promise<unknown> {
   const { name } = wait;
   const known = await run.values.reach("waits", name);
-  // The server would return the old timeout, or keep the old deadline.
+  // A wait that is left from an earlier turn must be deleted, or the server would return its timeout or keep
+  // its deadline.
   const isLeftOver = known && known.state !== "signalled" && operation.turn?.isNewerThan(known);
   if (isLeftOver) await deleteLeftOver(run, operation, name, known);
   const end = isLeftOver || known?.state === "suspended" ? undefined : known;
@@ -103,7 +107,7 @@ async function deleteLeftOver(run: StepRun, operation: Operation, name: string, 
   }
   run.checkMayWait(operation);
   run.checked(() => operation.turn?.add("steps", CLEANUP_STEP));
-  // The server deletes only together with the save of a new value.
+  // The server deletes records only as part of a save, so this saves a random value.
   await store(run, operation, CLEANUP_STEP, quote(crypto.randomUUID()), { forget: { steps: [], waits: [name] } });
 }
 
@@ -136,7 +140,10 @@ function timeoutOf(run: StepRun, { method }: Operation, options: WaitOptions): n
   });
 }
 
-/** A duration such as `due - Date.now()` is negative in the runs after the wait. */
+/**
+ * Converts a duration to milliseconds, and a negative one to 0. A duration such as `due - Date.now()` is
+ * negative in the runs after the wait.
+ */
 function timeLeft(name: string, duration: Duration): number {
   return boundedDuration(
     name,
@@ -162,7 +169,10 @@ export async function checkedValue(
   }
 }
 
-/** The job's history shows the stack, which has its own copy of the message. */
+/**
+ * Appends advice to an error's message, and to the copy of the message in its stack, which the job's history
+ * shows.
+ */
 function addAdvice(error: Error, advice: string): void {
   const { message, stack = "" } = error;
   error.message = `${message}; ${advice}`;

@@ -2,7 +2,10 @@
 
 import { RunEnded } from "../../common.js";
 
-/** `Promise.race`, `any` and `all` pass one function to all their promises. These have been called by one of them. */
+/**
+ * The resolve and reject functions of combinators that have been called. `Promise.race`, `any` and `all` pass
+ * the same function to all their promises, so a function in this set means that its combinator has settled.
+ */
 const decided = new WeakSet<object>();
 
 const isResolver = (callback: unknown): callback is object =>
@@ -10,7 +13,10 @@ const isResolver = (callback: unknown): callback is object =>
 
 export class WatchedPromise<Value> extends Promise<Value> {
   onAwait: (() => void) | undefined;
-  /** The uses by `await`, which does not call `then`. */
+  /**
+   * How often the promise was awaited. `await` does not call `then`, so this counts the reads of
+   * `constructor` that `then` and the combinators have not caused.
+   */
   #awaits = 0;
   /** For each combinator that uses it, whether that has settled. */
   readonly #combinators: (() => boolean)[] = [];
@@ -39,7 +45,10 @@ export class WatchedPromise<Value> extends Promise<Value> {
     return promise;
   }
 
-  /** Whether only combinators that have settled use it. It cannot see through an async function. */
+  /**
+   * Whether the promise has lost a race: it is used only by combinators, and all of them have settled. A
+   * promise that an async function awaits never counts as lost, even if that function's own promise has.
+   */
   get hasLost(): boolean {
     return (
       this.#awaits === 0 &&
@@ -49,7 +58,10 @@ export class WatchedPromise<Value> extends Promise<Value> {
     );
   }
 
-  /** Whether nothing awaits it or combines it, nor any promise that follows from it with `then`. */
+  /**
+   * Whether the promise has only `then` listeners: neither it nor a promise that `then` has derived from it
+   * is awaited or passed to a combinator.
+   */
   get hasOnlyListeners(): boolean {
     return (
       this.#awaits === 0 && this.#combinators.length === 0 && this.#listeners.every((next) => next.hasOnlyListeners)
@@ -75,7 +87,7 @@ export class WatchedPromise<Value> extends Promise<Value> {
         () => decided.add(onRejected),
       );
       this.#combinators.push(() => decided.has(onFulfilled) || decided.has(onRejected));
-      // The combinator has read `constructor` just before this call.
+      // The combinator has read `constructor` just before this call, which must not count as an `await`.
       this.#awaits = Math.max(awaits - 1, 0);
     } else {
       this.#listeners.push(next);
