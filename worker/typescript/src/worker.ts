@@ -26,9 +26,9 @@ export type { WorkOptions };
  * the worker, for example because of its token. In a process that a worker has started for isolated jobs, it runs these
  * jobs instead, and never resolves.
  *
- * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later. Unlike
- * `apply()`, it removes no topic, lowers no stored retention, and ends no pause of a kind or group, no order of a
- * group, and no drain of a queue.
+ * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later.
+ * Unlike `apply()`, the worker does not remove topics or lower a stored retention. Nor does it end the pause
+ * of a kind or group, the ordering of a group, or the draining of a queue.
  *
  * The worker logs its start, each failure with its stack, each timeout, and the loss and return of the server.
  *
@@ -36,14 +36,17 @@ export type { WorkOptions };
  * it treats a proxy's own responses, such as 403 or 404, in the same way. If a proxy refuses a report with 413, or for
  * 15 s while it passes heartbeats, the worker sends the outcome without its result or error text.
  *
- * A job's timeout leaves out up to 45 s in which other jobs block the event loop, in stretches of 50 ms or more.
+ * A job's timeout is extended by up to 45 s for time in which other jobs block the event loop for 50 ms or
+ * more.
  *
- * An uncaught error fails all jobs of its call, or is logged if they have ended. One in a callback of a connection or
- * interval fails the job that has started it, and is only logged once a later job has begun. Your own listeners still
- * get these errors; if the process exits, its jobs count as lost at once. An error of stdout or stderr fails no job.
+ * An uncaught error fails all jobs of the call that has caused it, or is logged if they have ended. An error
+ * in a callback of a connection or interval fails the job that has started the connection or interval. Once a
+ * later job has begun, such an error is only logged. Your own listeners still get these errors; if the
+ * process exits, its jobs count as lost at once. An error of stdout or stderr fails no job.
  *
- * The handlers' subprocesses are killed when the process ends, even after `kill -9`, for which the worker starts a
- * `/bin/sh`. Outside of isolated jobs, that leaves out those that are `detached` or synchronous.
+ * The handlers' subprocesses are killed when the process ends, even after `kill -9`, for which the worker
+ * starts a `/bin/sh`. Outside of isolated jobs, this does not apply to subprocesses that are `detached` or
+ * synchronous.
  *
  * @example
  * ```ts

@@ -12,7 +12,10 @@ const LAZY_TAGS = [
   "TransformStream",
 ];
 const COLLECTION_TAGS = ["Set", "Array Iterator", "Set Iterator", "Map Iterator"];
-/** Further down, a function is usually part of a library's response, such as the settings in that of axios. */
+/**
+ * Functions that are nested deeper than this are ignored. They usually belong to a library's response, such
+ * as the settings in a response of axios.
+ */
 const FUNCTION_DEPTH_MAX = 1;
 
 /**

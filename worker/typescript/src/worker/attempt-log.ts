@@ -16,7 +16,10 @@ export class AttemptLog {
   /** The size of the entries, with a line break after each. */
   #bytes = 0;
 
-  /** Adds and returns an entry with the current time. Its further lines are indented, so that none passes for one. */
+  /**
+   * Adds and returns an entry with the current time. The further lines of a message are indented, so that
+   * they cannot be mistaken for entries.
+   */
   add(level: keyof Logger, message: string): string {
     const text = clip(message.trimEnd().toWellFormed().replaceAll("\n", "\n  "), MESSAGE_BYTES_MAX);
     const entry = `${new Date().toISOString()} ${level.toUpperCase()} ${text}`;
@@ -29,7 +32,8 @@ export class AttemptLog {
   /** Returns the error followed by the lines, within the server's limit. */
   appendTo(error: string): string {
     const lines = MARK + this.#entries.join("\n");
-    // An error may quote the error of another job. Its mark is indented, so that the text is not split there.
+    // An error may quote the error of another job, including its `MARK`. That copy is indented, so that
+    // readers do not split the text there.
     return (
       clip(error.replaceAll("\n--- log ---", "\n --- log ---"), ERROR_BYTES_MAX - Buffer.byteLength(lines)) + lines
     );

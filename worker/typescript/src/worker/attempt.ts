@@ -17,8 +17,9 @@ import { isWatchingUncaught } from "./uncaught.js";
 export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknown };
 
 /**
- * Calls a handler once, and passes the outcome of each job to `end`. A job is left out of the call if its payload does
- * not fit or if it should already stop. `owner` identifies the worker in the context of the call.
+ * Calls a handler once, and passes the outcome of each job to `report`. A job is left out of the call if its
+ * payload does not fit the schema or if it should already stop. `owner` identifies the worker in the context
+ * of the call.
  */
 export async function attempt(
   handler: Handler,
@@ -77,25 +78,29 @@ export async function attempt(
       if (outcome.ok && !jobs[index].isInterrupted)
         outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
   }
-  // The fake aborts nothing, because it does not catch uncaught errors, which would end the process.
+  // Leftover work is aborted only while uncaught errors are caught. Under the fake server for tests they are
+  // not, and an error that the abort causes would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];
   if (failed.length > 0) context.subprocesses?.rememberDescendants();
   for (const job of failed) job.abortLeftovers();
-  // The retry may begin as soon as the server has the report.
+  // Wait for the subprocesses before the report, because the retry may begin as soon as the server has it.
   if (context.subprocesses && (context.wasStopped || failed.length > 0)) await context.subprocesses.end(failed);
   jobs.forEach((job, index) => end(job, outcomes[index]));
 }
 
 /**
- * Returns whether the handler has only passed on an effect of the stop. In a call of many jobs it may use `stopping` of
- * any job.
+ * Returns whether the handler has failed only because the worker is stopping. All jobs of the call are
+ * checked, because a handler of many jobs may use the signal `stopping` of any of them.
  */
 function endsAtWorkerStop(outcome: Outcome, jobs: RunningJob[]): boolean {
   if (!isFailure(outcome) || outcome.error instanceof Dead || outcome.error instanceof Retry) return false;
   return jobs.some((job) => job.isCausedByStopping(outcome.error));
 }
 
-/** Keeps the hook `around` from taking a stop for a failure, or an unfinished attempt for a success. */
+/**
+ * Makes the hook `around` see the attempt end in the way in which it will be reported. An error that a stop
+ * has caused becomes the reason for the stop, and a result that does not count becomes an error.
+ */
 async function asReported(job: RunningJob, run: Promise<unknown>): Promise<unknown> {
   const own = await run.then<Outcome, Outcome>(
     (result) => ({ ok: true, result }),
@@ -106,11 +111,11 @@ async function asReported(job: RunningJob, run: Promise<unknown>): Promise<unkno
   throw isFailure(outcome) && !job.countsAsFailure(outcome.error) ? job.firstStopReason : outcome.error;
 }
 
-/** Returns the outcome that counts if the job's signal was aborted. */
+/** Returns the outcome to report, which can differ from the handler's own if the job's signal was aborted. */
 function afterStop(job: RunningJob, outcome: Outcome): Outcome {
   const reason = job.firstStopReason;
   if (!reason || job.isSuspended) return outcome;
-  // The job has only waited for the others of its call.
+  // The job's own work had settled before the stop, and it was only waiting for the other jobs of its call.
   if (
     job.hasSettled &&
     (reason instanceof TimedOut || (outcome.ok && (reason instanceof Cancelled || reason instanceof LeaseLost)))
@@ -140,7 +145,10 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
   return Array.from(returned, outcomeOfEntry);
 }
 
-/** A handler that has noticed one stop may have left its loop, so no job that should stop has succeeded. */
+/**
+ * Fails all stopped jobs of a call whose handler has returned nothing and may have noticed a stop. The
+ * handler may have left its loop at that point.
+ */
 function afterNoticedStop(jobs: RunningJob[], log: Log): Outcome[] {
   const others = jobs.filter(({ stopReason }) => !stopReason);
   const advice = "if the handler skips them too, it must return one outcome for each job";

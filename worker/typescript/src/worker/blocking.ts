@@ -4,7 +4,7 @@ import { type AsyncHook, createHook } from "node:async_hooks";
 import { checks } from "../development.js";
 import { type CallContext, currentCall } from "./call-context.js";
 
-/** A shorter callback is ordinary sharing of the event loop. */
+/** A callback counts as blocking only if it runs at least this long. */
 const BLOCK_MS_MIN = 50;
 
 let hook: AsyncHook | undefined;
@@ -19,7 +19,10 @@ export function totalBlockedMs(): number {
   return totalMs;
 }
 
-/** The hook slows every callback of the process a little, so it begins only with the first job that has a timeout. */
+/**
+ * Installs the hook that times callbacks. It slows every callback of the process a little, so call this only
+ * when a job with a timeout starts.
+ */
 export function measureBlocking(): void {
   hook ??= createHook({ before: () => enter(currentCall.getStore()), after: leave }).enable();
 }
@@ -29,7 +32,10 @@ export function stopMeasuringBlocking(): void {
   [hook, owners] = [undefined, []];
 }
 
-/** Runs the beginning of a handler, which has no callback of its own, in the context of its call. */
+/**
+ * Runs a handler in the context of its call. The handler's synchronous beginning is no callback that the hook
+ * could see, so it is timed here.
+ */
 export function runAs<Value>(call: CallContext, run: () => Value): Value {
   checks?.watchTransactions();
   if (!hook) return currentCall.run(call, run);

@@ -18,7 +18,10 @@ const LONG_WAIT_MS = 5_000;
 let begunCalls = 0;
 
 export class CallContext {
-  /** Empty once the call has ended, because a connection that the handler has opened keeps its context for ever. */
+  /**
+   * The jobs of the call. The list is emptied when the call ends, because a connection that the handler has
+   * opened keeps this context, and would keep the jobs in memory.
+   */
   jobs: RunningJob[];
   /** Names the jobs in the log. */
   readonly subject: string;
@@ -27,7 +30,7 @@ export class CallContext {
   readonly owner: Dispatcher | undefined;
   /** Whether the handler was told to stop, so that it may have left work unfinished. */
   wasStopped = false;
-  /** How long its own code has blocked the event loop. */
+  /** How long the code of this call has blocked the event loop. */
   blockedMs = 0;
   subprocesses: Subprocesses | undefined;
   /** The pending waits for results of other jobs that have lasted `LONG_WAIT_MS`. */

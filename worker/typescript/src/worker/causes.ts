@@ -1,6 +1,6 @@
 // Follows the chain of errors that have led to a thrown value.
 
-/** A getter may create a new cause at each call. */
+/** The limit for a chain of causes, which could be endless if a getter creates a new cause each time. */
 const CAUSES_MAX = 100;
 
 /** Returns a thrown value and its causes, as far as they can be read. */
@@ -15,7 +15,7 @@ export function causesOf(thrown: unknown): unknown[] {
         config?: { signal?: AbortSignal };
       };
       if (read.push(error) >= CAUSES_MAX) break;
-      // The error of axios has the signal instead of a cause.
+      // The error of a cancelled axios request has no `cause`, but its signal has the reason.
       chain.add(code === "ERR_CANCELED" ? config?.signal?.reason : cause);
     }
   } catch {

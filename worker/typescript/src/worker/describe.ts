@@ -11,7 +11,7 @@ export const ERROR_LENGTH_MAX = 8_000;
 export function describe(thrown: unknown): string {
   let text: string;
   try {
-    // The headers of a response can hold cookies.
+    // Show only the status of a response, because its headers can hold cookies.
     if (tagOf(thrown) === "Response") return `a response with the status ${(thrown as Response).status}`;
     text = typeof thrown === "string" ? thrown : isError(thrown) ? describeError(thrown, 0) : inspect(thrown);
   } catch {
@@ -20,10 +20,13 @@ export function describe(thrown: unknown): string {
   return text.slice(0, ERROR_LENGTH_MAX).toWellFormed();
 }
 
-/** The length to which a chain of causes is followed. It may be a cycle. */
+/** The number of causes that are shown. There is a limit because the chain may be a cycle. */
 const CAUSES_MAX = 4;
 
-/** Leaves out the other properties, because the errors of HTTP clients carry their request with its credentials. */
+/**
+ * Returns the stack of an error and of its causes. Other properties are left out, because the errors of HTTP
+ * clients carry their request with its credentials.
+ */
 function describeError(error: Error, depth: number): string {
   const stack = String(error.stack ?? "");
   // A stack does not show changes to the message that were made after the error was created.

@@ -20,16 +20,19 @@ import { UNWIND_MS } from "./steps/unwinding.js";
 import { Cancelled, EndedByStop, Interrupted, isUncaught, LeaseLost, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 
-/** The pause after a job process has failed to start, so that the worker does not start one after another. */
+/**
+ * The pause after a job process has failed to start, so that the worker does not start processes in a tight
+ * loop.
+ */
 const START_FAILURE_PAUSE_MS = 1_000;
 /**
- * The delay of the job of that process. It would otherwise be fetched again at once, and keep the other jobs from their
- * slots.
+ * How long a job is snoozed after its process has failed to start. It would otherwise be fetched again at
+ * once, and take the slots that other jobs need.
  */
 const START_FAILURE_DELAY_MS = 5_000;
 /**
- * How many times `stuckTimeout` an abandoned handler beyond the limit keeps its slot. It may never end, and the worker
- * must go on.
+ * Once too many handlers are abandoned, each further one keeps its slot for this many times `stuckTimeout`.
+ * The slot is freed after that, because the handler may never end.
  */
 const KEPT_SLOT_STUCK_TIMEOUTS = 20;
 
@@ -80,12 +83,15 @@ export class Dispatcher {
     const job = this.#held.get(lease)?.job;
     job?.applyState(state);
     if (!job || job.hasStarted) return;
-    // A gathered job would otherwise stay until its call begins.
+    // A job that is waiting to be gathered into a call ends now, instead of when that call begins.
     if (job.stopReason instanceof Cancelled) this.end(job, { ok: false, error: job.stopReason });
     else if (state === "unconfirmed") this.release(job);
   }
 
-  /** Warns once if all slots wait for jobs that may need one of these slots. */
+  /**
+   * Warns once if the handlers in all slots are waiting for the results of jobs that may need one of these
+   * slots.
+   */
   onLongWait(): void {
     const { concurrency, fetch } = this.#settings;
     if (this.#hasWarnedOfWaits || this.size < concurrency) return;
@@ -102,7 +108,10 @@ export class Dispatcher {
     );
   }
 
-  /** The slot is free as soon as the handler has ended. The network thread limits the number of unsent reports. */
+  /**
+   * Runs one call of a handler in a slot. The slot is freed when the handler has ended, without waiting for
+   * the reports, whose backlog the network thread limits.
+   */
   async call(slots: Slots, handler: Handler, jobs: RunningJob[]): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;
     slots.calls++;
@@ -136,7 +145,8 @@ export class Dispatcher {
   }
 
   async #callIsolated(pool: Pool, handler: Handler, fetched: RunningJob[]): Promise<void> {
-    // The network thread would release the jobs during a slow start, and each delivery counts towards a rate limit.
+    // Claim the jobs now. The network thread would otherwise release them while a process starts slowly, and
+    // each new delivery counts towards a rate limit.
     for (const { lease } of fetched) {
       const held = this.#held.get(lease);
       if (held) take(held.claim, "main");
@@ -159,7 +169,8 @@ export class Dispatcher {
         return;
       }
       if (typeof reports === "string" && host.mayHaveObeyedSignal) await this.#interruptIfStopping(jobs);
-      // A process that has ended could not record the outcome itself.
+      // A process that has ended could not send these failures to Sentry and OpenTelemetry, so the worker
+      // does.
       const unrecorded =
         typeof reports === "string"
           ? jobs.filter(({ lease }) => !host.recorded.has(lease) && !host.decided.has(lease))
@@ -177,7 +188,10 @@ export class Dispatcher {
     pool.putBack(host);
   }
 
-  /** Some process managers signal every process of a service, and a library in a job process may then end it. */
+  /**
+   * Treats the end of a job process as an interruption if the worker is stopping. Some process managers
+   * signal every process of a service, and a library in the job process may then end it.
+   */
   async #interruptIfStopping(jobs: RunningJob[]): Promise<void> {
     const open = jobs.filter(({ stopReason }) => !stopReason);
     for (const job of open) {
@@ -189,8 +203,9 @@ export class Dispatcher {
   }
 
   /**
-   * A program that fails may only lack its database or memory for now, so the worker goes on. With `untilEmpty` it
-   * might never end.
+   * Handles a job process that has failed to start. The worker usually continues, because the program may
+   * only lack its database or memory for the moment. It fails if no process has ever started and either the
+   * program is wrong, or `untilEmpty` would make it try for ever.
    */
   async #afterFailedStart(pool: Pool, jobs: RunningJob[], error: unknown): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;
@@ -209,7 +224,8 @@ export class Dispatcher {
   #start(handler: Handler, jobs: RunningJob[], isIsolated: boolean): RunningJob[] {
     return jobs.filter((job) => {
       const held = this.#held.get(job.lease);
-      // A stop ends the gathering of many jobs, and their call is the last one.
+      // After a stop, only a handler of many jobs is still called, with the jobs that were gathered until
+      // then.
       if (!held || (this.#isStopping && !handler.many) || !take(held.claim, "main")) return this.release(job);
       if (job.firstStopReason) return this.end(job, { ok: false, error: job.firstStopReason });
       held.isIsolated = isIsolated;
@@ -218,7 +234,10 @@ export class Dispatcher {
     });
   }
 
-  /** Calls `onStuck` this long after all jobs of a call were told to stop. Returns a function that prevents it. */
+  /**
+   * Calls `onStuck` once all jobs of a call were told to stop and `ms` have passed. Returns a function that
+   * cancels the timer.
+   */
   #whenStuck(jobs: RunningJob[], ms: number, onStuck: () => void, host?: JobProcess): () => void {
     let timer: NodeJS.Timeout | undefined;
     const onTime = (): void => {
@@ -255,7 +274,8 @@ export class Dispatcher {
     const problem = `the handler of ${subjectOf(open)} is still running ${stuckTimeoutMs} ms after job.signal was aborted`;
     slots.abandoned++;
     slots.wake();
-    // The callback that has thrown was probably the one to settle the handler's promise, so nothing is running.
+    // After an uncaught error, the callback that has thrown was probably the one that would have settled the
+    // handler's promise. Nothing is running then, so the call does not count against the limit.
     const hasThrown = open.some(({ firstStopReason }) => isUncaught(firstStopReason));
     if (hasThrown || slots.abandoned <= slots.abandonedMax) {
       this.#log("warn", `${problem}; it is abandoned, and its slot is free`);
@@ -272,14 +292,17 @@ export class Dispatcher {
   /** Ends a job whose handler is still running. */
   #leave(job: RunningJob, note: string): void {
     this.hasLeftHandlers = true;
-    // The handler may never end, and must not stay in memory for that.
+    // Forget the call, because its handler may never end and would otherwise stay in memory.
     if (job.context) runningCalls.delete(job.context);
     job.telemetry?.end(job, { ok: false, error: job.firstStopReason });
     this.end(job, { ok: false, error: job.firstStopReason }, note);
     job.abort(new LeaseLost("the worker has abandoned the handler"));
   }
 
-  /** `note` says what became of a handler that did not stop by itself. */
+  /**
+   * Reports the outcome of a job, unless the job has already ended. `note` says what has happened to a
+   * handler that did not stop by itself.
+   */
   end(job: RunningJob, outcome: Outcome, note?: string): void {
     if (!job.hasEnded) this.#report(job, conclude(job, outcome, this.#log, note));
   }
@@ -293,7 +316,8 @@ export class Dispatcher {
     const held = this.#held.get(job.lease);
     if (!held) return;
     job.end();
-    // The server has already ended the lease of a suspended job. The worker handles a crash of the thread.
+    // A suspended job has no report, because the server has already ended its lease. The call fails only if
+    // the network thread has crashed, which `Worker` handles.
     if (!report) this.#network.call("forget", job.lease).catch(() => {});
     else if (take(held.claim, "main")) this.#network.report(job.lease, report);
     this.#held.delete(job.lease);
@@ -323,7 +347,10 @@ export class Dispatcher {
     return this.#until(() => held.every(({ job, isIsolated }) => job.hasEnded || !(isIsolated || job.canNoticeStop)));
   }
 
-  /** Sends the signals at once. Resolves when the processes have ended. */
+  /**
+   * Kills the job processes. The signals are sent synchronously, and the promise resolves when the processes
+   * have ended.
+   */
   async killProcesses(): Promise<void> {
     await this.#pool?.killAll();
   }
@@ -334,7 +361,7 @@ export class Dispatcher {
     const killed = [...calls].filter((call) =>
       call.subprocesses?.killAll(jobs.filter(({ context }) => context === call)),
     );
-    // Any of the jobs may have been using them.
+    // A killed subprocess may have been shared, so any job may have been using it.
     if (killed.length > 0) for (const job of jobs) job.mayHaveLostSubprocess = true;
   }
 
@@ -351,7 +378,10 @@ export class Dispatcher {
     }
   }
 
-  /** Only the latest call resolves, which suffices for the stages of a stop. */
+  /**
+   * Resolves when the condition holds after a job has ended. A new call replaces the previous one, which is
+   * enough because the stages of a stop follow each other.
+   */
   #until(isReached: () => boolean): Promise<void> {
     return new Promise((resolve) => (this.#onEnd = () => void (isReached() && resolve()))());
   }

@@ -5,11 +5,17 @@ import { TIMER_MS_MAX } from "../common.js";
 import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { OutageClock } from "./outage-clock.js";
 
-/** An older server announces a timeout as a cancellation. It counts from the delivery, so it may be this much early. */
+/**
+ * An older server announces a timeout as a cancellation. It counts the time from the delivery, so a
+ * cancellation that arrives up to this long before the timeout is treated as that timeout.
+ */
 const SKEW_MS = 1_000;
 /** The shortest time between two checks of a timeout that is being postponed. */
 const POSTPONED_CHECK_MS = 100;
-/** How much blocking by other code a timeout leaves out. The server takes a job back 60 s after its timeout. */
+/**
+ * The most time by which blocking by other code extends a timeout. It is less than the 60 s after the timeout
+ * at which the server takes a job back.
+ */
 export const EXCUSED_BLOCKING_MS_MAX = 45_000;
 
 interface Timed {
@@ -30,7 +36,10 @@ export class JobTimeout {
     this.#job = job;
   }
 
-  /** The value of `performance.now()` at which the job has been here for half of its timeout. */
+  /**
+   * The value of `performance.now()` at which half of the timeout has passed since the job's arrival in this
+   * worker.
+   */
   get halfTimeAt(): number {
     return this.#arrivedAt + this.#ms / 2;
   }

@@ -1,4 +1,4 @@
-// The worker's end of its network thread.
+// The main thread's handle for the worker's network thread.
 
 import tls from "node:tls";
 import { Worker as Thread } from "node:worker_threads";
@@ -49,7 +49,7 @@ export class Network {
       if (message.type === "deleted") return events.onDeleted(message.namespace);
       if (message.type === "reply") return this.#replies.settle(message);
       if (message.type === "ping") return this.#thread.postMessage({ type: "pong" } satisfies ToThread);
-      // Under `node --watch`, Node sends messages of its own.
+      // Ignore unknown messages, which Node sends under `node --watch`.
       if (message.type !== "overdue") return;
       this.#thread.postMessage({ type: "alive" } satisfies ToThread);
       events.onOverdue();
@@ -77,8 +77,9 @@ export class Network {
   }
 
   /**
-   * Sends the pending reports, and gives the running jobs this reason for their loss. With `isInterruption` they are
-   * released instead, as after the stop timeout. It blocks, as a listener of `exit` must.
+   * Sends the pending reports, and reports the running jobs as lost for this reason. With `isInterruption`
+   * they are released instead, as after the stop timeout. It blocks the thread, because a listener of `exit`
+   * cannot wait for a promise.
    */
   reportExit(reason: string, { isInterruption = false } = {}): void {
     if (this.#crash) return;
@@ -88,7 +89,8 @@ export class Network {
   }
 
   async close(): Promise<void> {
-    // In Bun 1.3 a thread that is ending does not keep the process alive, which would exit before `work` has resolved.
+    // In Bun 1.3, a thread that is terminating does not keep the process alive. Without this timer, the
+    // process would exit before `work` has resolved.
     const keepAlive = setInterval(() => {}, 1_000);
     await this.#thread.terminate().finally(() => clearInterval(keepAlive));
     this.#leaveProbes?.();
@@ -99,7 +101,8 @@ function startThread(workerData: ThreadSettings): Thread {
   if (workerData.endpoints.some(({ urls }) => urls.join().includes("https:")))
     workerData.certificates = Object(tls).getCACertificates?.();
   const flags = process.execArgv.filter((flag) => NETWORK_FLAG.test(flag));
-  // The other flags of the process, such as `--import tsx` or `--input-type`, are meant for the application's code.
+  // The thread gets only the network flags. The others, such as `--import tsx` or `--input-type`, are meant
+  // for the application's code.
   const start = (execArgv: string[]): Thread => new Thread(THREAD_SOURCE, { eval: true, execArgv, workerData });
   try {
     // The thread needs this flag to receive signals. It does not affect the application.

@@ -7,7 +7,7 @@ export class OutageClock {
   /** The length of the outages that are over. */
   #pastMs = 0;
   #requests = 0;
-  /** The value of `performance.now()` since which no request has ended. */
+  /** The value of `performance.now()` since which requests have been pending and none has ended. */
   #silentSince = 0;
 
   get totalMs(): number {

@@ -12,7 +12,10 @@ interface Member {
 
 const membersByAddress = sharedValue("probes", new Map<string, Member[]>());
 
-/** Returns a function to call once the member's thread has ended, so that its port is free. */
+/**
+ * Adds a worker to those that share a port. Returns a function that removes it. Call that once the worker's
+ * thread has ended, because the next worker can listen only when the port is free.
+ */
 export function shareProbes({ host, port }: ProbeAddress, member: Member): () => void {
   const address = `${host}:${port}`;
   const update = (members: Member[]): void => {

@@ -58,9 +58,12 @@ export interface FetchRequest {
 }
 
 export interface FetchOptions {
-  /** How long the jobs may wait on purpose for a call with many jobs. */
+  /** How long the fetched jobs may be held back to gather a call with many jobs. */
   gatherMs: number;
-  /** Whether a server has responded to this worker. Until then, a response of another program means a wrong URL. */
+  /**
+   * Whether a Windlass server has ever responded to this worker. Until then, a response from another program
+   * is taken to mean a wrong URL.
+   */
   hasBeenServed: boolean;
 }
 
@@ -78,7 +81,10 @@ export interface Report {
 
 export const RELEASE: Report = { action: "release", body: "{}" };
 
-/** The state `unconfirmed` does not come from the server, but from its silence. */
+/**
+ * The state of a lease. The server reports the first three. The worker sets `unconfirmed` if the server has
+ * not answered its heartbeats for too long.
+ */
 export type LeaseState = "held" | "cancel_requested" | "lost" | "unconfirmed";
 
 export type Backlog = "none" | "ready" | "rate_limited";

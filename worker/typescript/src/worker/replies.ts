@@ -2,7 +2,10 @@
 
 import { messageOf, QueueFull, WindlassError } from "../common.js";
 
-/** An error is sent as its fields, because a message does not keep its class. */
+/**
+ * The reply to a call. An error is sent as its fields, because it would lose its class on the way to another
+ * thread or process.
+ */
 export interface Reply {
   type: "reply";
   call: number;

@@ -11,8 +11,8 @@ import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, Released, TimedOut } from "./stop-reasons.js";
 
 /**
- * Returns undefined for a suspended job, whose lease the server has already ended. `note` says how the worker has ended
- * a handler that did not stop by itself.
+ * Returns the report for an outcome, or undefined for a suspended job, whose lease the server has already
+ * ended. `note` says how the worker has ended a handler that did not stop by itself.
  */
 export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: string): Report | undefined {
   if (job.isSuspended) return undefined;
@@ -49,14 +49,14 @@ export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: str
     );
     return isDead ? fail(`${error.why}, and the job has only one attempt`, { outcome: "dead" }) : RELEASE;
   }
-  // The server uses the same texts for a cancellation and a timeout.
+  // The texts below for a cancellation and a timeout are the same as those that the server uses.
   if (reason && !job.countsAsFailure(error)) {
     log("warn", `${subject} has stopped: ${noted(reason.message)}`);
     return reason instanceof Cancelled
       ? fail(noted("cancelled on request"), { outcome: "cancelled" })
       : fail(describe(error));
   }
-  // The job may only have waited for the others of its call.
+  // A job whose own work had settled has not timed out. It was only waiting for the other jobs of its call.
   if (reason instanceof TimedOut && (error === reason || !job.hasSettled)) {
     log(
       isLast(job) ? "error" : "warn",

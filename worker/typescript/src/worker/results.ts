@@ -18,7 +18,7 @@ import { ERROR_LENGTH_MAX } from "./describe.js";
 import { RESULT_NOT_KEPT } from "./protocol.js";
 import type { RunningJob } from "./running-job.js";
 
-/** The server's limit. Checking it here also bounds the size of a request with many reports. */
+/** The server's limit for a result. Checking it here also bounds the size of a request with many reports. */
 const RESULT_BYTES_MAX = 1024 * 1024;
 
 function convert(job: RunningJob, name: string, value: unknown): string {
@@ -34,7 +34,7 @@ function convert(job: RunningJob, name: string, value: unknown): string {
   );
 }
 
-/** `note` says why the result is not stored, if it is not. */
+/** Encodes a result. If it cannot be stored, `note` says why, and otherwise it is empty. */
 export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
   try {
     const json = convert(job, "result", result);
@@ -63,8 +63,8 @@ export function encodeOutput(job: RunningJob, name: string, value: unknown, byte
 }
 
 /**
- * Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, it lacks the keys that
- * the schema removes.
+ * Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, that value
+ * omits the keys that the schema removes.
  */
 export async function checkResult(
   job: RunningJob,
@@ -86,7 +86,10 @@ export async function checkResult(
   }
 }
 
-/** A schema that does more than remove keys and restore dates must get the original value again in `result()`. */
+/**
+ * Returns whether the schema has done no more than remove keys and restore dates. Otherwise the original
+ * value must be stored, because `result()` applies the schema again.
+ */
 function isPartOf(part: unknown, whole: unknown): boolean {
   if (tagOf(part) === "Date") return (part as Date).toJSON() === whole;
   if (typeof part !== "object" || part === null || typeof whole !== "object" || whole === null) return part === whole;

@@ -21,8 +21,8 @@ export function topicMatches(topic: string, routingKey: string): boolean {
 /** Returns whether any routing key matches both topics. */
 export function topicsOverlap(one: string, other: string): boolean {
   const [a, b] = [one.split("."), other.split(".")];
-  // The pairs of positions that the same words can lead to. The iterator of a set also visits those that are added
-  // meanwhile.
+  // Search the pairs of positions in both topics that the same words can reach. The loop also visits the
+  // pairs that are added to the set while it runs.
   const width = b.length + 1;
   const reached = new Set([0]);
   for (const pair of reached) {

@@ -33,7 +33,10 @@ export interface JobLink {
   /** `data` is JSON. */
   progress(lease: string, percent: number, message: string, data?: string): Promise<LeaseState>;
   steps(job: RunningJob): StepBackend;
-  /** Tells the worker of an isolated job that a request has begun or ended, because it also enforces the timeout. */
+  /**
+   * Tells the worker's process that a request of an isolated job has begun or ended. That process also
+   * enforces the timeout, and must not count outages either.
+   */
   onRequest?(lease: string, hasBegun: boolean): void;
   /** Is called before the first abort of a job, unless that is a suspension. */
   beforeStop?(): void;
@@ -90,7 +93,7 @@ export class RunningJob implements JobContext {
   /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
   firstStopReason: Error | undefined;
   hasStarted = false;
-  /** Whether its own promise in a call of many jobs has settled before the job was told to stop. */
+  /** Whether this job's own promise, in a call of many jobs, has settled before the job was told to stop. */
   hasSettled = false;
   hasReturned = false;
   hasEnded = false;
@@ -105,7 +108,10 @@ export class RunningJob implements JobContext {
   readonly #link: JobLink;
   readonly #timeout: JobTimeout | undefined;
   readonly #failedSubprocessesBefore = failedSubprocesses();
-  /** Created on demand, because it costs more than the rest of an empty job. */
+  /**
+   * The controller of `signal`. It is created on demand, because it costs more than all the rest of an empty
+   * job.
+   */
   #controller: AbortController | undefined;
   #stoppingController: AbortController | undefined;
   #log: AttemptLog | undefined;
@@ -148,12 +154,18 @@ export class RunningJob implements JobContext {
     return startsOnlyOnce(this.#delivery, this.#link.releaseOnStop);
   }
 
-  /** Whether a stop can make the handler's work end early without an error. */
+  /**
+   * Whether a stop can make the handler's work end early without an error, because the handler has used
+   * `signal` or has lost a subprocess.
+   */
   get mayBeCutShort(): boolean {
     return this.#controller !== undefined || this.mayHaveLostSubprocess;
   }
 
-  /** Whether the handler has taken the signal, has lost a subprocess, or may have caught its reason. */
+  /**
+   * Whether the handler may have noticed a stop: it has used `signal`, has lost a subprocess, or may have
+   * caught the reason for the stop.
+   */
   get canNoticeStop(): boolean {
     return this.mayBeCutShort || this.#hasThrownStopReason;
   }
@@ -171,7 +183,10 @@ export class RunningJob implements JobContext {
     return this.stopReason instanceof Suspended;
   }
 
-  /** The value of `performance.now()` at which the job has been here for half of its timeout. */
+  /**
+   * The value of `performance.now()` at which half of the timeout has passed since the job's arrival in this
+   * worker.
+   */
   get halfTimeAt(): number {
     return this.#timeout?.halfTimeAt ?? Infinity;
   }
@@ -241,7 +256,8 @@ export class RunningJob implements JobContext {
 
   // This is a property, so that a handler can destructure it.
   readonly progress = (percent: number, message = "", data?: unknown): Promise<void> => {
-    // Handlers often do not await the promise, and an unhandled rejection would end the process.
+    // Wrong arguments throw synchronously. Handlers often do not await the promise, and an unhandled
+    // rejection would end the process.
     if (typeof percent !== "number" || typeof message !== "string") {
       throw new TypeError('progress() takes a percentage and optionally a text, as in progress(50, "half")');
     }
@@ -263,7 +279,8 @@ export class RunningJob implements JobContext {
     if (this.stopReason instanceof LeaseLost) this.throwIfStopped();
   }
 
-  // These are getters, so that a handler can destructure them, and a job that uses none does not pay for them.
+  // The step methods are getters, so that a handler can destructure them, and a job that uses none creates no
+  // closures.
   static {
     for (const name of Object.keys(STEP_METHODS) as StepMethod[]) {
       Object.defineProperty(this.prototype, name, {
@@ -296,7 +313,7 @@ export class RunningJob implements JobContext {
   supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const settle = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
-      // A hook may call `next()` again.
+      // If a hook calls `next()` again after the run has ended, it gets the same ending.
       if (this.#interruption) return settle(this.#interruption);
       this.finishesAtStop = cleanup === "finish";
       const unwinding = cleanup === "unwind" ? new Unwinding() : undefined;
@@ -317,7 +334,7 @@ export class RunningJob implements JobContext {
       const onEnd = (hasReturned: boolean, conclude: () => void): void => {
         isRunning = false;
         clearTimeout(timer);
-        // Other branches of a `Promise.all` may still hold something.
+        // Unwind the other branches of a `Promise.all` too, because they may still hold locks or connections.
         unwinding?.begin();
         const advice = unwinding
           ? "throw RunEnded again where it is caught, also after Promise.allSettled"
@@ -332,7 +349,8 @@ export class RunningJob implements JobContext {
           warn(`has failed after the end of its run: ${describe(error)}`);
         onEnd(false, () => reject(error));
       };
-      // `progress` needs the steps in order to recognise a replayed report, and a handler need not await it.
+      // Load the steps before the handler starts. `progress` needs them to recognise a replayed report, and
+      // cannot load them itself, because a handler need not await it.
       const running = this.#mayReplayProgress ? this.#stepsFor("progress").values.load().then(run, run) : run();
       running.then((result) => onEnd(true, () => resolve(result)), onError);
     });
@@ -392,7 +410,10 @@ export class RunningJob implements JobContext {
     this.hasSettled = !this.stopReason;
   }
 
-  /** Ends the timeout. Its timer cannot fire while the handler blocks the event loop, so this also checks the time. */
+  /**
+   * Notes that the handler has returned, and stops the timeout. It also checks whether the timeout has
+   * passed, because the timer cannot fire while the handler blocks the event loop.
+   */
   markReturned(): void {
     this.#timeout?.cancel();
     if (this.#timeout && this.#timeout.leftMs < 0) this.timeOut();
@@ -448,14 +469,17 @@ export class RunningJob implements JobContext {
     this.#notify(this.#stoppingController);
   }
 
-  /** Await this before `isCausedByStopping`. The stop and the end of a subprocess may be noticed in either order. */
+  /**
+   * Waits briefly if either the worker is stopping or a subprocess has failed, but not both, because the two
+   * may be noticed in either order. Await this before `isCausedByStopping`.
+   */
   async awaitStopSignal(thrown: unknown): Promise<void> {
     if (!this.stopReason && this.isWorkerStopping !== this.#hasSubprocessFailed(thrown)) await sleep(SIGNAL_LAG_MS);
   }
 
   /**
-   * Returns whether this is the error of an operation that `stopping` has aborted, or may be that of a subprocess that
-   * got the signal.
+   * Returns whether the worker's stop may have caused an error: it comes from an operation that the signal
+   * `stopping` has aborted, or a subprocess has failed, which may have got the stop signal too.
    */
   isCausedByStopping(thrown: unknown): boolean {
     if (!this.isWorkerStopping) return false;
@@ -473,7 +497,10 @@ export class RunningJob implements JobContext {
     return failedSubprocesses() > this.#failedSubprocessesBefore || causesOf(thrown).some(isErrorOfSubprocess);
   }
 
-  /** Runs the listeners in the context of the call, so that an error in one of them belongs to this job. */
+  /**
+   * Aborts a signal in the context of the call, so that an error in one of its listeners is attributed to
+   * this job.
+   */
   #notify(controller: AbortController | undefined, reason?: Error): void {
     if (controller && this.context) currentCall.run(this.context, () => controller.abort(reason));
     else controller?.abort(reason);

@@ -263,7 +263,10 @@ function readIsolation(
   return { handlers, program, maxMemoryBytes: optional(bytes, "maxMemory", maxMemory) };
 }
 
-/** In pm2's cluster mode the main file is a wrapper, which cannot run again in a child process. */
+/**
+ * Returns the program's main file. In pm2's cluster mode, `process.argv` names a wrapper that cannot run in a
+ * child process, so this returns the application's file instead.
+ */
 function mainFile(): string | undefined {
   const file: string | undefined = process.argv[1];
   return (basename(file ?? "") === "ProcessContainer.js" && process.env.pm_exec_path) || file;

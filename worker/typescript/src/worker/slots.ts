@@ -1,10 +1,10 @@
-// Counts the calls of one lane, and gives its free slots to the namespaces in turns.
+// Counts the calls of one `Lane` of handlers, and gives its free slots to the namespaces in turn.
 
 import { setImmediate as nextTurn } from "node:timers/promises";
 
 /**
- * Abandoned calls still use memory and connections. Beyond this number for each slot, they keep their slots for some
- * time.
+ * How many abandoned calls for each slot give up their slots at once. Further ones keep their slots for some
+ * time, because abandoned calls still use memory and connections.
  */
 const ABANDONED_PER_SLOT_MAX = 10;
 
@@ -61,7 +61,10 @@ export class Slots {
     return slots;
   }
 
-  /** Passes the free slots to the waiters, after the other handlers that can end at once have done so. */
+  /**
+   * Passes the free slots to the waiters in the next turn of the event loop, so that the slots of other
+   * handlers that end in this turn go into the same fetch.
+   */
   wake(): void {
     if (this.#isWaking || this.#waiters.size === 0) return;
     this.#isWaking = true;

@@ -1,4 +1,5 @@
-// The reasons with which `job.signal` is aborted. An uncaught error of the handler is its own reason.
+// The reasons with which `job.signal` is aborted. After an uncaught error of the handler, the reason is that
+// error.
 
 import { Snooze, TimeoutError, WindlassError } from "../common.js";
 
@@ -64,8 +65,8 @@ export class Suspended extends Snooze {
 }
 
 /**
- * The job returns to its queue, because the worker is stopping or to compensate. As with `Suspended`, it has not
- * failed.
+ * The job returns to its queue, because the worker is stopping or the job's compensation must run. As with
+ * `Suspended`, the job has not failed.
  */
 export class Released extends Snooze {
   override name = "Released";

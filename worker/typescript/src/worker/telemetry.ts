@@ -22,7 +22,10 @@ export class Telemetry {
   #batch: Span | undefined;
   #firstFailure: { error: unknown } | undefined;
 
-  /** Returns undefined if the application uses neither. `startedAt` is for a call that is already over. */
+  /**
+   * Returns undefined if the application uses neither OpenTelemetry nor Sentry. Pass `startedAt` for a call
+   * that has already ended.
+   */
   static of(handler: Handler, jobs: RunningJob[], startedAt?: Date): Telemetry | undefined {
     const { spans, options } = handler.source.producer;
     return spans || options.sentry ? new Telemetry(handler, jobs, startedAt) : undefined;
@@ -54,7 +57,10 @@ export class Telemetry {
     return returned;
   }
 
-  /** Only the first outcome counts, because an abandoned handler may return later. */
+  /**
+   * Records the outcome of a job. Only the first call counts, because an abandoned handler may still return
+   * later.
+   */
   end(job: RunningJob, outcome: Outcome): void {
     const span = this.#open.get(job);
     if (!this.#open.delete(job)) return;
@@ -73,7 +79,7 @@ export class Telemetry {
   }
 }
 
-/** Sends what is buffered, because the process may be killed next. */
+/** Sends the buffered events and spans, because the process may be killed next. */
 export async function flushTelemetry({ producer }: Source): Promise<void> {
   const flushes = [async () => producer.options.sentry?.flush(FLUSH_MS_MAX), async () => producer.spans?.flush()];
   await within(Promise.allSettled(flushes.map((flush) => flush())), FLUSH_MS_MAX);

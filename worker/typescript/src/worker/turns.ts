@@ -1,4 +1,5 @@
-// Orders the start of one handler after the report of the one before, without a whole turn of the event loop for each.
+// Schedules callbacks so that a handler that has ended is reported before the next one starts, without
+// spending a whole turn of the event loop on each handler.
 
 import { setImmediate } from "node:timers";
 import { IS_BUN } from "../common.js";
@@ -23,8 +24,8 @@ export function rejectionsReported(): Promise<void> {
 }
 
 /**
- * Runs each task in a callback of its own. Code that awaits `laterCallback` continues before the next task, which may
- * block.
+ * Runs each task in a callback of its own. Code that awaits `laterCallback` continues between two tasks, so a
+ * task that blocks cannot delay it.
  */
 export function runOneByOne(tasks: (() => void)[]): Promise<void> {
   for (const task of tasks) {

@@ -1,7 +1,8 @@
 // Turns an unhandled rejection or uncaught exception into the error of the job that has caused it.
 //
-// A permanent listener for either event would also keep the process alive after errors that belong to no job. This file
-// therefore observes `uncaughtExceptionMonitor`, which has no such effect, and which unhandled rejections reach too.
+// A permanent listener for either event would also keep the process alive after errors that belong to no job.
+// This file therefore listens for `uncaughtExceptionMonitor`, which does not prevent the exit, and is emitted
+// for unhandled rejections too.
 
 import { executionAsyncResource } from "node:async_hooks";
 import { IS_BUN, isError, type Log, RunEnded, sharedValue } from "../common.js";
@@ -10,7 +11,10 @@ import { callerFinders } from "../transport.js";
 import { currentCall, runningCalls } from "./call-context.js";
 import { describe } from "./describe.js";
 
-/** The listeners for rejections of all copies of this file. A bundler or a hot reload can load it more than once. */
+/**
+ * The `unhandledRejection` listeners of all copies of this file, which a bundler or a hot reload can load
+ * more than once.
+ */
 const ownListeners = sharedValue("rejections", new WeakSet());
 ownListeners.add(onRejection);
 
@@ -22,7 +26,10 @@ export function isWatchingUncaught(): boolean {
   return watchers > 0;
 }
 
-/** Starts to watch, and returns the function that ends it. `isAlone` means that the process runs one call at a time. */
+/**
+ * Starts to watch for uncaught errors, and returns a function that stops it. `isAlone` means that the process
+ * runs one call at a time.
+ */
 export function watchUncaught(log: Log, { isAlone = false } = {}): () => void {
   isJobProcess = isAlone;
   traceMicrotasks(log);
@@ -40,7 +47,10 @@ function setListeners(method: "on" | "off"): void {
   followApplication();
 }
 
-/** Without a listener, each write to a closed pipe would be an uncaught exception of the job that logs. */
+/**
+ * Logs the first error of stdout or stderr. Without a listener, each write to a closed pipe would be an
+ * uncaught exception of the job that logs.
+ */
 function onOutputError(error: Error): void {
   if (hasLostOutput) return;
   hasLostOutput = true;
@@ -50,13 +60,14 @@ function onOutputError(error: Error): void {
 }
 
 function onFatalError(error: unknown, origin: string): void {
-  // Node emits this event next, and ends the process only if it has no listener.
+  // Node emits `uncaughtException` next, and ends the process only if that has no listener.
   if (blame(error, origin === "unhandledRejection")) process.once("uncaughtException", () => {});
 }
 
 function onRejection(reason: unknown): void {
   if (blame(reason, true) || !IS_BUN || isApplicationListening()) return;
-  // This listener must not hide an error that belongs to no job of any copy.
+  // In Bun, throw the error again unless it belongs to a job of some copy of this package. This listener
+  // would otherwise hide it.
   if (!callerFinders.some((find) => find())) throw reason;
 }
 
@@ -65,12 +76,14 @@ function onListenerChange(event: string, listener: unknown): void {
 }
 
 /**
- * Rejections do not reach the monitor while the application listens for them, so this file listens for just as long.
+ * Listens for `unhandledRejection` for as long as the application does, because Node then does not pass
+ * rejections to `uncaughtExceptionMonitor`.
  */
 function followApplication(): void {
-  // In Bun they never reach it.
+  // Bun never passes rejections to `uncaughtExceptionMonitor`, so it always needs the listener.
   const isNeeded = watchers > 0 && (IS_BUN || isApplicationListening());
-  // Each change calls this function in the other copies, so a needless one would start an endless exchange.
+  // Change nothing unless it is needed. Each change of the listeners calls this function in the other copies
+  // of this file, which could go on for ever.
   if (isNeeded === process.listeners("unhandledRejection").includes(onRejection)) return;
   if (isNeeded) process.prependListener("unhandledRejection", onRejection);
   else process.off("unhandledRejection", onRejection);
@@ -80,7 +93,10 @@ function isApplicationListening(): boolean {
   return process.listeners("unhandledRejection").some((listener) => !ownListeners.has(listener));
 }
 
-/** Returns false if no handler has caused the error. */
+/**
+ * Fails the jobs whose handler has caused an error, or logs it if they are unknown or have ended. Returns
+ * false if no handler has caused it.
+ */
 function blame(thrown: unknown, isRejection: boolean): boolean {
   const call = currentCall.getStore();
   if (isRejection && thrown instanceof RunEnded) return true;
@@ -108,11 +124,12 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
 }
 
 /**
- * The callbacks of a connection or interval run in the context of the call that has started it, whichever call they
- * serve.
+ * Returns whether the running callback belongs to a connection or an interval. Such a callback runs in the
+ * context of the call that has started it, even if it now serves another call.
  */
 function isSharedCallback(): boolean {
-  // Bun does not reveal the resource. A job process is meant to keep only the connections of earlier calls.
+  // Bun does not reveal the resource. In a job process, connections are the only resources that earlier calls
+  // may leave, so assume that it is one.
   if (IS_BUN) return isJobProcess;
   const resource = executionAsyncResource();
   // Node has no public property that tells an interval from a timer.

@@ -23,7 +23,7 @@ import { Slots } from "./slots.js";
 import { runOneByOne } from "./turns.js";
 import { isWatchingUncaught, watchUncaught } from "./uncaught.js";
 
-/** The server's limit for one fetch. */
+/** The server's limit for the number of jobs in one fetch. */
 const FETCH_JOBS_MAX = 100;
 /** How long a fetch waits for jobs. A stop waits for the pending fetch, because its response may contain jobs. */
 const FETCH_WAIT_MS = 1_000;
@@ -31,7 +31,10 @@ const FETCH_WAIT_MS = 1_000;
 const EMPTY_WAIT_MS = 100;
 /** Gathering for a handler of many jobs ends once the responses have this many characters. */
 const GATHERED_LENGTH_MAX = 16 * 1024 * 1024;
-/** How long after `maxWait` it still takes a backlog. The network thread releases jobs that wait much longer. */
+/**
+ * How long after `maxWait` gathering continues while fetches still return jobs. The network thread releases
+ * jobs that wait much longer.
+ */
 const BACKLOG_MS_MAX = 2_000;
 /** How long handlers may clean up after the stop timeout has aborted their signals. */
 const CLEAN_UP_MS = 2_000;
@@ -89,9 +92,12 @@ export class Worker {
   /** Created together with the network thread. */
   #dispatcher!: Dispatcher;
   #feeds: Feed[] = [];
-  /** The value of `Dispatcher.activity` at which no rate limit held jobs back. */
+  /** The value of `Dispatcher.activity` at which the server last said that no rate limit holds jobs back. */
   #unlimitedAt = -1;
-  /** For the index of each namespace that was deleted: resolves when it exists and has the declarations again. */
+  /**
+   * For each deleted namespace, by index: a promise that resolves when it exists again and has the
+   * declarations.
+   */
   readonly #restoring = new Map<number, Promise<void>>();
   #hasBeenServed = false;
   #failure: unknown;
@@ -163,9 +169,11 @@ export class Worker {
       );
     }
     for (const warning of this.#router.overlaps()) this.#log("warn", warning);
-    // A namespace that is away must not keep the worker from serving the others.
+    // The namespaces are declared concurrently, so that one that is unavailable does not keep the worker from
+    // serving the others.
     const declared = members.map((member, index) => this.#declare(member, index));
-    // The probes need the network thread, and must respond while the server is away.
+    // With probes, do not wait here. They need the network thread, and must respond while the server is
+    // unavailable.
     if (!this.#settings.probe) await Promise.race(declared);
     if (this.#failure) throw this.#failure;
     if (this.#isStopping) return;
@@ -226,7 +234,8 @@ export class Worker {
     void this.#dispatcher.killProcesses();
     if (!this.#isStopping || currentCall.getStore() || this.#dispatcher.size === 0)
       return this.#network.reportExit(exitReason(status));
-    // A framework's own listener for the signal has usually ended the process, which is no fault of the jobs.
+    // The usual cause is a framework whose own listener for the signal exits the process, which is not the
+    // fault of the jobs.
     const reason = `the process exited with status ${status} while the worker was stopping; await work() before process.exit(), and in Next.js set NEXT_MANUAL_SIG_HANDLE=true`;
     this.#network.reportExit(reason, { isInterruption: true });
     this.#log("warn", `the running jobs were interrupted, because ${reason}`);
@@ -246,9 +255,9 @@ export class Worker {
   }
 
   /**
-   * Stores the declarations in one namespace, and waits for the server if necessary. Those for which it has no room
-   * follow in the background, because room may come only from running jobs. With `wasDeleted`, it also waits until the
-   * namespace exists again.
+   * Stores the declarations in one namespace, and waits for the server if necessary. Declarations for which
+   * the server has no room are retried in the background, because only running jobs may free that room. With
+   * `wasDeleted`, it also waits until the namespace exists again.
    */
   #declare(backend: Backend, namespace: number, wasDeleted = false): Promise<void> {
     const { signal } = this.#stopping;
@@ -277,7 +286,7 @@ export class Worker {
           await retry(() => stored.storeSafely(declaration).catch(onRefusal), { when, signal });
           this.#hasBeenServed = true;
         } catch (error) {
-          // If the namespace was deleted meanwhile, its return stores all declarations.
+          // If the namespace was deleted meanwhile, all declarations are stored when it exists again.
           return signal.aborted || (only && hasCode(error, "unknown_namespace")) ? undefined : this.#fail(error);
         }
       }
@@ -294,7 +303,8 @@ export class Worker {
   async #serve(feed: Feed, isShared: boolean): Promise<void> {
     const { lane } = feed;
     const { untilEmpty } = this.#settings;
-    // A namespace that stops responding blocks its reservation until the fetch times out, so it gets only half.
+    // A feed reserves at most half of the shared slots, because they stay reserved until the fetch times out
+    // if its namespace stops responding.
     const most = lane.many ? 1 : Math.ceil(lane.slots.size / (isShared ? 2 : 1));
     for (let reserved; (reserved = await lane.slots.reserve(most)) > 0;) {
       const { activity } = this.#dispatcher;
@@ -309,7 +319,7 @@ export class Worker {
       if (isIdle) reserved = fetched && feed.hasBacklog ? await this.#reserveOrRelease(lane, fetched.jobs[0]) : 0;
       if (fetched && feed.hasBacklog && reserved > 0) await this.#startFetched(feed, fetched, reserved);
       else lane.slots.unreserve(reserved);
-      // The limits must be stored before the first job runs.
+      // If the namespace was deleted, its limits must be stored again before the next fetch.
       await this.#restoring.get(feed.namespace);
       if (feed.hasBacklog) {
         await nextTurn();
@@ -324,10 +334,13 @@ export class Worker {
     return this.#dispatcher.size === 0 && this.#feeds.every(({ emptyAt }) => emptyAt === this.#dispatcher.activity);
   }
 
-  /** A fetch also returns nothing while a rate limit holds ready jobs back. */
+  /**
+   * Stops the worker after its fetches have found no jobs, unless the cause is a rate limit that holds ready
+   * jobs back.
+   */
   async #stopUnlessRateLimited(): Promise<void> {
     const { activity } = this.#dispatcher;
-    // On a test server, the test itself advances the clock of rate limits.
+    // Do not wait for a rate limit on a test server, where only the test advances the clock.
     if (this.#settings.settle || this.#unlimitedAt === activity) return this.stop();
     const backlog = await this.#network.call("backlog", this.#settings.fetch.queues);
     if (backlog === "none" && this.#seemsEmpty) return this.stop();
@@ -337,10 +350,11 @@ export class Worker {
   }
 
   /**
-   * Reserves a slot for a job that has arrived without one, or returns the job to its queue for a worker that is idle.
+   * Reserves a slot for a job that has arrived without one. If none becomes free in time, the job returns to
+   * its queue, because another worker may be idle.
    */
   async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
-    // An older server counts the wait towards the job's timeout, so it takes at most a tenth of it.
+    // Wait at most a tenth of the job's timeout, because an older server counts the wait towards it.
     const reserved = await lane.slots.reserve(
       1,
       Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)),
@@ -354,7 +368,7 @@ export class Worker {
     const request = { ...feed.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
     const options = { gatherMs: feed.lane.many?.maxWaitMs ?? 0, hasBeenServed: this.#hasBeenServed };
     const result = await this.#network.call("fetch", request, options, feed.namespace).catch((error) => {
-      // Another namespace may have responded since this fetch began.
+      // A foreign response is not fatal if another namespace has responded since this fetch began.
       return this.#hasBeenServed && hasCode(error, "http") ? undefined : this.#fail(error);
     });
     if (result === undefined) return undefined;
@@ -366,13 +380,17 @@ export class Worker {
     return undefined;
   }
 
-  /** Adds jobs to those of the first fetch, until a limit is reached. A backlog is taken even after `maxWait`. */
+  /**
+   * Fetches further jobs for a call with many, until a limit is reached. While jobs are ready, it continues
+   * briefly after `maxWait`.
+   */
   async #gather(feed: Feed, { maxJobs, maxWaitMs }: ManyLimits, first: Fetched): Promise<RunningJob[]> {
     const deadline = performance.now() + (this.#settings.untilEmpty ? Math.min(maxWaitMs, EMPTY_WAIT_MS) : maxWaitMs);
     const { jobs } = first;
     let { length } = first;
     while (jobs.length < maxJobs && length < GATHERED_LENGTH_MAX && !this.#isStopping) {
-      // The server takes back a job that it has not seen end long after its timeout, so wait for at most half of that.
+      // Gather for at most half of a job's timeout, because the server takes back a job that is still
+      // unreported long after its timeout.
       const latest = Math.min(...jobs.map((job) => (job.stopReason ? Infinity : job.halfTimeAt)));
       if (performance.now() >= latest) break;
       const waitMs = Math.min(Math.max(0, Math.ceil(Math.min(deadline, latest) - performance.now())), FETCH_WAIT_MS);
@@ -398,7 +416,8 @@ export class Worker {
   }
 
   /**
-   * Starts one call at a time, because a handler that blocks the event loop would delay the reports of those before it.
+   * Starts each call in a callback of its own, because a handler that blocks the event loop would otherwise
+   * delay the reports of the calls before it.
    */
   #start(lane: Lane, jobs: RunningJob[]): Promise<void> {
     return runOneByOne(
@@ -410,7 +429,10 @@ export class Worker {
     );
   }
 
-  /** The job needs a slot of its own. The network thread releases it if that takes too long. */
+  /**
+   * Starts a job that must not share a call, once it has a slot of its own. The network thread releases the
+   * job if that takes too long.
+   */
   async #startAlone(lane: Lane, job: RunningJob): Promise<void> {
     if ((await lane.slots.reserve(1)) === 0) return this.#dispatcher.release(job);
     await this.#start(lane, [job]);
@@ -455,7 +477,8 @@ export class Worker {
         this.#settings.stopTimeoutMs,
         this.#overdue.signal,
       );
-      // A fetch that is still pending would receive the released jobs again.
+      // Wait for the pending fetches before any job is released, because they would receive the released jobs
+      // again.
       await within(feeds, 2 * FETCH_WAIT_MS);
       await within(dispatcher.interruptAll(), CLEAN_UP_MS, this.#stoppingNow.signal);
     } finally {

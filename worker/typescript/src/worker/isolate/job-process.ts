@@ -1,4 +1,4 @@
-// The worker's end of a process that runs one call of a handler at a time.
+// The worker's handle for a job process, which runs one call of a handler at a time.
 
 import { type ChildProcess, fork } from "node:child_process";
 import type { Handler } from "../../client/handler.js";
@@ -26,7 +26,10 @@ export class JobProcess {
   readonly ready: Promise<void>;
   /** Resolves when the process has ended, with a text that says how. */
   readonly ended: Promise<string>;
-  /** The leases of the current call whose failure the process has recorded itself. */
+  /**
+   * The leases of the current call's jobs whose failure the process has already sent to Sentry and
+   * OpenTelemetry.
+   */
   readonly recorded = new Set<string>();
   /** The reports of the current call that have arrived before its end, by lease. */
   decided = new Map<string, Report | undefined>();
@@ -34,7 +37,8 @@ export class JobProcess {
   readonly #call: JobCall;
   #jobs: RunningJob[] = [];
   /**
-   * The subprocesses that may be outside of the process's session, and may lose their parent before they are killed.
+   * Subprocesses that the process has reported, and that are killed when it ends. They may have left its
+   * session and lost their parent by then, so they could not be found otherwise.
    */
   #remembered: ProcessInfo[] = [];
   #onReady!: () => void;
@@ -52,8 +56,8 @@ export class JobProcess {
     this.#call = call;
     this.ready = new Promise((resolve) => (this.#onReady = resolve));
     const env = { ...process.env, [ASSIGNMENT_VARIABLE]: JSON.stringify(assignment) };
-    // A detached process leads a session and a process group, which its subprocesses join, and which Ctrl-C does not
-    // reach.
+    // A detached process leads its own session and process group. Its subprocesses join these, and Ctrl-C
+    // does not reach them.
     const detached = process.platform !== "win32";
     const child = fork(program, process.argv.slice(2), {
       env,
@@ -87,8 +91,8 @@ export class JobProcess {
   }
 
   /**
-   * Whether the process has ended as a listener for a stop signal would end it: with `process.exit`, or with that
-   * signal.
+   * Whether a stop signal may have ended the process: it has called `process.exit`, as a listener for the
+   * signal would, or was killed by such a signal.
    */
   get mayHaveObeyedSignal(): boolean {
     return this.#child.exitCode !== null || STOP_SIGNALS.some((signal) => signal === this.#child.signalCode);
@@ -100,15 +104,18 @@ export class JobProcess {
   }
 
   /**
-   * Whether the process has ended while it was idle after an earlier call, so that the current call never began. That
-   * excludes the first call, because its own payload may end every process, and the job would then be delivered for
-   * ever.
+   * Whether the process has ended while it was idle after an earlier call, so that the current call never
+   * began. This is never true for the first call, because a payload that crashes every process would then be
+   * delivered for ever without using an attempt.
    */
   get hasMissedCall(): boolean {
     return this.#begunCalls > 0 && this.#begunCalls < this.#sentCalls;
   }
 
-  /** Returns the reports by lease, or how the process has ended without them. */
+  /**
+   * Runs a call, and returns the reports by lease. If the process ends first, it returns a text that says
+   * how.
+   */
   async run(
     handler: Handler,
     jobs: RunningJob[],
@@ -130,8 +137,8 @@ export class JobProcess {
   }
 
   /**
-   * Waits for the work that the last call has left, and kills the process if it goes on, so that it cannot harm the
-   * next job.
+   * Waits for the work that the last call has left running. Kills the process if that takes too long, so that
+   * the work cannot harm the next job.
    */
   async awaitLeftovers(): Promise<void> {
     if (!this.#idle) return;
@@ -141,7 +148,7 @@ export class JobProcess {
     this.#idle = undefined;
   }
 
-  /** Aborts the signal that the handler has. */
+  /** Tells the process to abort `job.signal` of this job. */
   stop({ lease }: RunningJob, reason: Error): void {
     if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
     else if (reason instanceof Cancelled) this.#send({ type: "stop", lease, cause: "cancellation" });
@@ -161,7 +168,9 @@ export class JobProcess {
     return this.ended;
   }
 
-  /** A failure means that the process has ended, which `ended` reports. */
+  /**
+   * Sends a message. Errors are ignored, because they mean that the process has ended, which `ended` reports.
+   */
   #send(message: ToProcess): void {
     if (this.#child.connected) this.#child.send({ windlass: message }, () => {});
   }

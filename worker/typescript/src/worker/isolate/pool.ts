@@ -11,7 +11,10 @@ import { type Assignment, type JobCall, keyOf } from "./protocol.js";
 const START_TIMEOUT_MS = 120_000;
 const SLOW_START_MS = 10_000;
 
-/** A start that will fail in the same way every time, unless an earlier one has worked. */
+/**
+ * The program has ended or exceeded its memory limit before it could take a job. Unless it has worked before,
+ * every start will fail in the same way.
+ */
 export class WrongProgram extends Error {}
 
 export class Pool {
@@ -26,7 +29,8 @@ export class Pool {
   readonly #idle = new Set<JobProcess>();
 
   constructor({ program, handlers, maxMemoryBytes }: Isolation, releaseOnStop: boolean, call: JobCall, log: Log) {
-    // A deployment may move a link such as `current`, and later processes must still run this release.
+    // Resolve links now. A deployment may move a link such as `current`, and later processes must still run
+    // this release.
     this.#program = orElse(() => realpathSync(program), program);
     this.#assignment = { workerPid: process.pid, handlers: [...handlers].map(keyOf), maxMemoryBytes, releaseOnStop };
     this.#call = call;

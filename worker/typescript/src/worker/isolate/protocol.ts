@@ -8,8 +8,8 @@ import type { Reply } from "../replies.js";
 /** The environment variable that makes a program a job process. It holds an `Assignment` as JSON. */
 export const ASSIGNMENT_VARIABLE = "WINDLASS_JOB_PROCESS";
 /**
- * The file descriptor to which a job process writes why it kills itself. Its messages need the event loop, which may be
- * blocked.
+ * The file descriptor to which a job process writes why it kills itself. It cannot send a message for that,
+ * because messages need the event loop, which may be blocked.
  */
 export const REASON_FD = 4;
 /** How long the timers, requests and subprocesses that a handler has left may go on before its process is killed. */
@@ -49,8 +49,8 @@ export type FromProcess =
   | { type: "call"; call: number; name: "progress" | "request"; args: unknown[] }
   | { type: "request"; lease: string; hasBegun: boolean }
   /**
-   * The worker kills these when the process ends. It could not find them itself once they have left the session and
-   * lost their parent.
+   * Subprocesses that the worker must kill when the process ends. It could not find them itself once they
+   * have left the session and lost their parent.
    */
   | { type: "subprocesses"; found: ProcessInfo[] }
   | { type: "emit"; lease: string; event: string | undefined }
@@ -69,7 +69,8 @@ export type FromProcess =
   | { type: "idle" };
 
 /**
- * A message on the channel, which the program can use too, as with the `process.send("ready")` for a process manager.
+ * Wraps a message on the IPC channel. The application can use that channel too, for example to send `"ready"`
+ * to a process manager.
  */
 export interface Envelope<Message> {
   windlass?: Message;

@@ -58,7 +58,10 @@ export function serveWorker(assignment: Assignment, handlers: readonly Handler[]
   return never();
 }
 
-/** A failure means that the worker has ended, and the watchdog then ends this process. */
+/**
+ * Sends a message to the worker. Errors are ignored, because they mean that the worker has ended, and the
+ * watchdog then ends this process.
+ */
 const send = (message: FromProcess): void => void process.send?.({ windlass: message }, undefined, undefined, () => {});
 
 class Runner {
@@ -69,10 +72,13 @@ class Runner {
     ...linkTo(((name, ...args) => this.#replies.expect((call) => send({ type: "call", call, name, args }))) as JobCall),
     emit: (lease, event) => send({ type: "emit", lease, event }),
     onRequest: (lease, hasBegun) => send({ type: "request", lease, hasBegun }),
-    // The signal may end a shell, whose commands can then no longer be found.
+    // Report the descendants before `job.signal` is aborted. The abort may end a shell, whose commands can
+    // then no longer be found.
     beforeStop: () => send({ type: "subprocesses", found: descendantsOf([process.pid]) }),
   };
-  /** The memory that earlier jobs have left. The watchdog does not count it against the running one. */
+  /**
+   * The memory that earlier jobs have left. The watchdog does not count it towards the running job's limit.
+   */
   readonly #leftBytes = new BigInt64Array(new SharedArrayBuffer(8));
   #freshBytes = 0;
   #jobs: RunningJob[] = [];
@@ -91,7 +97,8 @@ class Runner {
       // A subprocess has no id yet when it is announced.
       process.nextTick(reportIfDetached, child);
     });
-    // Some process managers signal every process of a service, but the worker decides how long its jobs may go on.
+    // A stop signal does not end this process. Some process managers signal every process of a service, but
+    // the worker must decide how long its jobs may continue.
     const announceStop = (): void => this.#jobs.forEach((job) => job.announceStop());
     for (const signal of STOP_SIGNALS) process.on(signal, announceStop);
     process.on("SIGHUP", () => {});
@@ -105,13 +112,14 @@ class Runner {
     });
     // Measure after the watchdog has started, so that its memory is not counted as a leak of the first job.
     await isWatched;
-    // The program's shutdown is meant for the worker. Here it would exit or close connections during a job.
+    // Remove the application's listeners for stop signals. They are meant for the worker's process, and here
+    // they would exit or close connections during a job.
     for (const signal of STOP_SIGNALS)
       for (const listener of process.listeners(signal)) if (listener !== announceStop) process.off(signal, listener);
     this.#freshBytes = process.memoryUsage.rss();
     const { maxMemoryBytes = Infinity } = this.#assignment;
     if (this.#freshBytes <= maxMemoryBytes) return send({ type: "ready" });
-    // The watchdog would otherwise fail every job for the memory of the program.
+    // Refuse to start, because the watchdog would fail every job for memory that the program itself needs.
     writeSync(
       REASON_FD,
       `the program uses ${this.#freshBytes} bytes before its first job, so maxMemory must be higher than that`,
@@ -127,9 +135,11 @@ class Runner {
       (delivery) => new RunningJob(delivery, { ...this.#link, releaseOnStop }),
     ));
     for (const job of jobs) {
-      // If this process dies, the worker logs whether the job is dead.
+      // The worker must know that the attempts were reset. If this process dies, it logs whether the job is
+      // dead.
       job.onAdvance = () => send({ type: "advanced", lease: job.lease });
-      // The worker ends a process whose handler does not stop, so it must know the reasons that arise only here.
+      // The worker kills a process whose handler does not stop, so it must be told of the reasons to stop
+      // that arise in this process.
       job.onStop = (reason) => {
         if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });
         if (reason instanceof Cancelled) send({ type: "cancelled", lease: job.lease });
@@ -149,7 +159,8 @@ class Runner {
     const wasStopped = jobs.some(({ stopReason }) => stopReason && !(stopReason instanceof Suspended));
     const hasFailed = [...reports.values()].some((report) => report?.action === "fail");
     if (wasStopped || hasFailed) {
-      // The flush and the wait for leftovers may outlast the timeout, which must not replace a handler's own outcome.
+      // Send the decided outcomes now. The flush and the wait for leftovers may outlast the timeout, which
+      // must not replace a handler's own outcome.
       send({
         type: "decided",
         reports: new Map(jobs.filter(({ stopReason }) => !stopReason).map(({ lease }) => [lease, reports.get(lease)])),
@@ -161,7 +172,7 @@ class Runner {
     const leftBytes = Math.max(0, process.memoryUsage.rss() - this.#freshBytes);
     Atomics.store(this.#leftBytes, 0, BigInt(leftBytes));
     const isReusable = isClean && leftBytes <= maxMemoryBytes * LEFT_MEMORY_SHARE_MAX;
-    // The reports do not wait for this work, because it may crash the process.
+    // Send the reports without waiting for leftover work, because that work may crash the process.
     const hasLeftovers = isReusable && hasMoreWork(resources);
     send({ type: "done", reports, isReusable, hasLeftovers });
     if (!hasLeftovers) return;
@@ -172,8 +183,9 @@ class Runner {
 }
 
 /**
- * Records an uncaught error before the handler ends, which it may never do. Sentry's own listener sends that error from
- * this process in any case, so an event of the worker would be a second one.
+ * Sends an uncaught error to Sentry and OpenTelemetry without waiting for the handler, which may never end.
+ * This is not left to the worker, because Sentry's own listener sends the error from this process in any
+ * case, and the worker's event would be a duplicate.
  */
 async function recordEarly(handler: Handler, job: RunningJob): Promise<void> {
   if (!job.telemetry || job.hasReturned) return;
@@ -187,14 +199,17 @@ function reportIfDetached({ pid }: ChildProcess): void {
   if (info) send({ type: "subprocesses", found: [info] });
 }
 
-/** Bun lists no resources, but the subprocesses can be found. */
+/**
+ * Returns the types of the resources that keep the event loop alive. Bun does not list them, so there it
+ * returns only the subprocesses.
+ */
 function activeResources(): string[] {
   return IS_BUN ? descendantsOf([process.pid]).map(() => "ProcessWrap") : process.getActiveResourcesInfo();
 }
 
 /**
- * A new connection may stay, together with a timer that closes it. Otherwise no process with a pool of connections
- * would be reused.
+ * Returns whether the process has more active resources than `before`. New connections do not count, nor does
+ * one timer for each, which closes it. Otherwise a process with a connection pool would never be reused.
  */
 function hasMoreWork(before: string[]): boolean {
   const now = activeResources();
@@ -205,7 +220,10 @@ function hasMoreWork(before: string[]): boolean {
   );
 }
 
-/** Returns whether the event loop soon has no more work than before the call. */
+/**
+ * Waits up to `LEFTOVERS_WAIT_MS` until the event loop has no more work than before the call, and returns
+ * whether that has happened.
+ */
 async function leftoversEnd(resourcesBefore: number): Promise<boolean> {
   for (let waitedMs = 0; waitedMs < LEFTOVERS_WAIT_MS; waitedMs += LEFTOVERS_CHECK_MS) {
     await sleep(LEFTOVERS_CHECK_MS);

@@ -6,12 +6,12 @@ import { type Assignment, REASON_FD } from "./protocol.js";
 
 const CHECK_EVERY_MS = 100;
 /**
- * The worker's exit guard goes first, because it finds the subprocesses outside of the process group only while their
- * parents live.
+ * The watchdog waits this many checks after the worker has ended, so that the worker's exit guard acts first.
+ * The guard can find subprocesses outside of the process group only while their parents are alive.
  */
 const CHECKS_WITHOUT_WORKER = 10;
 
-/** This is text for the same reason as the network thread: bundlers do not copy the file of a thread. */
+/** The code of the watchdog's thread. It is a string, because bundlers would not copy a separate file. */
 const SOURCE = `
   const { workerPid, maxMemoryBytes = Infinity, leftBytes } = require("node:worker_threads").workerData;
   const end = () => process.kill(process.platform === "win32" ? process.pid : -process.pid, "SIGKILL");
@@ -27,7 +27,10 @@ const SOURCE = `
   }, ${CHECK_EVERY_MS});
 `;
 
-/** Resolves when the watchdog runs. The number in `leftBytes` does not count towards the limit. */
+/**
+ * Starts the watchdog, and resolves when it runs. The number of bytes in `leftBytes` does not count towards
+ * the memory limit.
+ */
 export async function startWatchdog(assignment: Assignment, leftBytes: BigInt64Array): Promise<void> {
   await once(new Thread(SOURCE, { eval: true, execArgv: [], workerData: { ...assignment, leftBytes } }), "online");
 }

@@ -1,13 +1,14 @@
-// Kills job processes and the subprocesses of handlers if the worker's process ends without doing so, as after
-// `kill -9`. Their jobs run again elsewhere, and must not do so beside them.
+// Kills job processes and the subprocesses of handlers if the worker's process ends without doing so, as
+// after `kill -9`. Their jobs run again on other workers, and must not run twice at the same time.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import type { Socket } from "node:net";
 import { type CallContext, currentCall } from "../call-context.js";
 
 /**
- * Each line of the input lists all guarded ids, and the input ends when the worker does. With Linux's /proc, the script
- * then adds their descendants and the members of their sessions. In a line of /proc, the parent and the session follow
+ * The guard's shell script. Each line of its input lists all guarded process ids, and the input ends when the
+ * worker does. The script then uses Linux's /proc to add their descendants and the members of their sessions,
+ * and kills them all. In `/proc/PID/stat`, the parent and the session are the second and fourth fields after
  * the name.
  */
 const SCRIPT = `

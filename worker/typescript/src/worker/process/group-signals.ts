@@ -3,18 +3,26 @@
 import type { ChildProcess } from "node:child_process";
 import { STOP_SIGNALS } from "../protocol.js";
 
-/** How much later than a subprocess the worker may notice the signal, and how much later than the handler its end. */
+/**
+ * How long to wait for a stop signal after a subprocess has failed, or for that failure after the signal. The
+ * worker may notice the two in either order.
+ */
 export const SIGNAL_LAG_MS = 100;
 
 let failures = 0;
 
-/** Counts for the whole process, because a library may have started one subprocess for all jobs. */
+/**
+ * Returns the number of failed subprocesses. The count is global, because jobs can share a subprocess that a
+ * library has started.
+ */
 export function failedSubprocesses(): number {
   return failures;
 }
 
 /**
- * Any status other than 0 counts, because a program that handles the signal chooses its own, such as 255 for ffmpeg.
+ * Counts the subprocess if it fails without having been killed by SIGKILL or by the application. Any status
+ * other than 0 counts, because a program that handles a stop signal chooses its own status, such as 255 for
+ * ffmpeg.
  */
 export function countIfFailed(child: ChildProcess): void {
   child.once(
@@ -23,7 +31,10 @@ export function countIfFailed(child: ChildProcess): void {
   );
 }
 
-/** Synchronous calls such as `execSync` announce no subprocess, but their errors have its process id and its end. */
+/**
+ * Returns whether this is the error of a synchronous call such as `execSync` whose subprocess has failed.
+ * `countIfFailed` never sees those subprocesses, but the errors have their process id and status.
+ */
 export function isErrorOfSubprocess(error: unknown): boolean {
   const { pid, status, signal, code } = Object(error) as Record<string, unknown>;
   return (
@@ -34,5 +45,8 @@ export function isErrorOfSubprocess(error: unknown): boolean {
   );
 }
 
-/** SIGKILL usually means a lack of memory, which a released job would cause again. A shell reports it as 137. */
+/**
+ * Returns whether SIGKILL has ended a subprocess, which a shell reports as status 137. That is not attributed
+ * to a stop, because the usual cause is a lack of memory, which would recur if the job were released.
+ */
 const isKilled = (status: unknown, signal: unknown): boolean => signal === "SIGKILL" || status === 137;

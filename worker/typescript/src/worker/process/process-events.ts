@@ -13,7 +13,8 @@ export function addSharedListener(event: ProcessEvent, listener: Listener): () =
   const dispatch = shared.get(event)?.dispatch ?? ((status: number): void => listeners.forEach((each) => each(status)));
   shared.set(event, { listeners, dispatch });
   listeners.add(listener);
-  // A signal's listener runs first, so that it still sees a listener that the application has added with `once`.
+  // The listener for a signal is added in front, so that `hasOtherListener` still sees a listener that the
+  // application has added with `once`.
   if (!events.listeners(event).includes(dispatch)) events[event === "exit" ? "on" : "prependListener"](event, dispatch);
   return () => {
     listeners.delete(listener);

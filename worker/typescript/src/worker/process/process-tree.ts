@@ -6,7 +6,7 @@ export interface ProcessInfo {
   pid: number;
   parent: number;
   session: number;
-  /** Tells the process from a later one with the same id. */
+  /** The start time, which distinguishes the process from a later one with the same id. */
   startedAt: string;
 }
 

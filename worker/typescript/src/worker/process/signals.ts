@@ -8,8 +8,8 @@ import { addSharedListener, hasOtherListener } from "./process-events.js";
 import { hasLeftSubprocesses, killLeftSubprocesses } from "./subprocesses.js";
 
 /**
- * How long after a signal has stopped its worker the process logs what keeps it alive. It ends then if that would never
- * end by itself.
+ * How long after a signal has stopped the worker the process logs what keeps it alive. If that would never
+ * end by itself, the process then ends.
  */
 const CHECK_DELAY_MS = 5_000;
 /** Without `defaults`, the process ends after this time in any case, unless the application listens for the signal. */
@@ -24,7 +24,10 @@ const RESOURCE_NAMES: Record<string, string> = {
   MessagePort: "threads",
 };
 
-/** Node resets an ignored SIGHUP at its start. Bun does not, so a listener would undo `nohup` there. */
+/**
+ * The signals that stop a worker. Bun leaves out SIGHUP, because a listener would undo `nohup` there. Node
+ * undoes it at its start in any case.
+ */
 const SIGNALS = IS_BUN ? STOP_SIGNALS : ([...STOP_SIGNALS, "SIGHUP"] as const);
 
 /**
@@ -38,8 +41,8 @@ export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean)
   let wasRaisedAgain = false;
   const onApplicationDone = (): void => void (wasRaisedAgain = true);
   const listener = (signal: NodeJS.Signals): void => {
-    // An application may use SIGHUP to reload its settings. A closing terminal and systemd send it in addition to other
-    // signals.
+    // Ignore SIGHUP if the application handles it, for example to reload its settings. Also ignore it as a
+    // second signal, because a closing terminal and systemd send it in addition to the first.
     if (signal === "SIGHUP" && (last || hasOtherListener(signal))) return;
     if (last && performance.now() - last.at < SIGNAL_REPEAT_MS) return;
     isForced = last !== undefined;
@@ -60,25 +63,31 @@ export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean)
       // A listener of the application or of another worker decides for itself when the process ends.
       if (process.listenerCount(signal) > 0) return;
       log("info", `ending the process; listen for ${signal} if its shutdown needs more time`);
-      // A signal ends the process without the event `exit`.
+      // Kill them here, because a signal ends the process without the event `exit`, whose listener would do
+      // it.
       killLeftSubprocesses();
       process.kill(process.pid, signal);
     };
     const check = (): void => {
       const alive = IS_BUN ? [] : process.getActiveResourcesInfo();
       log("info", `the process is still running ${CHECK_DELAY_MS} ms after its worker has stopped${causes(alive)}`);
-      // The application's own shutdown may take any time, but cannot end the handlers that are left.
+      // The application's own shutdown may take any time. The process still ends if that shutdown has raised
+      // the signal again, or if handlers of released jobs are running, which the application cannot stop.
       if (wasRaisedAgain || worker.hasReleasedJobs) return raise();
       if (isHandledByApplication) return;
       if (!hasDefaults) return void setTimeout(raise, EXIT_DELAY_MS - CHECK_DELAY_MS).unref();
-      // The code after `work` may take any time, but a port or a job's subprocess would keep the process for ever.
+      // The code after `work` may take any time, but a listening port or a job's subprocess would keep the
+      // process alive for ever.
       if (IS_BUN || alive.includes("TCPServerWrap") || hasLeftSubprocesses()) raise();
     };
     setTimeout(isForced ? raise : check, isForced ? 0 : CHECK_DELAY_MS).unref();
   };
 }
 
-/** Leaves out pipes and terminals, because Node lists those of stdout and stderr too. */
+/**
+ * Describes the resources that keep the process alive. Pipes and terminals are left out, because Node also
+ * lists those of stdout and stderr.
+ */
 function causes(resources: string[]): string {
   const names = resources.filter((type) => !/^(Pipe|TTY)Wrap$/.test(type)).map((type) => RESOURCE_NAMES[type] ?? type);
   const counted = [...new Set(names)].map((name) => `${name} (${names.filter((other) => other === name).length})`);

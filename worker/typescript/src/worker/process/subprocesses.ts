@@ -1,7 +1,8 @@
-// Deals with the subprocesses that handlers leave behind in the worker's own process.
+// Tracks the subprocesses that handlers leave behind in the worker's own process.
 //
-// A job's converter looks the same as a compiler or browser that a library has started for all jobs. A running worker
-// therefore kills only what the handler has itself tried to end, and otherwise holds back the retry.
+// A converter that one job has started cannot be told from a compiler or browser that a library has started
+// for all jobs. A running worker therefore kills only the subprocesses that the handler has itself tried to
+// end. For the others, it delays the retry.
 
 import type { ChildProcess } from "node:child_process";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
@@ -15,8 +16,8 @@ import { descendantsOf, isAlive, killTrees, leadsGroup, type ProcessInfo } from 
 /** How long subprocesses may take to react to `job.signal`. */
 const REACT_MS = 1_000;
 /**
- * How long they hold back the retry of a stopped job, unless `stuckTimeout` is shorter. The server takes a job back 60
- * s after its timeout.
+ * How long running subprocesses delay the retry of a stopped job, unless `stuckTimeout` is shorter. It is
+ * less than the 60 s after the timeout at which the server takes a job back.
  */
 const HOLD_MS_MAX = 30_000;
 const CHECK_EVERY_MS = 50;
@@ -39,7 +40,8 @@ export class Subprocesses {
     this.#children.set(child, []);
     known.add(this);
     countIfFailed(child);
-    // It has no id yet. A detached subprocess is meant to outlive the process.
+    // The child has no process id until the next tick. A detached one is not guarded, because it is meant to
+    // outlive the process.
     process.nextTick(() => idOf(child).some(leadsGroup) || guard(child));
     child.once("close", () => {
       if (!this.#children.get(child)?.some(isAlive)) this.#children.delete(child);
@@ -53,7 +55,10 @@ export class Subprocesses {
     );
   }
 
-  /** Call this before `job.signal` is aborted. That may end a shell, whose commands can then no longer be found. */
+  /**
+   * Records the descendants of the subprocesses. Call this before `job.signal` is aborted, because the abort
+   * may end a shell, whose commands can then no longer be found.
+   */
   rememberDescendants(): void {
     for (const [child, earlier] of this.#children)
       if (earlier.length === 0) this.#children.set(child, descendantsOf(idOf(child)));
@@ -81,7 +86,8 @@ export class Subprocesses {
   }
 
   /**
-   * Kills the subprocesses that the handler has tried to end. The errors of `jobs` name these and the ones that stay.
+   * Kills the subprocesses that the handler has tried to end. The logs of `jobs` name the killed subprocesses
+   * and those that are left running.
    */
   endNow(jobs: RunningJob[]): void {
     this.stopHolding();
@@ -103,15 +109,15 @@ export class Subprocesses {
   }
 
   /**
-   * For a call that a stopping worker has interrupted, because its jobs are about to run elsewhere. Returns whether any
-   * was running.
+   * Kills all subprocesses of a call that a stopping worker has interrupted, because its jobs are about to
+   * run elsewhere. Returns whether any was running.
    */
   killAll(jobs: RunningJob[]): boolean {
     this.stopHolding();
     return this.#kill(this.#livingIds(), jobs, "the worker is stopping").length > 0;
   }
 
-  /** A detached subprocess is meant to outlive the process. */
+  /** Kills the subprocesses, except for detached ones, which are meant to outlive the process. */
   killAtExit(): void {
     this.#kill(
       this.#livingIds((child) => !idOf(child).some(leadsGroup)),
@@ -136,14 +142,20 @@ export class Subprocesses {
   }
 }
 
-/** The id of a child that has exited may belong to another process by now. */
+/**
+ * Returns the child's process id in a list, or an empty list if it has exited, because the id may then belong
+ * to another process.
+ */
 function idOf({ pid, exitCode, signalCode }: ChildProcess): number[] {
   return pid !== undefined && exitCode === null && signalCode === null ? [pid] : [];
 }
 
 export const hasLeftSubprocesses = (): boolean => known.size > 0;
 
-/** Call this only when the process is about to end. Until then, the application may use what a job has started. */
+/**
+ * Kills the remaining subprocesses of all calls. Call this only when the process is about to end, because
+ * until then the application may use a subprocess that a job has started.
+ */
 export function killLeftSubprocesses(): void {
   for (const subprocesses of known) subprocesses.killAtExit();
 }

@@ -54,7 +54,7 @@ export class BlockedStop {
       sleep(REPORT_WAIT_MS),
     ]);
     try {
-      // The application's logger lives in the main thread.
+      // Write to stderr, because the application's logger runs in the blocked main thread.
       writeSync(2, `windlass: ending the process, because ${CAUSE}\n`);
     } finally {
       for (const { pid } of descendantsOf([process.pid])) kill(pid);

@@ -1,4 +1,4 @@
-// Notices that the main thread is blocked, and serves the probes, which that thread could not answer then.
+// Detects a blocked main thread, and serves the probes, which a blocked main thread could not answer.
 
 import { writeSync } from "node:fs";
 import { createServer } from "node:http";
@@ -7,7 +7,10 @@ import type { FromThread, ProbeAddress } from "../protocol.js";
 import type { Session } from "./session.js";
 
 const CHECK_EVERY_MS = 1_000;
-/** Counting checks instead of time keeps a suspension of the whole process from counting. */
+/**
+ * The main thread counts as blocked after this many unanswered checks. Checks are counted instead of time, so
+ * that a suspension of the whole process does not count as blocking.
+ */
 const UNANSWERED_MAX = 3;
 const PROBES_MAX = 64;
 const PROBE_TIMEOUT_MS = 2_000;
@@ -75,7 +78,10 @@ export class Health {
   }
 }
 
-/** Writes to stderr, because the application's logger lives in the main thread. */
+/**
+ * Logs that the event loop is blocked, and where. It writes to stderr, because the application's logger runs
+ * in the blocked main thread.
+ */
 async function logBlock(): Promise<void> {
   writeSync(
     2,
@@ -84,7 +90,8 @@ async function logBlock(): Promise<void> {
   if (IS_BUN) return;
   const inspector = new (await import("node:inspector/promises")).Session();
   inspector.connectToMainThread();
-  // This interrupts JavaScript, but not a native call such as execSync.
+  // The inspector can interrupt running JavaScript to get its stack, but not a native call such as
+  // `execSync`.
   const logged = inspector
     .post("Runtime.evaluate", { expression: "new Error().stack" })
     .then(({ result }) => writeSync(2, `${String(result.value).split("\n").slice(2).join("\n")}\n`));

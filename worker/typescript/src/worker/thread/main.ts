@@ -1,4 +1,4 @@
-// The entry of the network thread. `build.js` bundles it into a string.
+// The entry point of the network thread. `build.js` bundles it into a string.
 
 import tls from "node:tls";
 import { parentPort, workerData } from "node:worker_threads";
@@ -22,7 +22,8 @@ const sessions = settings.endpoints.map(
 const blockedStop =
   settings.stopTimeoutMs === undefined ? undefined : new BlockedStop(sessions, post, settings.stopTimeoutMs);
 const health = new Health(sessions, post, settings.readiness);
-// A lease contains the id of its worker, which differs between the namespaces.
+// Finds the session of a lease. Leases of different namespaces cannot be equal, because a lease contains its
+// worker's id, which differs between namespaces.
 const sessionOf = (lease: string): Session =>
   sessions.find((session) => session.holds(lease)) ?? sessions.find((session) => session.hasHeld(lease)) ?? sessions[0];
 

@@ -1,4 +1,4 @@
-// The events of one run that the server has not confirmed.
+// Buffers the output events of one run until the server has confirmed them.
 
 import { sum } from "../../common.js";
 import type { LeaseState } from "../protocol.js";
@@ -7,10 +7,13 @@ import type { LeaseState } from "../protocol.js";
 export const BUFFER_BYTES_MAX = 8 * 1024 * 1024;
 
 export interface Entry {
-  /** The event. It is undefined for a gap. */
+  /** The event as JSON. It is undefined for a gap, which stands for dropped events. */
   json: string | undefined;
   bytes: number;
-  /** Its share of the index: 0 for progress, 1 for other events, and for a gap the number of dropped ones. */
+  /**
+   * How far the entry advances `OutputBuffer.index`: 0 for progress, 1 for other events, and for a gap the
+   * number of dropped events.
+   */
   count: number;
   progress?: ProgressCall;
   /** Whether a request or a flush refers to it, so that it must not change. */
@@ -18,7 +21,10 @@ export interface Entry {
   flushes?: (() => void)[];
 }
 
-/** A progress report, and the response that its caller shares with the callers of the reports that it has replaced. */
+/**
+ * A progress report with the promise of its response. A report that replaces an unsent one takes over that
+ * promise, so both callers get the response.
+ */
 interface ProgressCall {
   percent: number;
   message: string;
@@ -33,12 +39,12 @@ export class OutputBuffer {
   /** The number of events before the first entry. */
   index = 0;
   /**
-   * A run uses the route for progress until it needs the one for output, because only the former returns a
-   * cancellation. `older` means that the server lacks the latter.
+   * The route by which the entries are sent. A run uses `progress` until it needs `output`, because only the
+   * response to `progress` shows a cancellation. `older` means that the server lacks the route for output.
    */
   route: "progress" | "output" | "older" = "progress";
   isSendingProgress = false;
-  /** The renewals of the lease when a proxy first refused the events. */
+  /** How often the lease had been renewed when a proxy first refused the events. */
   renewalsAtRefusal: number | undefined;
   #bytes = 0;
   #lastProgress: Entry | undefined;
@@ -52,10 +58,11 @@ export class OutputBuffer {
     if (this.route === "progress") this.route = "output";
   }
 
-  /** Returns false if the buffer is full. */
+  /** Adds an event, or returns false if the buffer is full. */
   add(json: string): boolean {
     const bytes = Buffer.byteLength(json);
-    // Without its discard, the stored values of a failed step would stay valid.
+    // A `discard` event is accepted even in a full buffer. Without it, the stored output of a failed step
+    // would stay valid.
     if (this.#bytes + bytes > BUFFER_BYTES_MAX && !json.startsWith('{"discard"')) return false;
     this.#bytes += bytes;
     this.entries.push({ json, bytes, count: 1 });
@@ -69,7 +76,10 @@ export class OutputBuffer {
     else this.entries.push({ json: undefined, bytes: 0, count: 1 });
   }
 
-  /** Replaces an unsent report, so it needs no room. */
+  /**
+   * Adds a progress report. It replaces the previous one if that is unsent, so it does not count towards the
+   * size limit.
+   */
   addProgress(json: string, percent: number, message: string): Promise<LeaseState> {
     const replaced = this.#lastProgress?.isFixed ? undefined : this.#lastProgress;
     if (replaced) this.entries.splice(this.entries.lastIndexOf(replaced), 1);

@@ -1,4 +1,5 @@
-// Sends the output and the progress of jobs. It runs in the network thread, so that a blocked handler's events arrive.
+// Sends the output and the progress of jobs. It runs in the network thread, so that events are sent even
+// while a handler blocks the event loop.
 
 import { hasCode, type Log, messageOf, sleep, warningsOnce, withMember } from "../../common.js";
 import { classify, type Connection, isForeign, isTransient, lacksRoute, pauseMs, tooOld } from "../../transport.js";
@@ -7,7 +8,10 @@ import { BUFFER_BYTES_MAX, type OutputBuffer } from "./output-buffer.js";
 import { RENEWALS_MAX } from "./reporter.js";
 
 const GATHER_MS = 10;
-/** The limits of one request. With its last event and the leases, it stays below the 1 MiB that nginx accepts. */
+/**
+ * The limits of one request. Even with the event that exceeds `BYTES_MAX` and with the leases, a request
+ * stays below the 1 MiB that nginx accepts.
+ */
 const JOBS_MAX = 1_000;
 const EVENTS_MAX = 10_000;
 const BYTES_MAX = 512 * 1024;
@@ -26,7 +30,10 @@ export class OutputSender {
   readonly #connection: Connection;
   readonly #warnOnce: ReturnType<typeof warningsOnce>;
   readonly #renewalsOf: (lease: string) => number;
-  /** The buffers with entries for the shared request, in the order of their turns. */
+  /**
+   * The buffers that have entries for the next request to `/output`, which all jobs share, in the order in
+   * which they are served.
+   */
   readonly #due = new Set<OutputBuffer>();
   #isSending = false;
   #failures = 0;
@@ -48,7 +55,9 @@ export class OutputSender {
     this.#plan(buffer);
   }
 
-  /** Resolves after one try, so that an outage does not hold up the handler. */
+  /**
+   * Sends a progress report. It resolves after the first try, so that an outage does not hold up the handler.
+   */
   async progress(buffer: OutputBuffer, percent: number, message: string, data?: string): Promise<LeaseState> {
     if (data) buffer.useOutputRoute();
     const report = data ? withMember({ percent, message }, "data", data) : JSON.stringify({ percent, message });
@@ -66,7 +75,7 @@ export class OutputSender {
 
   async #sendProgress(buffer: OutputBuffer): Promise<void> {
     this.#due.delete(buffer);
-    // Only a run on an older server can have other events here.
+    // Events other than progress can be here only if the server is too old for output. They are dropped.
     const first = buffer.entries.findIndex(({ progress }) => progress);
     if (first !== 0) this.#warnOnce(`output is dropped: ${tooOld("emit()", "0.1.3")}`);
     buffer.remove(first < 0 ? Infinity : first);
@@ -80,7 +89,7 @@ export class OutputSender {
       buffer.remove(1, (await this.#connection.send<{ state: LeaseState }>(request, PROGRESS_TIMEOUT_MS)).body.state);
     } catch (error) {
       if (isTransient(error) && buffer.route !== "older") {
-        // The shared request retries it.
+        // Leave the retry to the shared request to `/output`.
         buffer.useOutputRoute();
         respond("held");
       } else {
@@ -114,7 +123,7 @@ export class OutputSender {
       if (this.#renewalsOf(buffer.lease) === Infinity) buffer.remove(Infinity, "lost");
       const part: Part = { buffer, length: 0, index: buffer.index, events: [] };
       for (const entry of buffer.entries) {
-        // Only the index of a part can express a gap.
+        // A gap can only be at the start of a part, because it is expressed by the part's `index`.
         if (isFull() || (!entry.json && part.events.length > 0)) break;
         if (entry.json) part.events.push(entry.json);
         else part.index += entry.count;
@@ -144,7 +153,8 @@ export class OutputSender {
       }
       return true;
     } catch (error) {
-      // A full store may need these jobs to end.
+      // Retry after a transient error, but not if the store is full. Space may become free only when these
+      // jobs end, and their reports wait for this output.
       if (isTransient(error) && classify(error).retry !== "after_room") return false;
       if (parts.length === 1) return this.#settleRefusal(parts[0], error);
       // The refusal may concern only one job.

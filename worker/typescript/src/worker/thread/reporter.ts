@@ -4,25 +4,31 @@ import { chunksOf, hasCode, type Log, messageOf, sleep, WindlassError } from "..
 import { type Connection, isTransient, pauseMs } from "../../transport.js";
 import { RELEASE, type Report, RESULT_NOT_KEPT } from "../protocol.js";
 
-/** The limits of one request, and of the unsent reports at which fetching pauses. A character has at most 3 bytes. */
+/**
+ * The limits of one request. Fetching also pauses while this much is unsent. The length is in UTF-16 code
+ * units, each of which needs at most 3 bytes.
+ */
 const REPORTS_MAX = 1_000;
 const LENGTH_MAX = 4 * 1024 * 1024;
 /** The number of concurrent requests when each report needs its own. */
 const SINGLE_REQUESTS_MAX = 32;
 const REPORT_TIMEOUT_MS = 10_000;
-/** A proxy that passes this many heartbeats of a job, but not another request of it, refuses that request's content. */
+/**
+ * If a proxy passes this many heartbeats of a job while it refuses another request of that job, it is taken
+ * to refuse that request's content.
+ */
 export const RENEWALS_MAX = 15;
 
 interface Entry extends Report {
   id: string;
   lease: string;
-  /** The renewals of the lease when a proxy first refused this report. */
+  /** How often the lease had been renewed when a proxy first refused this report. */
   renewalsAtRefusal?: number;
 }
 
 interface Leases {
   renewalsOf(lease: string): number;
-  /** The lease needs no further renewal. */
+  /** Called when the lease needs no further renewal. */
   onDone(lease: string): void;
 }
 
@@ -34,7 +40,10 @@ interface Receipt {
   status?: number;
 }
 
-/** Returns whether a worker sends a request again. Unlike a client, it also waits for the end of a server's failure. */
+/**
+ * Returns whether a worker sends a request again. Unlike a client, it also retries after internal errors of
+ * the server.
+ */
 export function shouldRetry(error: unknown): boolean {
   return isTransient(error) || (error instanceof WindlassError && (error.status >= 500 || error.code === "internal"));
 }
@@ -43,7 +52,7 @@ export class Reporter {
   readonly #connection: Connection;
   readonly #log: Log;
   readonly #leases: Leases;
-  /** In order of arrival, including those in flight. */
+  /** The reports that the server has not confirmed, in order of arrival, including those in flight. */
   readonly #entries = new Set<Entry>();
   #length = 0;
   #isSending = false;
@@ -83,7 +92,8 @@ export class Reporter {
   }
 
   /**
-   * One request is in flight at a time, so the requests grow with the load and with the latency of the server's disk.
+   * Sends all reports, with one request in flight at a time. The requests therefore become larger as the load
+   * or the latency of the server's disk grows.
    */
   async #sendAll(): Promise<void> {
     for (let failures = 0; this.#entries.size > 0;) {
@@ -97,7 +107,8 @@ export class Reporter {
         const { detail } = receipts[entries.indexOf(retried[0])];
         this.#log("warn", `cannot report the outcome of job ${retried[0].id} yet (${detail}); retrying`);
       }
-      // The server may be too busy for only one queue, whose reports must not hold up the others.
+      // Move the failed reports to the end. The server may be too busy for only one queue, whose reports must
+      // not hold up the others.
       for (const entry of retried) if (this.#entries.delete(entry)) this.#entries.add(entry);
       if (failures > 0) await sleep(pauseMs(failures));
     }
@@ -125,8 +136,8 @@ export class Reporter {
           .reports;
       } catch (error) {
         if (shouldRetry(error)) return entries.map(() => receiptOf(error));
-        // An older server lacks the route. Any other refusal, such as a proxy's size limit, may concern only one
-        // report.
+        // Send the reports one by one. An older server lacks the route, and any other refusal, such as a
+        // proxy's size limit, may concern only one report.
         if (hasCode(error, "not_found")) this.#hasReportsRoute = false;
       }
     }
@@ -161,8 +172,8 @@ export class Reporter {
     if (code === "http") {
       const renewals = this.#leases.renewalsOf(entry.lease);
       entry.renewalsAtRefusal ??= renewals;
-      // If a proxy keeps refusing a report, drop its result or error text. The outcome is retried while the lease
-      // lasts.
+      // If a proxy keeps refusing a report, drop its result or error text. A report that cannot be simplified
+      // is retried for as long as the lease lasts.
       const isGivenUp =
         renewals === Infinity ||
         ((status === 413 || renewals - entry.renewalsAtRefusal >= RENEWALS_MAX) && simplify(entry, detail));

@@ -32,26 +32,36 @@ import { RENEWALS_MAX, Reporter, shouldRetry } from "./reporter.js";
 /** Set by `build.js`. */
 declare const PACKAGE_VERSION: string;
 
-/** With long queue names, this many leases still fit into the body of a heartbeat. */
+/** The number of leases in one heartbeat. This many fit into its body even if the queues have long names. */
 const HEARTBEAT_LEASES_MAX = 500;
 const HEARTBEAT_TIMEOUT_MS = 3_000;
-/** The time for the response to a fetch, after its wait. Giving up loses the jobs in it until their leases end. */
+/**
+ * How long a fetch may take beyond its wait. If the worker gives up, the jobs in the response are stuck until
+ * their leases expire.
+ */
 const FETCH_TIMEOUT_MS = 10_000;
-/** The time for one try of a request about steps. It may carry 4 MiB, and waits for the disk. */
+/**
+ * The timeout for one try of a request about steps. It is long because the request may carry 4 MiB, and the
+ * server waits for its disk.
+ */
 const REQUEST_TIMEOUT_MS = 30_000;
-/** How long such a request is repeated if no lease limits that. */
+/**
+ * How long a request that may outlive the job's lease is retried. Other requests are retried until the lease
+ * ends.
+ */
 const WITHOUT_LEASE_MS = 600_000;
 const LEAVE_TIMEOUT_MS = 2_000;
 const RACE_WAIT_MS_MIN = 1_000;
 /** How long a server counts as slow after it has responded to both a fetch and its copy. */
 const SLOW_SERVER_MS = 60_000;
 /**
- * A job that has not started this long after it could have is returned to its queue, for a worker that is not blocked.
+ * A job that has not started this long after it could have returns to its queue, so that a worker that is not
+ * blocked can run it.
  */
 const START_WITHIN_MS = 3_000;
 /**
- * The part of a lease, and the longest time, for which a job may be in no heartbeat before a fetch. The server allows
- * 1/4 and 13 s.
+ * A job that has been held for this fraction of a lease, or for `UNLISTED_MS_MAX`, must be listed in a
+ * heartbeat before the next fetch. The server allows a quarter of a lease and 13 s.
  */
 const UNLISTED_PART_MAX = 1 / 5;
 const UNLISTED_MS_MAX = 10_000;
@@ -63,7 +73,7 @@ interface Held {
   lease: string;
   worker: string;
   state: LeaseState;
-  /** The number of heartbeats for it that the server has answered. */
+  /** The number of heartbeats for this lease that the server has answered. */
   renewals: number;
   claim: Claim;
   /** The value of `performance.now()` at which the job is released unless the main thread has claimed it. */
@@ -90,7 +100,10 @@ export class Session {
   readonly #delayedReports = new Set<Promise<void>>();
   readonly #leases = new Map<string, Held>();
   readonly #workers = new Set<string>();
-  /** For each worker id of the main thread: the id that the server gets, and the token with which it was first used. */
+  /**
+   * For each worker id that the main thread uses: the id that is sent to the server, and the access token
+   * with which that id was first used.
+   */
   readonly #identities = new Map<string, { id: string; token: string | undefined }>();
   readonly #settings: ThreadSettings;
   #heartbeatMs = 1_000;
@@ -100,7 +113,10 @@ export class Session {
   #isServerAway = false;
   #pendingFetches = 0;
   #slowUntil = 0;
-  /** The value of `performance.now()` at which the last fetch failed whose response may have had jobs. */
+  /**
+   * The value of `performance.now()` at the last failure of a fetch whose lost response may have contained
+   * jobs.
+   */
   #lostFetchAt = -Infinity;
 
   constructor(
@@ -121,7 +137,7 @@ export class Session {
     void this.#sendHeartbeats();
   }
 
-  /** Returns undefined after a transient error and a pause. */
+  /** Sends one fetch. After a transient error, it pauses and returns undefined. */
   async fetch(request: FetchRequest, { gatherMs, hasBeenServed }: FetchOptions): Promise<FetchResult | undefined> {
     while (this.#delayedReports.size >= DELAYED_REPORTS_MAX) await Promise.race(this.#delayedReports);
     await this.#reporter.room();
@@ -132,12 +148,14 @@ export class Session {
     let response: { text: string; body: { heartbeat_ms: number; lease_ms: number; jobs: Delivery[] } };
     if (this.#workers.size === 0 && "lease_ms" in request && typeof request.lease_ms === "number")
       this.#leaseMs = request.lease_ms;
-    // The worker has no slots for the jobs of a second response.
+    // If the fetch was sent on two connections and both responses have jobs, release those of the second, for
+    // which the worker has no slots.
     const onSurplus = ({ jobs }: typeof response.body): void => {
       this.#slowUntil = performance.now() + SLOW_SERVER_MS;
       for (const { id, lease } of jobs) this.#reporter.add(id, lease, RELEASE);
     };
-    // An empty response to a copy can overtake a slow one with jobs, so short fetches and slow servers get no copy.
+    // Short fetches and those to a slow server are not sent on a second connection, because an empty response
+    // there could overtake a slow one with jobs.
     const mayRace = request.wait_ms >= RACE_WAIT_MS_MIN && performance.now() > this.#slowUntil;
     this.#pendingFetches++;
     try {
@@ -158,12 +176,14 @@ export class Session {
     } catch (error) {
       if (isForeign(error) || (error instanceof Unreachable && classify(error).effect === "unknown"))
         this.#lostFetchAt = performance.now();
-      // An id belongs to the old token until the server has removed that token's workers.
+      // After a change of the access token, continue under a new worker id. The old id belongs to the old
+      // token until the server has removed that token's workers.
       if (hasCode(error, "denied") && token !== this.#token) {
         this.#identities.set(request.worker, { id: crypto.randomUUID(), token: this.#token });
         return undefined;
       }
-      // Before the first fetch, the cause is more likely a wrong URL.
+      // Before the first successful fetch, an unknown namespace more likely means a wrong URL than a
+      // deletion.
       const isDeleted = this.#workers.size > 0 && this.#noteIfDeleted(error);
       if (!isDeleted && !shouldRetry(error) && !(hasBeenServed && isForeign(error))) throw error;
       await this.#pauseAfter(messageOf(error));
@@ -197,9 +217,9 @@ export class Session {
   }
 
   /**
-   * Lists the jobs whose first heartbeat is overdue, and returns whether the worker may fetch. If a worker fetches but
-   * has never listed a job, the server concludes that the job has not arrived, and delivers it again without counting
-   * an attempt.
+   * Sends a heartbeat for the jobs whose first one is overdue, and returns whether the worker may fetch. If a
+   * worker fetches again without ever having listed a job, the server concludes that the job has not arrived,
+   * and delivers it again without counting an attempt.
    */
   async #confirmArrivals(worker: string): Promise<boolean> {
     const limit = performance.now() - Math.min(this.#leaseMs * UNLISTED_PART_MAX, UNLISTED_MS_MAX);
@@ -208,7 +228,8 @@ export class Session {
     );
     for (const leases of chunksOf(unlisted, HEARTBEAT_LEASES_MAX)) {
       const error = await this.#renew(leases);
-      // The fetch reports a refused token or a deleted namespace.
+      // After a refused token or a deleted namespace, let the fetch go ahead, because it handles these
+      // errors.
       if (!error || hasCode(error, "unauthenticated", "denied", "unknown_namespace")) continue;
       await this.#pauseAfter(`a heartbeat has failed: ${messageOf(error)}`);
       return false;
@@ -239,12 +260,18 @@ export class Session {
     return this.#leases.has(lease);
   }
 
-  /** A lease contains the id of its worker, so this also recognises one that has ended. */
+  /**
+   * Returns whether a lease belongs to this session, even if it has ended. A lease contains the id of its
+   * worker.
+   */
   hasHeld(lease: string): boolean {
     return [...this.#identities.values()].some(({ id }) => lease.includes(id.replaceAll("-", "")));
   }
 
-  /** A lost lease is not renewed any more, so nothing should wait for its renewals. */
+  /**
+   * Returns how often a lease was renewed, or `Infinity` if it is lost, so that no caller keeps waiting for
+   * further renewals.
+   */
   #renewalsOf(lease: string): number {
     const held = this.#leases.get(lease);
     return held && held.state !== "lost" ? held.renewals : Infinity;
@@ -287,29 +314,39 @@ export class Session {
     };
     for (const { lease, claim, isOnceOnly } of this.#open) {
       this.report(lease, !take(claim, "network") && isOnceOnly ? dead : RELEASE);
-      // The first process of a container cannot kill itself, so its handlers may continue.
+      // Also tell the main thread. The first process of a container cannot kill itself, so its handlers may
+      // continue.
       this.#post({ type: "lease", lease, state: "lost" });
     }
     await this.flush();
     await this.leave();
   }
 
-  /** Without this, the jobs of an exiting process would wait for the end of their leases, and show no cause. */
+  /**
+   * Reports the running jobs as lost because the process is exiting. They would otherwise wait until their
+   * leases expire, and show no cause.
+   */
   async reportExit(reason: string): Promise<void> {
     for (const { lease, claim } of this.#open) if (take(claim, "network")) this.report(lease, RELEASE);
     await this.flush();
     if (!this.hasOpenJobs) return this.leave();
-    // The pending fetch may get jobs until the server has this request.
+    // List the jobs that this worker has received. A pending fetch may be given further jobs until the server
+    // has this request.
     const started = [...this.#leases.values()].map(({ id }) => id);
     await this.notify("lost", JSON.stringify({ reason, started }), JSON.stringify({ reason }));
   }
 
-  /** After this, the server does not count the loss of the worker as a crash of its jobs. */
+  /**
+   * Tells the server that the worker is stopping. If the worker is then lost, that does not count as a crash
+   * of its jobs.
+   */
   async announceStop(): Promise<void> {
     if (this.hasOpenJobs) await this.notify("stopping");
   }
 
-  /** Errors are ignored, because the server ends the leases in any case. */
+  /**
+   * Sends an event for each worker id. Errors are ignored, because the server ends the leases in any case.
+   */
   notify(event: string, body?: string, olderBody?: string): Promise<unknown> {
     return Promise.allSettled(
       [...this.#workers].map((id) =>
@@ -338,7 +375,8 @@ export class Session {
    * response.
    */
   async request(lease: string, request: Request): Promise<string> {
-    // The server assigns output to steps and runs by the order of its arrival.
+    // Send the job's output first, because the server assigns output to steps and runs by the order of its
+    // arrival.
     if (request.method !== "GET") await this.#leases.get(lease)?.output?.flush();
     let renewalsAtRefusal: number | undefined;
     const send = async (): Promise<string> => {
@@ -348,7 +386,8 @@ export class Session {
     };
     const isProxyBlocking = (): boolean =>
       this.#renewalsOf(lease) - (renewalsAtRefusal ??= this.#renewalsOf(lease)) >= RENEWALS_MAX;
-    // Giving up would run a finished step again, although the lease may outlast the outage.
+    // Retry without a time limit. The lease may outlast the outage, and giving up would make a finished step
+    // run again.
     return retry(send, {
       when: (error) => isTransient(error) || (isForeign(error) && !isProxyBlocking()),
       ...(request.outlivesLease && { leftMs: deadlineIn(WITHOUT_LEASE_MS) }),
@@ -389,8 +428,8 @@ export class Session {
   }
 
   /**
-   * Unregisters, which releases the remaining leases. Retries while the server may hold a job that never arrived, which
-   * would otherwise lose an attempt.
+   * Unregisters the worker, which releases its remaining leases. While the response to a fetch may have been
+   * lost, it retries, because the jobs in that response would otherwise lose an attempt.
    */
   async leave(mayRetry = () => false): Promise<void> {
     const unsent = this.#reporter.unsent + this.#delayedReports.size;
@@ -409,7 +448,7 @@ export class Session {
     };
     const remove = (id: string): Promise<unknown> =>
       retry(() => this.#connection.send({ method: "DELETE", path: `/workers/${id}` }, LEAVE_TIMEOUT_MS), { when });
-    // The lost fetch may have been the first of its id.
+    // Also remove the ids for which no fetch has succeeded, because the lost fetch may have registered one.
     const unconfirmed = isInDoubt() ? [...this.#identities.values()].map(({ id }) => id) : [];
     // After a failure, the server removes the worker when its requests stop.
     await Promise.allSettled([...new Set([...this.#workers, ...unconfirmed])].map(remove));
@@ -438,10 +477,13 @@ export class Session {
     }
   }
 
-  /** Leases survive an outage of the server but not one of the network, and a worker cannot tell these apart. */
+  /**
+   * Warns about jobs whose leases were not renewed in time, or interrupts them with `stopUnconfirmed`. Leases
+   * survive an outage of the server but not one of the network, and a worker cannot tell these apart.
+   */
   #checkSilence(): void {
     const { stopUnconfirmed } = this.#settings;
-    // The other half of the lease is left for the handlers to stop.
+    // With `stopUnconfirmed`, act after half of the lease, so that the handlers have the other half to stop.
     const oldest = performance.now() - (stopUnconfirmed ? this.#leaseMs / 2 : this.#leaseMs);
     const unconfirmed = this.#open.filter(({ confirmedAt }) => confirmedAt < oldest);
     if (stopUnconfirmed) {
