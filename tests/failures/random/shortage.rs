@@ -119,7 +119,7 @@ pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
     let plan = Plan {
         payload: filler(dice.pick(&[50_000, 100_000, 700_000])),
         batch: dice.pick(&[1, 3, 5]),
-        // Odd seeds on a full disk show that outcomes are recorded, also without any step.
+        // On a full disk, odd seeds use no steps, to test that outcomes alone are stored.
         steps: if limit == Limit::Disk && seed % 2 == 1 { 0 } else { 1 + dice.below(2) },
         step_bytes: dice.pick(&[1, 5_000]),
         waits: dice.chance(0.5) && seed.is_multiple_of(2),
