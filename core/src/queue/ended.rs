@@ -140,7 +140,7 @@ impl EndedJobs {
         self.history.next_scan(durable).into_iter().chain(self.kept.next_scan()).min()
     }
 
-    /// Returns the load of a scan that is due, and marks that scan as in flight.
+    /// Starts a scan if one is due, and returns the read of the store that it needs.
     pub(super) fn begin_scan(&mut self, now: Timestamp, durable: Ticket, limit: usize) -> Option<LoadFrom> {
         if self.kept.begin_scan(now) {
             return Some(LoadFrom::Kept { until: now, limit });
