@@ -84,8 +84,11 @@ impl WorkerBuilder {
     /// use windlass_worker::{Many, Verdict, Worker};
     ///
     /// async fn measure(texts: Vec<String>) -> Vec<Result<usize, Verdict>> {
-    /// let measure = |text: &String| if text.is_empty() { Err(Verdict::dead("empty")) } else { Ok(text.len())
-    /// }; texts.iter().map(measure).collect() }
+    ///     let measure = |text: &String| {
+    ///         if text.is_empty() { Err(Verdict::dead("empty")) } else { Ok(text.len()) }
+    ///     };
+    ///     texts.iter().map(measure).collect()
+    /// }
     ///
     /// let limits = Many::new().max_jobs(500).max_wait(Duration::from_secs(1));
     /// let worker = Worker::builder("127.0.0.1:7421").handle_many("measure", limits, measure).build();
