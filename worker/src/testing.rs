@@ -137,8 +137,8 @@ async fn perform_all(
         return Err(Error::Setup(format!("it has no handler for the kind {:?}", spec.kind)));
     }
     let (slots, count) = (&Slots::new(settings, tokio::runtime::Handle::current()), jobs.len());
-    let runs = jobs.into_iter().map(|job| async move {
-        let performed = run_to_end(settings, job, attempt, fake, slots).await;
+    let runs = jobs.into_iter().map(|(queue, spec)| async move {
+        let performed = run_to_end(settings, queue, spec, attempt, fake, slots).await;
         // Count a finished job like a gathered one, because no call needs to wait for it.
         (performed, slots.share(Usage { jobs: 1, ..Usage::default() }))
     });
@@ -154,7 +154,8 @@ async fn perform_all(
 /// Runs the handler again after each suspension. The limit on the steps of a job bounds the number of runs.
 async fn run_to_end(
     settings: &WorkerSettings,
-    (queue, spec): (QueueName, JobSpec),
+    queue: QueueName,
+    spec: JobSpec,
     attempt: u32,
     fake: &Fake,
     slots: &Arc<Slots>,

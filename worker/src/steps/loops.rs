@@ -247,7 +247,9 @@ impl JobCtx {
                 first
             }
         };
-        state.change_series(|all| cursor.series.iter().for_each(|(name, to)| raise(all, name, *to)));
+        state.change_series(|all| {
+            cursor.series.iter().for_each(|(name, &(waits, received))| raise(all, name, waits, received));
+        });
         loop {
             let (current, unknown) = UnknownFields::read(cursor.state.get())
                 .map_err(|source| Error::Value { what: format!("the state of loop {name:?}"), source })?;

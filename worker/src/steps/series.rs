@@ -30,7 +30,7 @@ fn received_by(wait: &Stored) -> Option<u64> {
 }
 
 /// Moves the position of a series forward, but never back.
-pub(super) fn raise(all: &mut Series, series: &str, (waits, received): (u64, u64)) {
+pub(super) fn raise(all: &mut Series, series: &str, waits: u64, received: u64) {
     let known = all.entry(series.to_owned()).or_default();
     *known = (known.0.max(waits), known.1.max(received));
 }
@@ -39,11 +39,11 @@ pub(super) fn raise(all: &mut Series, series: &str, (waits, received): (u64, u64
 pub(super) fn positions([steps, waits]: &[HashMap<String, Stored>; 2]) -> Series {
     let mut all = Series::new();
     for Loop { series } in steps.values().filter_map(Stored::read) {
-        series.iter().for_each(|(name, position)| raise(&mut all, name, *position));
+        series.iter().for_each(|(name, &(waits, received))| raise(&mut all, name, waits, received));
     }
     for (name, wait) in waits {
         if let Some((series, number)) = numbered(name, '@') {
-            raise(&mut all, series, (number, received_by(wait).unwrap_or(0)));
+            raise(&mut all, series, number, received_by(wait).unwrap_or(0));
         }
     }
     all
