@@ -176,20 +176,20 @@ impl JobCtx {
             .get(name, StepKind::Wait)
             .filter(|wait| is_older_than_turn(wait) && !state.is_claimed(name, StepKind::Wait));
         match left_over.map(|wait| wait.state) {
- None | Some(StepState::Signalled) => Ok(()),
- // Deleting the wait could also delete a signal that arrives at the same moment.
- Some(StepState::Suspended) if is_signal => Err(state.misuse(format!(
+            None | Some(StepState::Signalled) => Ok(()),
+            // Deleting the wait could also delete a signal that arrives at the same moment.
+            Some(StepState::Suspended) if is_signal => Err(state.misuse(format!(
                 "the wait {name:?} began before this turn of the loop; give it another name, or delete the old \
                  wait with `windlass job reset ID --wait NAME`"
- ))),
- Some(_) => {
- // The server deletes records only as part of a save, so this saves a random value.
- let mut save = self.new_save(CLEANUP_STEP, Payload::json(format!("\"{}\"", random_id())));
- save.forget = Some(Forgotten { steps: Vec::new(), waits: vec![name.to_owned()] });
- note_used(CLEANUP_STEP, StepKind::Step);
- Box::pin(self.store_as_step(state, save)).await
- }
- }
+            ))),
+            Some(_) => {
+                // The server deletes records only as part of a save, so this saves a random value.
+                let mut save = self.new_save(CLEANUP_STEP, Payload::json(format!("\"{}\"", random_id())));
+                save.forget = Some(Forgotten { steps: Vec::new(), waits: vec![name.to_owned()] });
+                note_used(CLEANUP_STEP, StepKind::Step);
+                Box::pin(self.store_as_step(state, save)).await
+            }
+        }
     }
 
     /// Returns the current turn, such as `turns:3`, or `None` outside a [loop](JobCtx::repeat). Pass it along
