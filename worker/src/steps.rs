@@ -1,4 +1,8 @@
 //! The methods with which a handler saves steps and waits for signals, time and other jobs.
+//!
+//! A *run* is one call of the handler, and a *turn* is one call of a loop's function. The server stores a
+//! *record* for each step, wait and signal of a job. A wait is *open* until a signal or its timeout *ends*
+//! it. In an *ordered* run, steps and waits return in the order of the times of their records.
 
 mod activity;
 mod children;
@@ -323,7 +327,8 @@ impl JobCtx {
                 let job = client.job(self.id()).in_queue(self.queue().as_str());
                 records = Box::pin(self.outlast_outage(|| job.steps())).await?;
             }
-            // A job keeps the rule with which it has stored its first record.
+            // Whether a job's runs are ordered is decided when it stores its first record, and does not
+            // change if the worker's defaults do.
             if self.header(STEP_ORDER).is_some()
                 || self.running().client.hooks().defaults >= Some(Defaults::V2028)
                     && records.iter().all(|record| record.state == StepState::Signalled)

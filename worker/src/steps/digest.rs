@@ -11,7 +11,7 @@ use windlass_core::workflow::DIGEST_BYTES_MAX;
 
 use crate::job::Job;
 
-/// A part has a name of 6 digits, a value of 8, and two separators.
+/// The number of parts that fit into a digest. Each has a name of 6 digits, a value of 8, and two separators.
 const PARTS_MAX: usize = DIGEST_BYTES_MAX / 16;
 
 pub(super) fn digest_of(jobs: &[Job]) -> String {

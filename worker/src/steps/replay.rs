@@ -91,7 +91,8 @@ impl JobCtx {
         }
     }
 
-    /// Returns whether an earlier run has come further than this one, and has reported its progress.
+    /// Returns whether an earlier run has come further than this one and has reported progress. The progress
+    /// reports of this run are then only repetitions.
     pub(crate) fn is_replaying(&self) -> bool {
         self.header(PROGRESS).is_some() && {
             let replay = self.running().steps.state().replay();

@@ -21,7 +21,7 @@ use super::series::{Backlog, Series, numbered, positions};
 use crate::error::Error;
 use crate::verdict::Verdict;
 
-/// The number of messages that [`RunState::misuse`] remembers. The latest is not enough, because a handler
+/// The number of messages that [`RunState::misuse()`] remembers. The latest is not enough, because a handler
 /// may return the first of many concurrent errors.
 const MISUSES_MAX: usize = 1_000;
 
@@ -324,7 +324,7 @@ impl RunState {
         }
     }
 
-    /// Makes this run treat a step as absent. The server replaces it at its next save.
+    /// Makes this run treat a step as absent. The server keeps the record until the step is saved again.
     pub(super) fn ignore_step(&self, name: &str) {
         self.names().remove(name, StepKind::Step);
     }

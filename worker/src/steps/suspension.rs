@@ -94,8 +94,9 @@ impl JobCtx {
         self.flush_output().await;
         state.finish_check().await;
         let latest = state.order(|order| order.latest);
-        // The server ends the lease when it suspends the job, so the worker may learn of that before the
-        // response arrives. A resent request then finds its lease stale.
+        // The server ends the lease when it suspends the job, and the worker may learn of that before the
+        // response arrives. A request that was sent again then fails with a stale lease. Both count as a
+        // suspension.
         let stop = &self.running().stop;
         let ended = tokio::select! {
             biased;
@@ -129,7 +130,7 @@ impl JobCtx {
             state.activity.change_waits(|open| open.order.stop());
             answer = self.invoke(call.clone()).await;
         }
-        // A server of version 0.1.3 refuses the option.
+        // A server of version 0.1.3 refuses the option `keep_attempts`.
         if call.keep_attempts && answer.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::Invalid)) {
             call.keep_attempts = false;
             answer = self.invoke(call).await;

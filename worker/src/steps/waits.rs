@@ -33,7 +33,8 @@ pub struct FirstSignal<T> {
     pub value: T,
 }
 
-/// Returns a wait for the signal with its own name. A timeout beyond the server's limit means no limit.
+/// Returns a wait for the signal that has the same name as the wait. A timeout beyond the server's limit
+/// means no limit.
 pub(super) fn within(name: &str, timeout: Duration) -> OpenWait {
     OpenWait::new(name.to_owned(), Vec::new(), Some(millis(timeout)).filter(|ms| *ms <= limits::DELAY_MS_MAX))
 }
