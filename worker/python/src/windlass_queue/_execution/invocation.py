@@ -213,8 +213,9 @@ class _Call:
             self.checks.check_awaited()
 
     def _record_suspension(self, job: RunningJob, ending: Ending) -> None:
-        """Replaces the handler's outcome with that of the run's ending, and logs it if the handler caught
-        `Suspended`.
+        """Replaces the handler's outcome after a suspension, a release or a compensation.
+
+        It logs an error if the handler has caught `Suspended` and continued.
         """
         error = self._outcomes[job].error
         if error is None and not self._has_unwound and not (self._steps and self._steps.misses_suspension):
@@ -224,8 +225,9 @@ class _Call:
         self._outcomes[job] = _OUTCOME_OF_ENDING[ending.cause]._replace(error=error)
 
     def keep_error(self, _type: object, error: BaseException | None, _traceback: object) -> None:
-        """Records an exception before an `around` hook sees it, so that a hook cannot hide it and make the
-        job succeed.
+        """Records an exception before an `around` hook sees it.
+
+        A hook that suppresses the exception can then not make the job succeed.
         """
         if error is not None:
             self._error = error
@@ -260,8 +262,7 @@ class _Call:
                     self._record_unsent(job)
 
     def _record_unsent(self, job: RunningJob) -> None:
-        """Replaces the outcomes with the error for jobs that the handler has enqueued, but that were not
-        sent.
+        """Makes the job dead, because jobs that its handler has enqueued were not sent.
 
         The job must neither succeed nor run again as if they had been.
         """
@@ -287,9 +288,7 @@ class _Call:
         return sentry.AttemptFailed(outcome.body["error"]) if own.error is None else own.error
 
     def _has_stopped_early(self, job: RunningJob) -> bool:
-        """Whether the handler has seen a stop request and then returned normally, perhaps with its work
-        undone.
-        """
+        """Whether the handler has watched `stop` and returned after it was set, perhaps too early."""
         return job.watches_stop and job.stop.is_set() and self._outcomes[job].action == "ack"
 
     def _record_results(self) -> None:
@@ -325,10 +324,9 @@ class _Call:
 
 
 def _share_noticed_stop(handler: Handler, jobs: Sequence[RunningJob]) -> None:
-    """Treats all stopped jobs of a call as unfinished, because the handler has noticed the stop of one of
-    them.
+    """Treats all stopped jobs of a call as unfinished.
 
-    It may have left its loop at that point.
+    The handler has noticed the stop of one of them, and may have left its loop at that point.
     """
     for job in jobs:
         job.watches_stop = True

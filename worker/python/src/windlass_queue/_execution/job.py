@@ -214,9 +214,10 @@ class Job:
         emit(self._run, self._durable().scope() if self._run.uses_steps else None, value)
 
     def progress(self, percent: float, message: str | None = "", data: object = None) -> None:
-        """Larger data is left out with a warning.
+        """Reports progress from 0 to 100, with a message that is cut to 512 bytes, and up to 1,024 bytes of JSON data.
 
-        A report is ignored while a later run is only replaying steps.
+        It never blocks, so it is safe in loops and coroutines: the worker sends the latest value in the background.
+        Larger data is left out with a warning. A report is ignored while a later run is only replaying steps.
         """
         if not (PROGRESS_HEADER in self._run.headers and self._run.uses_steps and self._durable().table.is_replaying()):
             report_progress(self._run, percent, "" if message is None else message, data)
@@ -608,10 +609,10 @@ class Job:
 
 
 def _type_and_timeout(of: Any, timeout: Duration | None) -> tuple[Codec, int | None]:
-    """Returns the codec and the timeout of a wait, whose caller may have passed the timeout in place of the
-    type.
+    """Returns the codec and the timeout of a wait.
 
-    A string counts as a type if it begins like an identifier, and otherwise as a duration such as `"5m"`.
+    The caller may have passed the timeout in place of the type. A string counts as a type if it begins like
+    an identifier, and otherwise as a duration such as `"5m"`.
     """
     if isinstance(of, (int, float, timedelta)) or (isinstance(of, str) and not of[:1].isidentifier()):
         if timeout is not None:

@@ -21,9 +21,7 @@ class AttemptFailed(Exception):
 
 
 def _sdk() -> Any:
-    """Returns the module `sentry_sdk` if it is initialised, and is version 2.0 or later, which has isolation
-    scopes.
-    """
+    """Returns `sentry_sdk` if it is initialised and has isolation scopes, which came with version 2.0."""
     sdk = sys.modules.get("sentry_sdk")
     if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
         return None
@@ -35,9 +33,7 @@ def _sdk() -> Any:
 
 
 def _drop_logged_failure(event: Any, hint: Any) -> Any:
-    """Drops the event that Sentry's logging integration creates for a failed attempt, because `capture` sends
-    one.
-    """
+    """Drops the event for the log record of a failed attempt, because `capture` sends its own."""
     return None if hasattr((hint or {}).get("log_record"), "windlass_attempt") else event
 
 
@@ -59,7 +55,7 @@ def _scope_of(sdk: Any, jobs: Sequence[RunningJob]) -> Iterator[None]:
 
 
 def _current_scope(sdk: Any) -> Any:
-    """The first versions of sentry-sdk 2 have the function only as a method of the class."""
+    """Returns Sentry's current scope. Early versions of sentry-sdk 2 offer that only through `Scope`."""
     return (sdk if hasattr(sdk, "get_current_scope") else sdk.Scope).get_current_scope()
 
 
@@ -94,7 +90,8 @@ def capture(job: RunningJob, outcome: Outcome) -> None:
             scope.set_context("job", details)
             if (error := outcome.error) is None:
                 error = AttemptFailed(outcome.body["error"].partition(MARK)[0])
-                # Without a traceback, Sentry would group these failures across all kinds.
+                # Set a fingerprint, because Sentry would otherwise group these failures, which have no
+                # traceback, across all kinds.
                 scope.fingerprint = ["windlass", job.kind, str(error).partition(";")[0].partition("\n")[0]]
             if not isinstance(error, (Dead, Retry)):
                 scope.add_event_processor(_mark_unhandled)

@@ -1,4 +1,11 @@
-"""Runs the steps, waits and loops of a handler."""
+"""Runs the steps, waits and loops of a handler.
+
+A *run* is one call of the handler, a *branch* is one of its tasks or threads, and a *turn* is one call of a
+loop's function. The server stores an *entry*, or record, for each step, wait and signal of a job. A wait is
+*open* until a signal or its timeout *ends* it. In an *ordered* run, steps and waits return in the order of
+the times of their entries. The *version* of a run counts the changes of its state, and so shows which of two
+events came first.
+"""
 
 
 # The names that other folders use.

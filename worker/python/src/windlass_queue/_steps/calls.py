@@ -135,7 +135,8 @@ class StepCall:
         try:
             self._store({FAILED: self._failure} if self._failure else self._encode())
         except (TypeError, ValueError, RecursionError, TooLarge) as error:
-            # Without a record, each attempt would repeat the step's effect and then fail in the same way.
+            # Record that the step has run. Without a record, each attempt would repeat the step's effect and
+            # then fail in the same way.
             text = f"it is or contains {work}" if (work := find_unfinished(self._value)) else safe_text(error)
             record = {"failures": 1, "error": text[:ERROR_CHARACTERS_MAX], "wait": None, "unsaved": True}
             with contextlib.suppress(TooLarge):

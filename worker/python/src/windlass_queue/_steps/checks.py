@@ -30,9 +30,7 @@ class Checks:
 
     @contextlib.contextmanager
     def around_work(self, subject: str) -> Iterator[Callable[[], None]]:
-        """Surrounds the call of a step's or turn's function, and yields a check to call before its result is
-        saved.
-        """
+        """Surrounds a step's or turn's function, and yields a check to call before its result is saved."""
 
         def check() -> None:
             if any(transaction.is_active for transaction in written):

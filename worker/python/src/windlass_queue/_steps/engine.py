@@ -106,7 +106,8 @@ class Steps:
                 if call.startswith(("await_for", "areceive")) and is_in_wait_for(coroutine):
                     message = "%s: asyncio.wait_for does not limit %s while the job is suspended; pass it a timeout"
                     warn_once(self.job.kind, message, call)
-                # The end of the run would cancel the steps that run beside this call, perhaps halfway through an effect.
+                # Let the running steps finish first. The end of the run would cancel them, perhaps halfway
+                # through an effect.
                 await self.run.until(lambda: not self.run.running or self.run.is_in_step(), _BRANCH_WAIT)
                 self._spread_suspension()
                 raise
@@ -286,7 +287,7 @@ class Steps:
         return bool(self.table.get(key)["value"])
 
     def own_batch(self) -> Addition:
-        """Returns an addition to the batch that this job is part of."""
+        """Returns an `Addition`, which adds jobs to the batch that this job is part of."""
         self.run.check_alive()
         if (membership := self.job.headers.get("windlass-workflow")) is None:
             raise RuntimeError(f"job {self.job.id} is not part of a batch; use jobs.enqueue_many or run_all")

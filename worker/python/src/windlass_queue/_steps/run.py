@@ -25,7 +25,8 @@ from .._errors import Suspended
 from .branches import Branch, current_branch
 from .scopes import Scope
 
-#: How long a suspended handler may clean up before it is stopped like any other that has no lease, in seconds.
+#: How long a suspended handler may clean up, in seconds. It is then stopped like any handler that has lost
+#: its lease.
 _UNWIND_TIME = 5.0
 
 #: Why a run ends early. `suspended`: the server has ended the lease. `released`: the worker returns the job
@@ -177,8 +178,8 @@ class Run:
             yield
         finally:
             self._add_work(scope, -1)
-        # Raise `Suspended` only after the last running step. Until then, another step may need this one's
-        # value, or a lock that its caller holds.
+        # Raise `Suspended` only when no step is running. A running step may need the value of the step that
+        # has just ended, or a lock that its caller holds.
         if self.ending and not self.running:
             self.check_alive()
 

@@ -40,7 +40,8 @@ class Scope:
     began_at: float = -math.inf
     #: The names that were used here and in inner scopes. The handler's own scope keeps none.
     used: set[Key] = dataclasses.field(default_factory=set)
-    #: The waits of a turn that have not returned, and whether applications send signals to their names.
+    #: The waits of a turn that have not returned, which at the turn's end have lost a race. The flag says
+    #: whether applications send signals to the wait's own name.
     losers: dict[Key, bool] = dataclasses.field(default_factory=dict)
     #: The series that were read here and in inner scopes.
     series: set[str] = dataclasses.field(default_factory=set)
@@ -78,10 +79,9 @@ class Scope:
         return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at, loop=loop)
 
     def record_output(self) -> dict[str, str] | None:
-        """Notes that the scope has emitted output, and returns the members that name the step or loop as its
-        source.
+        """Notes that the scope has emitted output, and returns the JSON members that name its source.
 
-        Returns `None` if the step has already ended.
+        The source is the step or loop. Returns `None` if the step has already ended.
         """
         if self.step is None:
             return {"loop": self.loop} if self.loop else {}

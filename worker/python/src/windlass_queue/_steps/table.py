@@ -17,7 +17,7 @@ from .._core import (
 )
 from .._transport import persist
 
-#: The member of the value that `try_step` saves in place of a result.
+#: When a step has failed, `try_step` saves an object with this single key in place of a result.
 FAILED = "windlass_failed"
 #: The prefix of the steps that hold the answers of `patched`.
 PATCH = "windlass:patch:"
@@ -132,10 +132,9 @@ class StepTable:
         self._awaited.clear()
 
     def pass_handler(self) -> None:
-        """Marks the entries from before the cancellation, and the wait for the job's earlier children, as
-        passed.
+        """Marks the entries that a compensation never reaches as passed.
 
-        A compensation never reaches them.
+        These are the entries from before the cancellation, and the wait for the job's earlier children.
         """
         cancelled_at = float(self._job.headers.get(CANCELLED_AT_HEADER, 0))
         for key, (at, _) in self._unvisited.copy().items():

@@ -21,7 +21,8 @@ from .._core import OutgoingJob
 from .._values import Unreadable, is_validating
 from .._workflows import Workflow
 
-#: The number of values that `find_unfinished` looks at. It also ends the search in a value that contains itself.
+#: The number of values that `find_unfinished` looks at. The limit also ends the search in a value that
+#: contains itself.
 _VALUES_MAX = 100_000
 
 

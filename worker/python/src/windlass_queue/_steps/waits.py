@@ -58,7 +58,7 @@ class _Wait:
     body: dict[str, Any]
     scope: Scope
     branch: Branch
-    #: The version of the run at which it was opened.
+    #: The version of the run at which this entry was queued.
     since: int
     deadline: float = math.inf
     #: The future that the owner of the scope was awaiting when this wait was opened.
@@ -67,7 +67,7 @@ class _Wait:
     #: time up to which the wait is known not to have ended.
     asked_at: float = -math.inf
     open_until: float = -math.inf
-    #: The version of the run at which its end became known, if that was after it was opened.
+    #: The version of the run at which the wait's end became known, or 0 if it was known from the start.
     ended_in: int = 0
     #: Completed when the wait becomes the head, or its turn ends.
     woken: Future[None] = dataclasses.field(default_factory=Future)
@@ -249,7 +249,8 @@ class Waits:
             with run.lock:
                 if run.version != version:
                     return False
-                # A wait that this run has not sent may have ended before this one.
+                # The request also includes the waits that this run has not sent yet, because one of them may
+                # have ended before this one.
                 others = [it for it in self._queue[1:] if not (it.is_step or (has_ended and it.asked_at > -math.inf))]
                 if has_ended and all(self._table.end_of(it.key) for it in reversed(others)):
                     return True
@@ -283,9 +284,7 @@ class Waits:
             return changes == self._changes and not self.loading and (head.is_step or run.is_active())
 
     async def _poll(self, version: int, timeout: float = math.inf) -> None:
-        """Waits for the next transition of the run, or checks the open waits with the server if a check is
-        due.
-        """
+        """Waits for the next transition of the run, or checks the open waits if that is due."""
         asked_at = min((it.asked_at for it in self._open_waits() if self._keeps_order()), default=math.inf)
         if (remaining := asked_at + _POLL_TIME - time.monotonic()) > 0:
             await self._run.until(lambda: self._run.version != version, min(timeout, remaining))
@@ -293,9 +292,7 @@ class Waits:
             await offload(self._check)
 
     async def _let_branches_run(self, wait: _Wait, has_ended: bool, version: int) -> None:
-        """Waits until the other branches are blocked or their time limit has passed, or until the next
-        transition.
-        """
+        """Waits until the other branches are blocked, their time is up, or the run changes."""
         if has_event_loop():
             await _settle()
         elif len(self._queue) > 1 or wait.branch not in (wait.scope.owner, has_ended and self.last_outcome[1]):
@@ -343,9 +340,7 @@ class Waits:
         return _LOCK_TIME if queued or any(is_working(it) for it in tasks if it in self._lock_users) else 0
 
     def _time_for_work(self, wait: _Wait, has_ended: bool) -> float:
-        """Returns how many seconds the head must wait for branches that work outside steps, or 0 if none
-        does.
-        """
+        """Returns how many seconds the head must wait for work outside steps, or 0 if there is none."""
         run, owner, may_have_lost = self._run, wait.scope.owner, wait.since < self.last_outcome[0]
         # An ended wait is delayed only if its turn may have continued without it. If it returned, it would
         # consume a signal that belongs to the next turn.
@@ -394,9 +389,7 @@ class Waits:
                         wait.wake()
 
     def _check(self) -> None:
-        """Registers the open waits with the server and records those that have ended, without suspending the
-        job.
-        """
+        """Sends the open waits to the server and records their ends, without suspending the job."""
         job, order = self._job, self._order
         # `Suspended` can be ignored here, because the head finds out from `Run.ending` that the run has
         # ended.

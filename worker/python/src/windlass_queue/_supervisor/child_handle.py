@@ -141,9 +141,7 @@ class ChildHandle:
         return endings.with_stall(outcome, time.monotonic() - self.status.ticked_at)
 
     def _all_leases(self) -> list[SharedLease]:
-        """Returns the child's leases, with each `due` postponed by the time that its job has waited for the
-        GIL.
-        """
+        """Returns the child's leases, each with `due` postponed by its job's wait for the GIL."""
         return [it._replace(due=it.due + self.gil_watch.wait_of(it)) for it in self.status.read_leases()]
 
     def _leases(self, namespace: int) -> list[SharedLease]:

@@ -157,10 +157,10 @@ class Pool:
         return outcomes
 
     def _wait_until_finished(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
-        """Waits until the process has sent its output and ended its branches, because the report must come
-        after them.
+        """Waits until the process has sent its output and ended its branches.
 
-        Once the jobs are stopped, the wait is limited, because the process must be killed.
+        The report must come after them. Once the jobs are stopped, the wait is limited, because the process
+        must be killed.
         """
         deadline = math.inf
         with contextlib.suppress(ProcessEnded):

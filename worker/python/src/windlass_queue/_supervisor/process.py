@@ -23,7 +23,8 @@ from .targets import TargetError, configure_logging, load
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
-# A forked process would inherit the threads' locks and the connections of its parent.
+# Processes are spawned, because a forked one would inherit the locks of its parent's threads and its
+# connections.
 processes = multiprocessing.get_context("spawn")
 
 

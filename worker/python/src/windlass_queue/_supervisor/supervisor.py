@@ -169,9 +169,7 @@ class Supervisor:
             child.kill("does not respond, although its job was cancelled or has timed out", cause)
 
     def _reap_orphans(self) -> None:
-        """Reaps the processes that handlers have left behind, which the supervisor inherits as process 1 of a
-        container.
-        """
+        """Reaps orphaned processes, which the supervisor inherits if it is process 1 of a container."""
         if sys.platform == "linux" and os.getpid() == 1:
             # `multiprocessing` must collect the status of its own processes.
             own = {child.pid for child in self._children}

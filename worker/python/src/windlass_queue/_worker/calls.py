@@ -105,8 +105,7 @@ class Calls:
             return self._free()
 
     def reserve(self, rank: float, timeout: float) -> int:
-        """Like `free_slots`, but reserves the slots until `unreserve`, so that other fetchers cannot take
-        them.
+        """Like `free_slots`, but keeps the slots from other fetchers until `unreserve`.
 
         Among waiting fetchers, the one with the lowest `rank` is served first.
         """
@@ -197,10 +196,9 @@ class Calls:
         self._finish(call, outcomes)
 
     async def _until_leftovers_end(self, call: Call, outcomes: list[Outcome]) -> None:
-        """Waits for the threads, tasks and subprocesses that the handler has left running, up to the stuck
-        timeout.
+        """Waits for the threads, tasks and subprocesses that the handler has left running.
 
-        A retry must not run at the same time as them.
+        A retry must not run at the same time as them. The wait ends at the stuck timeout.
         """
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
         if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
@@ -252,8 +250,9 @@ class Calls:
             return call.jobs
 
     def _keep(self, call: Call, outcomes: list[Outcome]) -> None:
-        """Records the outcomes of an isolated handler, so that no timeout or stop replaces them while its
-        process ends.
+        """Records the outcomes of an isolated handler as soon as it has ended.
+
+        A timeout or stop can then not replace them while its process ends.
         """
         with self._changed:
             for job, outcome in zip(call.jobs, outcomes, strict=True):

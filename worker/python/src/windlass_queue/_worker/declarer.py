@@ -81,10 +81,9 @@ class Declarer:
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
 
     def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> bool:
-        """Adds topics to a subscription without removing any, because a newer release of the application may
-        need them.
+        """Adds topics to a subscription, and returns `False` if the server is too old for that.
 
-        Returns `False` if the server is too old for that.
+        It removes no topic, because a newer release of the application may have added it.
         """
         try:
             count = self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]

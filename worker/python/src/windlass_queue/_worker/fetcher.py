@@ -49,7 +49,8 @@ _BURST_PAUSE = 0.02
 #: How long a denied fetch is retried after the access token has changed, in seconds. The worker's id belongs
 #: to the old token until the server has removed that token's workers.
 _TOKEN_CHANGE_TIME = 10.0
-#: Returns a job without a handler to its queue for five seconds, after which another worker may take it.
+#: The outcome of a job for which this worker has no handler. The job is snoozed for five seconds, after which
+#: another worker may take it.
 _NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000}, reason="the worker has no handler for this kind")
 
 

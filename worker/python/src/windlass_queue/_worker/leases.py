@@ -105,11 +105,11 @@ class Leases:
             return [job for job in self._held if namespace in (None, job.namespace)]
 
     def confirm_arrivals(self, namespace: int, interrupt: Interrupt) -> bool:
-        """Sends a heartbeat for the jobs whose first one is overdue, and returns whether the worker may
-        fetch.
+        """Sends the overdue first heartbeats of jobs, and returns whether the worker may fetch.
 
-        If a worker fetches again without ever having listed a job, the server concludes that the job has not
-        arrived. It would deliver the job again without counting an attempt, although the handler has run.
+        If a worker fetches again without ever having listed a job in a heartbeat, the server concludes that
+        the job has not arrived. It would deliver the job again without counting an attempt, although the
+        handler has run.
         """
         limit = time.monotonic() - self.duration * _UNLISTED_PART_MAX
         jobs = [job for job in self.held(namespace) if not job.is_listed and job.confirmed_at < limit]
@@ -150,7 +150,8 @@ class Leases:
             now = time.monotonic()
             if self._status is not None:
                 self._status.heartbeat_interval, self._status.alive_at = self.interval, now
-                # This also removes the jobs that have been reported from the shared status.
+                # Update the jobs whose deadlines have moved. The write also removes the reported jobs from
+                # the shared status.
                 self.share([job for job in self.held(namespace) if job.loop_wait or job.outages.total()])
             # A failed heartbeat is repeated at the next tick, because a restarted server waits only three seconds.
             if now + TICK > due and self.renew(namespace, self.held(namespace), interrupt) is None:

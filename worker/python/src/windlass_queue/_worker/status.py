@@ -24,8 +24,8 @@ class SharedLease(NamedTuple):
     timeout_ms: int
     #: `waiting`, `running` or `ended`. A job that ends without having started stays `waiting`.
     phase: str
-    #: The monotonic time after which a waiting job no longer starts, or at which a running job times out, not
-    #: counting its wait for the GIL.
+    #: For a waiting job, the monotonic time after which it may no longer start. For a running job, the time
+    #: of its timeout, without the extension for its wait for the GIL.
     due: float
     #: The system's id of the thread that runs the handler.
     thread: int

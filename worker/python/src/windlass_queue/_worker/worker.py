@@ -394,12 +394,10 @@ class Worker:
         return deadline
 
     def _interrupt_jobs(self) -> None:
-        """Interrupts the remaining handlers, and gives them time to clean up before their jobs can start
-        elsewhere.
-        """
+        """Interrupts the remaining handlers, and lets them clean up before their jobs can start elsewhere."""
         has_jobs = self._calls.interrupt_all() and not self._calls.wait_for_outcomes(STOP_GRACE)
         if self._supervision is not None:
-            # This includes abandoned handlers, whose subprocesses are killed when this process ends.
+            # Mark abandoned handlers too, because their subprocesses are killed when this process ends.
             for call in self._calls.in_progress():
                 call.expect_kill()
         if has_jobs:
