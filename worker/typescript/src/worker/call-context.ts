@@ -1,4 +1,4 @@
-// Identifies the call of a handler that has started the code that is running, also in timers and callbacks.
+// Identifies the handler call to which the running code belongs, including code in timers and callbacks.
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { Producer } from "../client/producer.js";

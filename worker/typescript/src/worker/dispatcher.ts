@@ -204,8 +204,9 @@ export class Dispatcher {
 
   /**
    * Handles a job process that has failed to start. The worker usually continues, because the program may
-   * only lack its database or memory for the moment. It fails if no process has ever started and either the
-   * program is wrong, or `untilEmpty` would make it try for ever.
+   * only lack its database or memory for the moment. The worker stops with the error only if no process has
+   * started before, and either the error is a `WrongProgram` or `untilEmpty` is set, which would never
+   * finish.
    */
   async #afterFailedStart(pool: Pool, jobs: RunningJob[], error: unknown): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;
@@ -307,7 +308,7 @@ export class Dispatcher {
     if (!job.hasEnded) this.#report(job, conclude(job, outcome, this.#log, note));
   }
 
-  /** Returns a job that has not started to its queue. */
+  /** Releases a job that has not started, so that it returns to its queue. */
   release(job: RunningJob): void {
     this.#report(job, RELEASE);
   }

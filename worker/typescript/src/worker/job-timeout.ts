@@ -6,8 +6,8 @@ import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { OutageClock } from "./outage-clock.js";
 
 /**
- * An older server announces a timeout as a cancellation. It counts the time from the delivery, so a
- * cancellation that arrives up to this long before the timeout is treated as that timeout.
+ * How much too early an older server's notice of a timeout may arrive. Such a server counts the timeout from
+ * the delivery, and announces it as a cancellation.
  */
 const SKEW_MS = 1_000;
 /** The shortest time between two checks of a timeout that is being postponed. */

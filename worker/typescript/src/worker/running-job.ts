@@ -478,8 +478,8 @@ export class RunningJob implements JobContext {
   }
 
   /**
-   * Returns whether the worker's stop may have caused an error: it comes from an operation that the signal
-   * `stopping` has aborted, or a subprocess has failed, which may have got the stop signal too.
+   * Returns whether the worker's stop may have caused an error. That is the case if the signal `stopping` has
+   * aborted the operation, or if a subprocess has failed, because it may have got the stop signal too.
    */
   isCausedByStopping(thrown: unknown): boolean {
     if (!this.isWorkerStopping) return false;

@@ -1,4 +1,8 @@
 // The methods of a running job that use steps.
+//
+// A run is one call of the handler, and a turn is one call of a loop's function. The server stores an entry,
+// or record, for each step, wait and signal of a job. A wait is open until a signal or its timeout ends it.
+// In a job with a stored order, steps and waits return in the order of the times of their entries.
 
 import { noOptions } from "../common.js";
 import { addToBatch, runAll } from "./steps/children.js";

@@ -48,8 +48,8 @@ const SLOT_WAIT_MS_MAX = 1_000;
 const DECLARE_AGAIN_MS = 5_000;
 
 /**
- * A set of handlers with its own slots. All handlers of single jobs share one, and each handler of many jobs has its
- * own, so that gathering takes no jobs of other kinds.
+ * A set of handlers with its own slots. All handlers of single jobs share one lane. Each handler of many jobs
+ * has its own, so that gathering for it fetches no jobs of other kinds.
  */
 interface Lane {
   kinds: string[];

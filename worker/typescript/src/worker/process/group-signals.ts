@@ -1,4 +1,5 @@
-// Recognises the failures that a stop signal has caused by reaching the subprocesses too, as with Ctrl-C and systemd.
+// Recognises failures that are caused by a stop signal. Ctrl-C and systemd send the signal to the
+// subprocesses of handlers too, which then fail.
 
 import type { ChildProcess } from "node:child_process";
 import { STOP_SIGNALS } from "../protocol.js";

@@ -63,8 +63,7 @@ export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean)
       // A listener of the application or of another worker decides for itself when the process ends.
       if (process.listenerCount(signal) > 0) return;
       log("info", `ending the process; listen for ${signal} if its shutdown needs more time`);
-      // Kill them here, because a signal ends the process without the event `exit`, whose listener would do
-      // it.
+      // Kill the subprocesses now, because a signal ends the process without the event `exit`.
       killLeftSubprocesses();
       process.kill(process.pid, signal);
     };

@@ -26,7 +26,8 @@ export async function onCancel(
   if (run.onCancelState === "woken") return compensate(run, operation, undo);
   // No step may have an effect before the server knows that it must be undone.
   await run.holdSteps(run.track(operation, () => register(run, operation)));
-  // The requests must not count as work of the handler, which would delay a suspension.
+  // The polling runs outside of the handler's context. Its requests would otherwise count as work of the
+  // handler, and delay a suspension.
   if ((run.producer.options.defaults ?? 0) >= 2028) currentCall.exit(() => stopWhenCancelled(run));
 }
 
@@ -57,8 +58,8 @@ async function register(run: StepRun, operation: Operation): Promise<void> {
 }
 
 /**
- * Runs the compensation, and then ends the run. `onCancel` neither returns nor passes on an error of the
- * compensation, because the handler would then continue with its ordinary work.
+ * Runs the compensation, and then ends the run. The handler's call of `onCancel` does not return or throw the
+ * compensation's error, because the handler would then continue with its ordinary work.
  */
 async function compensate(run: StepRun, operation: Operation, undo: () => unknown): Promise<never> {
   run.onCancelState = "compensating";

@@ -60,7 +60,8 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   // The names of the turn are about to be deleted, so all of its calls must have ended.
   const forgotten = run.calls.forgottenBy(`a turn of ${operation.label}`, (call) => call.turn === turn);
   if (forgotten) run.refuse(`${forgotten}; ${BIND_ADVICE}`);
-  // The signal of a `waitFor` that has lost a race has the wait's name, and must stay for the next turn.
+  // If a `waitFor` has lost a race, its signal must be kept for the next turn. The signal has the same name
+  // as the wait, so that name must not be in `forget`.
   const losers = run.waits
     .abandon(isOwn)
     .flatMap(({ operation: wait }) => (wait.method === "waitFor" ? wait.name : []));

@@ -29,7 +29,7 @@ interface OpenWait {
   openUntil: number;
   /** When the server should next be asked whether the wait has ended, by `performance.now()`. */
   checkAt: number;
-  /** The number of saves that had begun when its end became known. */
+  /** The number of saves that had begun when the wait's end became known. */
   savesBefore: number;
   resolve(end: Known): void;
   reject(error: unknown): void;

@@ -19,7 +19,7 @@ import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
 import { StepValues, type Table } from "./values.js";
 import { WatchedPromise } from "./watched-promise.js";
 
-/** Unwinds an operation after the run has ended. The handler never sees it. */
+/** Is thrown inside an operation to abort it after the run has ended. The handler never sees it. */
 export const RUN_HAS_ENDED = Symbol("the run has ended");
 
 /**
@@ -432,8 +432,8 @@ export class StepRun {
   #isHidden({ inside, isCompensation }: Operation): boolean {
     if (this.job.isInterrupted || this.#phase === "misused") return true;
     if (this.onCancelState === "compensating") return !isCompensation;
-    // After a cancellation, outcomes still return while other steps run, because these may need the value, or
-    // a lock that the caller holds.
+    // After a cancellation, a step's outcome still returns while other steps are running. They may need its
+    // value, or a lock that its caller holds.
     return !inside && this.#hasReached(this.isIdle() ? "cancelled" : "revoked");
   }
 

@@ -19,7 +19,7 @@ export type Table = keyof Forget;
 export interface Known {
   state: StepJson["state"];
   json: string;
-  /** When it was written. Only an entry that was loaded, and that this run has not replaced, has it. */
+  /** When the entry was written. It is set only if the entry was loaded and this run has not replaced it. */
   at?: number;
   deadline?: number | null;
 }

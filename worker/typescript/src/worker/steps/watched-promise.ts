@@ -37,7 +37,8 @@ export class WatchedPromise<Value> extends Promise<Value> {
   static of<Value>(source: Promise<Value>): WatchedPromise<Value> {
     const promise = new WatchedPromise<Value>((resolve, reject) =>
       source.then(resolve, (error) => {
-        // A listener need not catch the end of the run, which would otherwise fail the application's tests.
+        // Code that only listens with `then` need not catch `RunEnded`. The unhandled rejection would
+        // otherwise fail the application's tests.
         if (error instanceof RunEnded) promise.ignoreRejection();
         reject(error);
       }),

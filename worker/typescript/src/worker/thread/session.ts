@@ -52,7 +52,7 @@ const REQUEST_TIMEOUT_MS = 30_000;
 const WITHOUT_LEASE_MS = 600_000;
 const LEAVE_TIMEOUT_MS = 2_000;
 const RACE_WAIT_MS_MIN = 1_000;
-/** How long a server counts as slow after it has responded to both a fetch and its copy. */
+/** How long a server counts as slow after a fetch that was sent on two connections has got both responses. */
 const SLOW_SERVER_MS = 60_000;
 /**
  * A job that has not started this long after it could have returns to its queue, so that a worker that is not
