@@ -115,7 +115,8 @@ impl OpenWaits {
         (!waits.is_empty()).then_some((waits, latest))
     }
 
-    /// Notes that those of `waits` that are still open will end later than `checked`.
+    /// Records that the server has checked `waits`. Those that have not ended were still open at the time
+    /// `checked`.
     pub(super) fn note_sent(&mut self, waits: &[OpenWait], checked: Timestamp) {
         for wait in waits.iter().filter(|wait| self.undecided.contains_key(&wait.name)) {
             self.unsent.remove(&wait.name);

@@ -204,9 +204,10 @@ export class Dispatcher {
 
   /**
    * Handles a job process that has failed to start. The worker usually continues, because the program may
-   * only lack its database or memory for the moment. The worker stops with the error only if no process has
-   * started before, and either the error is a `WrongProgram` or `untilEmpty` is set, which would never
-   * finish.
+   * only lack its database or memory for the moment.
+   *
+   * If no process has started before, a `WrongProgram` stops the worker. With `untilEmpty` any error then
+   * does, because the queue would never become empty.
    */
   async #afterFailedStart(pool: Pool, jobs: RunningJob[], error: unknown): Promise<void> {
     if (jobs.every(({ hasEnded }) => hasEnded)) return;

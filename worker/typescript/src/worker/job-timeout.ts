@@ -6,8 +6,8 @@ import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { OutageClock } from "./outage-clock.js";
 
 /**
- * How much too early an older server's notice of a timeout may arrive. Such a server counts the timeout from
- * the delivery, and announces it as a cancellation.
+ * A cancellation counts as the job's timeout if less than this time is left. An older server announces a
+ * timeout as a cancellation, and its timer starts earlier than the worker's.
  */
 const SKEW_MS = 1_000;
 /** The shortest time between two checks of a timeout that is being postponed. */
@@ -55,7 +55,10 @@ export class JobTimeout {
     return this.#started ? this.#leftSince(this.#started.at) : this.#ms;
   }
 
-  /** Whether a cancellation that arrives now is an older server's notice of this timeout. */
+  /**
+   * Whether an older server would now consider the job timed out. Such a server announces that as a
+   * cancellation.
+   */
   get isDueOnServer(): boolean {
     return this.#leftSince(this.#arrivedAt) < SKEW_MS;
   }

@@ -171,8 +171,8 @@ export class RunningJob implements JobContext {
   }
 
   /**
-   * Whether the run has ended at a suspension, a misuse of steps or a compensation, although the handler has not
-   * returned.
+   * Whether the run has ended before its handler has returned. A suspension, a release, a misuse of steps or
+   * a finished compensation ends it in that way.
    */
   get isInterrupted(): boolean {
     return this.#interruption !== undefined;

@@ -24,8 +24,8 @@ class Order:
         #: two of them have ever run concurrently.
         self._calls: set[Key] = set()
         self._has_branches = False
-        #: The calls that have sent a save and have not queued its outcome yet. Each has the version of the
-        #: run at which it sent the save, in ascending order.
+        #: The calls that have sent a save and have not queued its outcome yet, oldest first. The value is the
+        #: version of the run at which the save was sent.
         self.saving: dict[Key, int] = {}
 
     @contextlib.contextmanager

@@ -180,8 +180,8 @@ class ChildHandle:
     def _outcome_in_silence(self, lease: SharedLease, now: float) -> Outcome | None:
         if lease.phase == "waiting":
             return RELEASED if now > lease.due else None
-        # The additional `REPORT_GRACE` lets `is_stuck` act first. If the process is killed, the job's error
-        # should say so.
+        # Wait `REPORT_GRACE` longer than `is_stuck` does. If the supervisor kills the process, the job then
+        # gets an error that mentions the kill.
         is_overdue = now > lease.due + self._options.stuck_timeout + REPORT_GRACE
         return self._timed_out(lease, "its process did not respond, and the job was abandoned") if is_overdue else None
 

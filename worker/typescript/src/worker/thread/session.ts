@@ -55,8 +55,8 @@ const RACE_WAIT_MS_MIN = 1_000;
 /** How long a server counts as slow after a fetch that was sent on two connections has got both responses. */
 const SLOW_SERVER_MS = 60_000;
 /**
- * A job that has not started this long after it could have returns to its queue, so that a worker that is not
- * blocked can run it.
+ * How long the main thread may take to start a job, in addition to the time for gathering. The job then
+ * returns to its queue, so that a worker that is not blocked can run it.
  */
 const START_WITHIN_MS = 3_000;
 /**
