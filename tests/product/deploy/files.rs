@@ -9,17 +9,15 @@ pub(crate) const MONITORING: &str = "docs/operations/alerts.md";
 /// The page that explains error and log messages.
 pub(crate) const TROUBLESHOOTING: &str = "docs/operations/troubleshooting.md";
 /// The manual's pages for operators.
-const PAGES: [&str; 10] = [
+const PAGES: [&str; 8] = [
     MANUAL,
     MONITORING,
     TROUBLESHOOTING,
     "docs/operations/server.md",
     "docs/operations/upgrade.md",
-    "docs/operations/failures.md",
     "docs/operations/monitoring.md",
     "docs/operations/cluster.md",
     "docs/operations/postgresql.md",
-    "docs/operations/maintenance.md",
 ];
 
 /// The files that build and test the packages. Their flags belong to other programs, and `deploy/check` runs
