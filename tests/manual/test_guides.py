@@ -1,4 +1,4 @@
-"""Runs each guide and recipe in each of its languages against a new server, as docs/guides/README.md describes.
+"""Runs each guide and recipe in each of its languages against a new server, as docs/start/install.md describes.
 
 The program must print the page's `text` block. The page's `sh` blocks run too, in their order; `console` blocks do not.
 """
@@ -18,7 +18,7 @@ from servers import Postgres
 
 # The folder in which `check` has installed the packages.
 PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
-GUIDES = sorted(set(ROOT.glob("docs/guides/*.md")) - {ROOT / "docs/guides/README.md"})
+GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
 # test_live.py runs the recipes that need a browser.
 LIVE = set(ROOT.glob("docs/recipes/live-*.md"))
 PAGES = GUIDES + sorted(set(ROOT.glob("docs/recipes/*.md")) - LIVE)

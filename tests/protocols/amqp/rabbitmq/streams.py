@@ -3,7 +3,7 @@
   streams.py record RABBITMQ_SERVER    runs the program on RabbitMQ, and writes what it has observed
   streams.py check AMQP_PORT    runs the program, and compares what it observes with that file
 
-The program avoids the differences that docs/reference/stream-protocols.md lists.
+The program avoids the differences that docs/reference/streams.md lists.
 For example, it waits for the confirm of each message,
 so that each is a chunk of its own in RabbitMQ.
 """
