@@ -19,7 +19,7 @@ from servers import Postgres
 # The folder in which `check` has installed the packages.
 PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
 GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
-# test_live.py runs the recipes that need a browser.
+# test_live.py runs the recipe that needs a browser.
 LIVE = set(ROOT.glob("docs/recipes/live-*.md"))
 PAGES = GUIDES + sorted(set(ROOT.glob("docs/recipes/*.md")) - LIVE)
 LANGUAGES = ["python", "ts", "rust"]

@@ -1,4 +1,4 @@
-"""Runs the recipes for live output in a browser, and kills their server and their worker."""
+"""Runs the recipe for live output in a browser, in each language, and kills its server and its worker."""
 
 import os
 import secrets
@@ -11,11 +11,11 @@ from browser import Browser
 from pages import ROOT, Shell, blocks, free_port, until
 
 PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
-RECIPES = ROOT / "docs/recipes"
+RECIPE = ROOT / "docs/recipes/live-output.md"
 # The commands of the worker and the web application.
 COMMANDS = {
-    "live-fastapi": ["windlass-worker tasks:jobs", "uvicorn web:app --port $PORT"],
-    "live-node": ["tsx worker.ts", "tsx web.ts"],
+    "python": ["windlass-worker tasks:jobs", "uvicorn web:app --port $PORT"],
+    "typescript": ["tsx worker.ts", "tsx web.ts"],
 }
 # These models wait for a file for each word, and yield its content. So the test sets the pace, and two runs can differ.
 MODELS = {
@@ -43,19 +43,18 @@ export async function* generate(prompt, signal) {
 
 
 @pytest.fixture
-def shell(recipe):
-    """A shell in a folder with the files of the recipe. Both recipes use the same page."""
-    page = [block for block in blocks(RECIPES / "live-node.md") if block.language == "html"]
+def shell():
+    """A shell in a folder with the files of the recipe."""
     path = [PROJECT / "venv/bin", PROJECT / "node_modules/.bin"]
     with tempfile.TemporaryDirectory(dir=PROJECT, ignore_cleanup_errors=True) as folder, Shell(Path(folder), path) as shell:
-        for block in page + blocks(RECIPES / f"{recipe}.md"):
+        for block in blocks(RECIPE):
             if block.file:
                 (shell.folder / block.file).write_text(block.text)
         yield shell
 
 
-@pytest.mark.parametrize("recipe", COMMANDS)
-def test_page_shows_the_exact_text_after_a_reload_kills_and_a_stop(recipe, shell):
+@pytest.mark.parametrize("language", COMMANDS)
+def test_page_shows_the_exact_text_after_a_reload_kills_and_a_stop(language, shell):
     def produce(word, text):
         (shell.folder / "next").write_text(text, "utf-8")
         (shell.folder / "next").rename(shell.folder / word)
@@ -77,7 +76,7 @@ def test_page_shows_the_exact_text_after_a_reload_kills_and_a_stop(recipe, shell
     port = free_port()
     shell.env |= {"PORT": str(port), "WINDLASS_ACCESS_TOKEN_FILE": "admin.token"}
     serve = "windlass server --data-dir data --admin-token-file admin.token"
-    work, web = COMMANDS[recipe]
+    work, web = COMMANDS[language]
     server = shell.start(serve, shell.http)
     shell.run("windlass token create web --role web > web.token")
     worker = shell.start(work)
