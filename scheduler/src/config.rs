@@ -238,19 +238,44 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use super::field::{ROWS, Row};
     use super::*;
+
+    /// Returns the values of all settings after `row` has been set to `text`.
+    fn values_with(row: &Row, text: &str) -> Result<Vec<String>, String> {
+        let (mut config, mut extras) = (Config::default(), ExtraConfig::default());
+        row.set(&mut config, &mut extras, text)?;
+        Ok(ROWS.iter().map(|row| row.get(&config, &extras)).collect())
+    }
 
     #[test]
     fn default_config_is_valid_and_matches_the_documented_defaults() {
-        let config = Config::default();
-        config.validate().expect("the defaults are valid");
-        for field in FIELDS {
-            assert_eq!((field.get)(&config), field.default, "default of {}", field.key);
+        let defaults = || (Config::default(), ExtraConfig::default());
+        Config::default().validate().expect("the defaults are valid");
+        assert_eq!(FIELDS.len(), ROWS.len());
+        for (field, row) in FIELDS.iter().zip(ROWS) {
+            let (mut config, mut extras) = defaults();
+            assert_eq!(row.get(&config, &extras), field.default, "default of {}", field.key);
+            assert_eq!(field.key, row.field.key);
             assert_eq!(field.flag, field.key.replace('_', "-"));
             assert!(field.doc.contains("Defaults to "), "the help of {} states its default", field.key);
-            let mut other = Config::default();
-            (field.set)(&mut other, field.default).expect("a default can be set");
-            assert_eq!(other, config, "setting the default of {} changes nothing", field.key);
+            row.set(&mut config, &mut extras, field.default).expect("a default can be set");
+            let [after, before] = [(config, extras), defaults()].map(|all| format!("{all:?}"));
+            assert_eq!(after, before, "setting the default of {} changes nothing", field.key);
+        }
+    }
+
+    #[test]
+    fn every_setting_has_a_field_of_its_own() {
+        let examples = "true off 2h 20s 64MiB 127.0.0.1:1 memory fsync debug json role http://a/b \
+                        http://a/{trace_id} postgres://a/b eu=postgres://a/b";
+        for row in ROWS {
+            let changes_only_itself = |values: Vec<String>| {
+                let changed = FIELDS.iter().zip(values).filter(|(field, value)| field.default != *value);
+                changed.map(|(field, _)| field.key).eq([row.field.key])
+            };
+            let mut accepted = examples.split(' ').filter_map(|text| values_with(row, text).ok());
+            assert!(accepted.any(changes_only_itself), "no example changes only {}", row.field.key);
         }
     }
 

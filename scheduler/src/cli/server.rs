@@ -47,7 +47,7 @@ pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
         if args.test { (test_flags(args.flags)?, Clock::for_tests()) } else { (args.flags, Clock::system()) };
     let (resolved, mut extras) = resolve_with_extras(&flags, &environment)?;
     if !args.test {
-        extras.common.clock_reference = crate::queue::horizon::ClockReference::Stored;
+        extras.node.common.clock_reference = crate::queue::horizon::ClockReference::Stored;
     }
     let config = resolved.config;
     let printer = start_log(&config)?;
@@ -174,13 +174,7 @@ pub(super) async fn start(
 ) -> Result<RunningNode, CliError> {
     let settings = NodeConfig { clock, ..node_config(config) };
     let outboxes = Outboxes::new(&extras.outboxes.urls, extras.outboxes.poll).map_err(CliError::usage)?;
-    let extras = NodeExtras {
-        outboxes,
-        common: extras.common.clone(),
-        backup: extras.backup.clone(),
-        databases: extras.databases.clone(),
-        rebalance: extras.rebalance,
-    };
+    let extras = NodeExtras { outboxes, ..extras.node.clone() };
     let starting = tokio::task::spawn_blocking(move || Node::start_with(settings, extras));
     tokio::select! {
         started = starting => match started {

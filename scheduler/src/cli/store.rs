@@ -298,7 +298,7 @@ fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<()
         }
         Some(_) => None,
         None => {
-            let backup = resolve_with_extras(&place.trust.server_flags(), &environment)?.1.backup;
+            let backup = resolve_with_extras(&place.trust.server_flags(), &environment)?.1.node.backup;
             flags.credentials.with_role.get_or_insert(backup.with_role);
             backup.location
         }

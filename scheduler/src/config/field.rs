@@ -10,7 +10,12 @@ use std::time::Duration;
 use windlass_core::id::NodeName;
 use windlass_core::{limits, quantity, text};
 
-use super::{Config, LogFormat, StoreKind};
+use super::extras::{
+    backup_interval, backup_keep, backup_to, credentials_text, dashboard_url, database, database_text,
+    trace_url, unless_off, uses_role, webhook, webhook_text,
+};
+use super::outbox::{outbox, outbox_poll, outbox_text};
+use super::{Config, ExtraConfig, LogFormat, StoreKind};
 use crate::node::NodeMemory;
 use crate::store::DatabaseUrl;
 use crate::store::postgres::database::{accepted_off, is_database_url};
@@ -47,59 +52,97 @@ impl Field {
     }
 }
 
-/// Defines a setting whose key is also the name of its field in `Config`. `$read` parses the value and
-/// `$write` formats it.
-macro_rules! setting {
-    ($key:ident $flag:literal $value:literal = $default:expr, $read:ident $write:path, $doc:literal) => {
-        Field {
-            key: stringify!($key),
-            flag: $flag,
-            value: $value,
-            switch: matches!($value.as_bytes(), b"BOOL"),
-            doc: $doc,
-            default: $default,
-            set: |config, text| $read(text).map(|value| config.$key = value),
-            get: |config| $write(&config.$key),
-        }
-    };
+/// One row of the table of settings.
+pub(super) struct Row {
+    pub(super) field: Field,
+    /// Set if the value is stored in [`ExtraConfig`], because the released [`Config`] cannot get more fields.
+    extra: Option<ExtraField>,
 }
 
-/// Defines a setting that `Config` has no field for. `ExtraConfig::set` applies it instead.
-macro_rules! extra_setting {
-    ($key:ident $flag:literal $value:literal = $default:literal, $doc:literal) => {
-        Field {
-            key: stringify!($key),
-            flag: $flag,
-            value: $value,
-            switch: matches!($value.as_bytes(), b"BOOL"),
-            doc: $doc,
-            default: $default,
-            set: |_, _| Ok(()),
-            get: |_| $default.to_owned(),
+/// The equivalents of [`Field::set`] and [`Field::get`] for a field of [`ExtraConfig`].
+struct ExtraField {
+    set: fn(&mut ExtraConfig, &str) -> Result<(), String>,
+    get: fn(&ExtraConfig) -> String,
+}
+
+impl Row {
+    /// Parses a value and stores it in the setting's field.
+    pub(super) fn set(
+        &self,
+        config: &mut Config,
+        extras: &mut ExtraConfig,
+        text: &str,
+    ) -> Result<(), String> {
+        match &self.extra {
+            Some(extra) => (extra.set)(extras, text),
+            None => (self.field.set)(config, text),
+        }
+    }
+
+    /// Formats the setting's current value, without any secret that it contains.
+    pub(super) fn get(&self, config: &Config, extras: &ExtraConfig) -> String {
+        self.extra.as_ref().map_or_else(|| (self.field.get)(config), |extra| (extra.get)(extras))
+    }
+}
+
+/// Defines a row. `$read` parses the value and `$write` formats it. In the first form, the key is also the
+/// name of a field of `Config`. The second form gives the path of a field within `ExtraConfig`, which the
+/// public `Field` cannot reach, so its `set` does nothing and its `get` returns the default. A row
+/// that fits neither form uses `@row`, and supplies these two functions itself.
+macro_rules! setting {
+    ($key:ident $flag:literal $value:literal = $default:expr, $read:ident $write:path, $doc:literal) => {
+        setting!(@row $key $flag $value $default, $doc,
+            |config, text| $read(text).map(|value| config.$key = value), |config| $write(&config.$key), None)
+    };
+    ($key:ident $flag:literal $value:literal = $default:expr, in $($path:ident).+, $read:ident $write:path,
+     $doc:literal) => {
+        setting!(@row $key $flag $value $default, $doc, |_, _| Ok(()), |_| $default.to_owned(), Some(ExtraField {
+            set: |extras, text| $read(text).map(|value| extras.$($path).+ = value),
+            get: |extras| $write(&extras.$($path).+),
+        }))
+    };
+    (@row $key:ident $flag:literal $value:literal $default:expr, $doc:literal, $set:expr, $get:expr,
+     $extra:expr) => {
+        Row {
+            field: Field {
+                key: stringify!($key),
+                flag: $flag,
+                value: $value,
+                switch: matches!($value.as_bytes(), b"BOOL"),
+                doc: $doc,
+                default: $default,
+                set: $set,
+                get: $get,
+            },
+            extra: $extra,
         }
     };
 }
 
 /// All settings, in the order in which the help and the manual list them.
-pub const FIELDS: &[Field] = &[
+pub const FIELDS: &[Field] = &{
+    let mut fields = [const { Field { ..ROWS[0].field } }; ROWS.len()];
+    let mut index = 0;
+    while index < ROWS.len() {
+        fields[index] = Field { ..ROWS[index].field };
+        index += 1;
+    }
+    fields
+};
+
+/// The table of settings. A new setting needs a row here, and a field within [`ExtraConfig`].
+pub(super) const ROWS: &[Row] = &[
     setting!(data_dir "data-dir" "DIR" = "./windlass-data", path path_text,
         "Directory of the embedded store. It is created if missing, and only one process can use it at a \
          time. Defaults to ./windlass-data"),
     setting!(require_store "require-store" "BOOL" = "false", boolean bool::to_string,
         "Refuse to start if the data directory has no store, instead of creating an empty one. Set this \
          after the first start, so that an unmounted disk causes an error. Defaults to false"),
-    Field {
-        key: "store",
-        flag: "store",
-        value: "ENGINE|URL",
-        switch: false,
-        doc: "Where jobs are stored: sled (in the data directory), memory (lost on exit), or the URL of a \
-            PostgreSQL database that several servers can share, such as \
-            postgres://user@host/database?sslmode=require. Defaults to sled",
-        default: "sled",
-        set: store,
-        get: |c| c.database.as_ref().map_or_else(|| c.store.name().to_owned(), DatabaseUrl::place),
-    },
+    setting!(@row store "store" "ENGINE|URL" "sled",
+        "Where jobs are stored: sled (in the data directory), memory (lost on exit), or the URL of a \
+         PostgreSQL database that several servers can share, such as \
+         postgres://user@host/database?sslmode=require. Defaults to sled",
+        store, |c| c.database.as_ref().map_or_else(|| c.store.name().to_owned(), DatabaseUrl::place), None),
     setting!(store_file "store-file" "FILE|none" = "none", file file_text,
         "File containing the PostgreSQL URL, which keeps the password off the command line. Overrides \
          --store. Defaults to none"),
@@ -151,16 +194,9 @@ pub const FIELDS: &[Field] = &[
     setting!(advertise "advertise" "HOST|auto" = "auto", advertise auto_text,
         "Host name or IP address at which other servers can reach this server, or auto for the addresses \
          that it listens on. Defaults to auto"),
-    Field {
-        key: "seed",
-        flag: "seed",
-        value: "HOST:PORT,…|none",
-        switch: false,
-        doc: "Comma-separated gossip addresses of other servers to contact at startup. Defaults to none",
-        default: "none",
-        set: seeds,
-        get: |c| list_text(&c.seeds),
-    },
+    setting!(@row seed "seed" "HOST:PORT,…|none" "none",
+        "Comma-separated gossip addresses of other servers to contact at startup. Defaults to none",
+        seeds, |c| list_text(&c.seeds), None),
     setting!(insecure_bind "insecure-bind" "BOOL" = "false", boolean bool::to_string,
         "Allow listening on addresses that other machines can reach, even if no access token exists. \
          Defaults to false"),
@@ -183,55 +219,62 @@ pub const FIELDS: &[Field] = &[
         "How long a job id generated by a client library or the server is remembered after the job has \
          ended. This can be short, because only the process that generated an id sends it again. Defaults \
          to 10m"),
-    extra_setting!(outbox "outbox" "URL|none" = "none",
+    setting!(outbox "outbox" "URL|none" = "none", in outboxes.urls, outbox outbox_text,
         "URL of an application's PostgreSQL database whose table windlass_outbox is turned into jobs. \
          `windlass outbox sql` prints the table. Defaults to none"),
-    extra_setting!(outbox_file "outbox-file" "FILE|none" = "none",
+    setting!(outbox_file "outbox-file" "FILE|none" = "none", in outboxes.file, file file_text,
         "File with up to 16 outboxes, one per line in the form NAME URL, or NAMESPACE/NAME URL for a \
          namespace other than default. It keeps passwords out of the process list. Defaults to none"),
-    extra_setting!(outbox_poll "outbox-poll" "DURATION" = "100ms",
+    setting!(outbox_poll "outbox-poll" "DURATION" = "100ms", in outboxes.poll, outbox_poll span_text,
         "Interval at which an outbox is checked for new rows, from 10ms to 1h. Defaults to 100ms"),
-    extra_setting!(database "database" "NAME=URL|none" = "none",
+    setting!(database "database" "NAME=URL|none" = "none", in node.databases, database database_text,
         "An additional PostgreSQL database that namespaces can be stored in. Every node needs it under the \
          same name. Defaults to none"),
-    extra_setting!(database_file "database-file" "FILE|none" = "none",
+    setting!(database_file "database-file" "FILE|none" = "none", in database_file, file file_text,
         "File with additional databases, one per line in the form NAME URL. It keeps passwords out of the \
          process list. Defaults to none"),
-    extra_setting!(rebalance "rebalance" "on|off" = "on",
+    setting!(rebalance "rebalance" "on|off" = "on", in node.rebalance, on_off on_off_text,
         "Whether this node hands namespaces over to nodes that own fewer. Pins and drains apply in either \
          case. Defaults to on"),
-    extra_setting!(alert_url "alert-url" "URL|none" = "none",
+    setting!(alert_url "alert-url" "URL|none" = "none", in node.common.alerts.url, webhook webhook_text,
         "URL to which alerts are posted when they begin and end, such as an incoming webhook of Slack or \
          Mattermost. Defaults to none"),
-    extra_setting!(alert_url_file "alert-url-file" "FILE|none" = "none",
+    setting!(alert_url_file "alert-url-file" "FILE|none" = "none", in alert_url_file, file file_text,
         "File containing that URL, which keeps it off the command line. Overrides \
          --alert-url. Defaults to none"),
-    extra_setting!(ping_url "ping-url" "URL|none" = "none",
+    setting!(ping_url "ping-url" "URL|none" = "none", in node.common.alerts.ping, webhook webhook_text,
         "URL that gets a GET request every minute, so that an outside monitor notices a dead \
          server. Defaults to none"),
-    extra_setting!(dashboard_url "dashboard-url" "URL|none" = "none",
+    setting!(dashboard_url "dashboard-url" "URL|none" = "none",
+        in node.common.alerts.dashboard, dashboard_url optional_text,
         "Address of the dashboard in the links of alerts. Without it, they use the HTTP port and the first \
          name of --hosts or --advertise. Defaults to none"),
-    extra_setting!(backup_to "backup-to" "DIR|URL|none" = "none",
+    setting!(backup_to "backup-to" "DIR|URL|none" = "none", in node.backup.location, backup_to optional_text,
         "Back up the embedded store continuously, to a directory on another disk or to s3://BUCKET/PREFIX. \
          Defaults to none"),
-    extra_setting!(backup_keep "backup-keep" "DURATION" = "3d",
+    setting!(backup_keep "backup-keep" "DURATION" = "3d",
+        in node.backup.settings.keep_ms, backup_keep ms_text,
         "How far back the continuous backup can be restored, at least 1h. Defaults to 3d"),
-    extra_setting!(backup_interval "backup-interval" "DURATION" = "1s",
+    setting!(backup_interval "backup-interval" "DURATION" = "1s",
+        in node.backup.interval, backup_interval span_text,
         "Shortest time between two uploads of the continuous backup, from 100ms to 1m. Defaults to 1s"),
-    extra_setting!(backup_credentials "backup-credentials" "keys|role" = "keys",
+    setting!(backup_credentials "backup-credentials" "keys|role" = "keys",
+        in node.backup.with_role, uses_role credentials_text,
         "How to sign in to the bucket: with the keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or with \
          the role of the machine or pod. Defaults to keys"),
-    extra_setting!(backup_take_over "backup-take-over" "RUN|none" = "none",
+    setting!(backup_take_over "backup-take-over" "RUN|none" = "none",
+        in node.backup.settings.take_over, unless_off optional_text,
         "Continue a backup that another data directory has written. The server's alert names the run. \
          Defaults to none"),
-    extra_setting!(trace_url "trace-url" "URL|none" = "none",
+    setting!(trace_url "trace-url" "URL|none" = "none", in node.common.trace_url, trace_url optional_text,
         "URL of a trace in your tracing system, with {trace_id} in place of its id. The page of a job links to \
          it. Defaults to none"),
-    extra_setting!(celery_failures "celery-failures" "BOOL" = "false",
+    setting!(celery_failures "celery-failures" "BOOL" = "false",
+        in node.common.celery_failures, boolean bool::to_string,
         "Store a Celery task that raises an exception as a dead job with its traceback. The Celery workers \
          must be started with -E. Defaults to false"),
-    extra_setting!(reserve_management "reserve-management" "BOOL" = "false",
+    setting!(reserve_management "reserve-management" "BOOL" = "false",
+        in node.common.reserve_management, boolean bool::to_string,
         "Let only cluster tokens manage namespaces, cluster tokens and nodes. Otherwise the tokens of the \
          namespace default may do so too. Defaults to false"),
     setting!(log "log" "FILTER" = "info", log_filter String::clone,
@@ -363,12 +406,24 @@ fn list_text(all: &[impl Borrow<str>]) -> String {
     if all.is_empty() { "none".to_owned() } else { all.join(",") }
 }
 
-pub(super) fn file(text: &str) -> Result<Option<PathBuf>, String> {
-    if text == "none" { Ok(None) } else { path(text).map(Some) }
+/// Parses a value with `read`, unless it is `none`.
+pub(super) fn optional<T>(
+    text: &str,
+    read: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<Option<T>, String> {
+    if text == "none" { Ok(None) } else { read(text).map(Some) }
 }
 
-pub(super) fn file_text(path: &Option<PathBuf>) -> String {
-    path.as_ref().map_or_else(|| "none".to_owned(), |path| path_text(path))
+pub(super) fn optional_text(value: &Option<impl ToString>) -> String {
+    value.as_ref().map_or_else(|| "none".to_owned(), ToString::to_string)
+}
+
+fn file(text: &str) -> Result<Option<PathBuf>, String> {
+    optional(text, path)
+}
+
+fn file_text(path: &Option<PathBuf>) -> String {
+    optional_text(&path.as_deref().map(path_text))
 }
 
 fn address(text: &str) -> Result<SocketAddr, String> {
@@ -387,12 +442,20 @@ fn optional_address_text(address: &Option<SocketAddr>) -> String {
     address.map_or_else(|| "off".to_owned(), |at| at.to_string())
 }
 
-pub(super) fn boolean(text: &str) -> Result<bool, String> {
+fn boolean(text: &str) -> Result<bool, String> {
     match &*text.to_ascii_lowercase() {
         "true" | "1" | "yes" | "on" => Ok(true),
         "false" | "0" | "no" | "off" => Ok(false),
         _ => Err("neither true nor false".to_owned()),
     }
+}
+
+fn on_off(text: &str) -> Result<bool, String> {
+    boolean(text).map_err(|_| "neither on nor off".to_owned())
+}
+
+fn on_off_text(is_on: &bool) -> String {
+    if *is_on { "on" } else { "off" }.to_owned()
 }
 
 fn remembered(text: &str) -> Result<Duration, String> {
@@ -409,6 +472,10 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 pub(super) fn span_text(time: &Duration) -> String {
     humantime::format_duration(*time).to_string()
+}
+
+fn ms_text(ms: &u64) -> String {
+    quantity::duration_text(*ms)
 }
 
 fn log_filter(text: &str) -> Result<String, String> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::text;
 
-use super::field::{duration, file, file_text, span_text};
+use super::field::{duration, optional_text, span_text};
 use super::resolve::from_file;
 use super::{Config, ConfigError};
 use crate::store::DatabaseUrl;
@@ -25,42 +25,22 @@ const POLL_MAX: Duration = Duration::from_secs(3_600);
 const REMEMBER_IDS_MIN: Duration = Duration::from_secs(3_600);
 
 /// The settings `outbox`, `outbox_file` and `outbox_poll`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct OutboxConfig {
     /// The name and the database of each outbox.
     pub(crate) urls: Vec<(String, DatabaseUrl)>,
     /// The pause between two reads of an outbox that has no backlog.
     pub(crate) poll: Duration,
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
+}
+
+impl Default for OutboxConfig {
+    fn default() -> OutboxConfig {
+        OutboxConfig { urls: Vec::new(), poll: Duration::from_millis(100), file: None }
+    }
 }
 
 impl OutboxConfig {
-    /// Applies a setting, and returns its value for display. Returns `None` if the setting is not about
-    /// outboxes.
-    pub(super) fn set(&mut self, key: &str, text: &str) -> Result<Option<String>, String> {
-        Ok(Some(match key {
-            "outbox" if text == "none" => text.to_owned(),
-            "outbox" => {
-                let url = DatabaseUrl::parse(text).map_err(|why| format!("invalid: {why}"))?;
-                let place = url.place();
-                self.add(DEFAULT_NAME, url)?;
-                place
-            }
-            "outbox_file" => {
-                self.file = file(text)?;
-                file_text(&self.file)
-            }
-            "outbox_poll" => {
-                self.poll = duration(text)?;
-                if !(POLL_MIN..=POLL_MAX).contains(&self.poll) {
-                    return Err(format!("not between {} and {}", span_text(&POLL_MIN), span_text(&POLL_MAX)));
-                }
-                span_text(&self.poll)
-            }
-            _ => return Ok(None),
-        }))
-    }
-
     /// Reads `outbox_file`, and checks the outboxes against the other settings.
     pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
         if let Some(path) = self.file.clone() {
@@ -99,10 +79,7 @@ impl OutboxConfig {
                  digits and _ - ."
             ));
         }
-        self.add(name, url_of_line(url)?)
-    }
-
-    fn add(&mut self, name: &str, url: DatabaseUrl) -> Result<(), String> {
+        let url = url_of_line(url)?;
         if let Some((other, _)) = self.urls.iter().find(|(other, known)| other == name || *known == url) {
             return Err(format!("the outbox {other} has the same name or the same URL"));
         }
@@ -112,6 +89,22 @@ impl OutboxConfig {
         self.urls.push((name.to_owned(), url));
         Ok(())
     }
+}
+
+pub(super) fn outbox(text: &str) -> Result<Vec<(String, DatabaseUrl)>, String> {
+    if text == "none" {
+        return Ok(Vec::new());
+    }
+    Ok(vec![(DEFAULT_NAME.to_owned(), DatabaseUrl::parse(text).map_err(|why| format!("invalid: {why}"))?)])
+}
+
+pub(super) fn outbox_text(urls: &[(String, DatabaseUrl)]) -> String {
+    optional_text(&urls.first().map(|(_, url)| url.place()))
+}
+
+pub(super) fn outbox_poll(text: &str) -> Result<Duration, String> {
+    let poll = Some(duration(text)?).filter(|poll| (POLL_MIN..=POLL_MAX).contains(poll));
+    poll.ok_or_else(|| format!("not between {} and {}", span_text(&POLL_MIN), span_text(&POLL_MAX)))
 }
 
 /// Calls `add` for each line of a file, except blank lines and comments. Errors get the line's number.

@@ -4,8 +4,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::field::ROWS;
 use super::{
-    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FIELDS, FILE_NAME, FILE_SYSTEM,
+    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FILE_NAME, FILE_SYSTEM,
     ServerFlags, StoreKind, file,
 };
 use windlass_core::text;
@@ -55,7 +56,7 @@ pub struct Setting {
 pub struct Resolved {
     /// The validated configuration.
     pub config: Config,
-    /// The effective values, in the order of [`FIELDS`].
+    /// The effective values, in the order of [`FIELDS`](super::FIELDS).
     pub settings: Vec<Setting>,
     /// The file that was read, if any.
     pub file: Option<PathBuf>,
@@ -90,8 +91,9 @@ pub(crate) fn resolve_with_extras(
         None => (None, Vec::new()),
     };
     let (mut config, mut extras) = (Config::default(), ExtraConfig::default());
-    let mut settings = Vec::with_capacity(FIELDS.len());
-    for field in FIELDS {
+    let mut settings = Vec::with_capacity(ROWS.len());
+    for row in ROWS {
+        let field = &row.field;
         let flag = flags.given.get(field.key).map(|v| (v.clone(), Origin::Flag(field.flag)));
         // Docker Compose turns an unset variable into an empty one.
         let given = |v: &String| !text::value(v).is_empty();
@@ -115,8 +117,7 @@ pub(crate) fn resolve_with_extras(
                  needed"
             )));
         }
-        let applied = (field.set)(&mut config, bare).and_then(|()| extras.set(field.key, bare));
-        let shown = applied.map_err(|reason| {
+        row.set(&mut config, &mut extras, bare).map_err(|reason| {
             // Do not print values that may contain a secret. Users sometimes pass a secret where a file name
             // is expected.
             let is_secret = value.contains("://")
@@ -128,11 +129,10 @@ pub(crate) fn resolve_with_extras(
                 field.key, field.default
             ))
         })?;
-        settings.push(Setting {
-            key: field.key,
-            value: shown.unwrap_or_else(|| (field.get)(&config)),
-            origin,
-        });
+        // The settings of the backup are shown as the user wrote them, and all others in their standard form.
+        let value =
+            if field.key.starts_with("backup_") { bare.to_owned() } else { row.get(&config, &extras) };
+        settings.push(Setting { key: field.key, value, origin });
     }
     configure_database(&mut config, &mut settings)?;
     config.faktory_password = faktory_password(&config, env)?;

@@ -82,7 +82,7 @@ impl MoreDatabases {
         let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
         let text = "store: the server configuration does not use PostgreSQL; pass --store or --store-file";
         let main = resolved.config.database.ok_or_else(|| CliError::usage(text))?;
-        Ok(DatabaseUrls { main, named: extras.databases })
+        Ok(DatabaseUrls { main, named: extras.node.databases })
     }
 }
 
