@@ -58,12 +58,11 @@ mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
 pub(crate) use dead_letter::forward_dead_letters;
-pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags};
+pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
 pub(crate) use returns::return_dead_letters;
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::{AmqpState, AmqpStateParts};
-pub(crate) use streams::STREAM_ARGUMENTS;
 
 /// Maximum number of channels per connection.
 pub const CHANNELS_MAX: u16 = 2_047;

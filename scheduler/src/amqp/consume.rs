@@ -7,14 +7,16 @@
 //!   messages.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
-use windlass_core::queue::Command;
+use windlass_core::job::JobState;
+use windlass_core::queue::{Command, Queue};
 
-use super::declare::{CONSUMER_TIMEOUT, consumer_timeout_ms, ready};
+use super::declare::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::direct_reply::REPLY_TO;
-use super::error::{AmqpError, ReplyCode};
+use super::error::{AmqpError, ReplyCode, refused};
 use super::field_table::{FieldTable, FieldValue};
 use super::frame::put_content;
 use super::message::DeliveredJob;
@@ -47,6 +49,13 @@ pub(super) struct Consume {
     pub(super) exclusive: bool,
     pub(super) no_wait: bool,
     pub(super) arguments: FieldTable,
+}
+
+/// Returns the number of ready messages in a queue, including those that are still being published.
+pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
+    let counts = queue.read(Queue::snapshot).await.map_err(refused)?.counts;
+    let ready = counts.get(&JobState::Ready).copied().unwrap_or(0);
+    Ok(u32::try_from(ready + queue.figures().published.load(Ordering::Relaxed)).unwrap_or(u32::MAX))
 }
 
 impl AmqpSession {

@@ -1,4 +1,5 @@
-//! Parses the arguments of declare and bind methods, and converts errors into AMQP errors.
+//! Parses the arguments with which RabbitMQ's clients and definitions declare queues, streams, exchanges and
+//! bindings. An error is the text for the client.
 //!
 //! - A name may have spaces around it. JSON fields and command line arguments ignore those of a plain name;
 //!   URL paths, the dashboard, `queue delete` and Rust's `declared_queue` use the exact name.
@@ -7,93 +8,13 @@
 //! - `x-expires` counts from the last use through any port, and restarts when a server starts or takes over.
 //! - Messages that wait for a delayed retry prevent `if-empty`.
 
-use std::sync::atomic::Ordering;
-
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
+use windlass_core::job::amqp::{FieldTable, FieldValue};
 use windlass_core::limits;
-use windlass_core::queue::Queue;
-use windlass_core::requests::{ApiError, ErrorCode, ExchangeKind};
+use windlass_core::requests::{ExchangeKind, StreamLimits};
 use windlass_core::routing::{
     Binding, DeadLetterTarget, DeclaredOptions, DelayedRetry, Destination, ExchangeRecord, HeaderRule,
-    HeaderValue, OptionArguments, QueueSettings, QueueType, RetriedReturns, RoutingError, Topology,
+    HeaderValue, OptionArguments, QueueSettings, QueueType, RetriedReturns, Topology,
 };
-
-use super::error::{AmqpError, ReplyCode};
-use super::field_table::{FieldTable, FieldValue};
-use crate::queue::QueueHandle;
-
-/// Parses a queue name.
-///
-/// # Errors
-/// Returns `PRECONDITION_FAILED` if Windlass does not allow the name.
-pub(super) fn queue_name(text: &str) -> Result<QueueName, AmqpError> {
-    QueueName::new(text).map_err(|error| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, error.0))
-}
-
-/// Converts an error of a queue or the store into an AMQP error.
-pub(super) fn refused(error: ApiError) -> AmqpError {
-    let code = match error.code {
-        ErrorCode::Denied => ReplyCode::ACCESS_REFUSED,
-        ErrorCode::NotFound => ReplyCode::NOT_FOUND,
-        ErrorCode::Invalid | ErrorCode::TooLarge | ErrorCode::Conflict => ReplyCode::PRECONDITION_FAILED,
-        ErrorCode::Internal | ErrorCode::StoreFailed => ReplyCode::INTERNAL_ERROR,
-        _ => ReplyCode::RESOURCE_ERROR,
-    };
-    AmqpError {
-        ends_connection: code == ReplyCode::INTERNAL_ERROR,
-        ..AmqpError::channel(code, error.message)
-    }
-}
-
-impl From<RoutingError> for AmqpError {
-    /// Uses RabbitMQ's error texts, because client programs match on them.
-    fn from(error: RoutingError) -> AmqpError {
-        let (code, text) = match error {
-            RoutingError::NoExchange(name) => {
-                (ReplyCode::NOT_FOUND, format!("no exchange '{name}' in vhost '/'"))
-            }
-            RoutingError::NoQueue(name) => (ReplyCode::NOT_FOUND, format!("no queue '{name}' in vhost '/'")),
-            RoutingError::Differs { setting, name } => {
-                let text = format!("inequivalent arg '{setting}' for '{name}' in vhost '/'");
-                (ReplyCode::PRECONDITION_FAILED, text)
-            }
-            RoutingError::Reserved(name) => {
-                let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
-                (ReplyCode::ACCESS_REFUSED, text)
-            }
-            RoutingError::ExchangeInUse(name) => {
-                (ReplyCode::PRECONDITION_FAILED, format!("exchange '{name}' in vhost '/' in use"))
-            }
-            RoutingError::Internal(name) => {
-                let text = format!("cannot publish to internal exchange '{name}' in vhost '/'");
-                (ReplyCode::ACCESS_REFUSED, text)
-            }
-            RoutingError::Locked(name) => {
-                let text = format!(
-                    "cannot obtain exclusive access to locked queue '{name}' in vhost '/'; another connection \
-                     owns it, or it exists as a permanent queue, which `windlass queue delete` removes"
-                );
-                (ReplyCode::RESOURCE_LOCKED, text)
-            }
-            RoutingError::QueueInUse(name) => {
-                (ReplyCode::ACCESS_REFUSED, format!("queue '{name}' in vhost '/' in exclusive use"))
-            }
-            RoutingError::HasConsumers(name) => {
-                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' in use"))
-            }
-            RoutingError::NotEmpty(name) => {
-                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' not empty"))
-            }
-            RoutingError::ReservedQueue(_) | RoutingError::DefaultExchange | RoutingError::Denied { .. } => {
-                (ReplyCode::ACCESS_REFUSED, error.to_string())
-            }
-            full @ RoutingError::Full { .. } => (ReplyCode::RESOURCE_ERROR, full.to_string()),
-            RoutingError::Failed(error) => return refused(error),
-        };
-        AmqpError::channel(code, text)
-    }
-}
 
 /// The argument of `queue.declare` that limits how long a consumer may hold a message.
 pub(super) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
@@ -118,6 +39,11 @@ pub(crate) const QUEUE_ARGUMENTS: [&str; 17] = [
     "x-windlass-eta",
 ];
 
+const MAX_AGE: &str = "x-max-age";
+const MAX_BYTES: &str = "x-max-length-bytes";
+/// The arguments of `queue.declare` that have an effect on a stream.
+pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
+
 /// The argument of `exchange.declare` that names the alternate exchange.
 pub(super) const ALTERNATE: &str = "alternate-exchange";
 /// The argument that says how a delayed exchange routes.
@@ -125,9 +51,14 @@ const DELAYED_TYPE: &str = "x-delayed-type";
 /// The arguments of `exchange.declare` that have an effect.
 pub(crate) const EXCHANGE_ARGUMENTS: [&str; 2] = [ALTERNATE, DELAYED_TYPE];
 
+/// Returns the error for an argument, in the words of RabbitMQ.
+pub(super) fn invalid(name: &str, why: &str) -> String {
+    format!("invalid arg '{name}': {why}")
+}
+
 /// Computes the value of [`Binding::arguments`]. It does not depend on the order of the arguments or the
 /// width of integers.
-pub(super) fn arguments_digest(arguments: &FieldTable) -> Option<u64> {
+fn arguments_digest(arguments: &FieldTable) -> Option<u64> {
     let encode = |(name, value): (&str, FieldValue<'_>)| {
         let (tag, bytes) = match value {
             FieldValue::Bool(value) => (b't', vec![value.into()]),
@@ -168,15 +99,11 @@ pub(super) struct ExchangeFlags {
 /// Parses the flags and arguments of `queue.declare` into queue settings.
 ///
 /// # Errors
-/// Returns `PRECONDITION_FAILED` if an argument has an invalid value.
+/// Fails if an argument has an invalid value.
 pub(super) fn settings_of(
     QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
     arguments: &FieldTable,
-) -> Result<QueueSettings, AmqpError> {
-    let invalid = |name: &str, what: &str| {
-        let text = format!("invalid arg '{name}': {what}");
-        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
-    };
+) -> Result<QueueSettings, String> {
     let number = |name: &str, least: i64, most: i64| match arguments.get(name) {
         None => Ok(None),
         Some(FieldValue::Integer(value)) if (least..=most).contains(&value) => Ok(u64::try_from(value).ok()),
@@ -240,22 +167,19 @@ pub(super) fn settings_of(
 /// Parses the arguments of `queue.declare` that are not [settings](settings_of).
 ///
 /// # Errors
-/// Returns `PRECONDITION_FAILED` if one has an invalid value.
-pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, AmqpError> {
-    let invalid = |name: &str, what: &str| {
-        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, format!("invalid arg '{name}': expected {what}"))
-    };
+/// Fails if one has an invalid value.
+pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, String> {
     let delay = |name: &str, default: Option<u64>| match (arguments.get(name), default) {
         (Some(FieldValue::Integer(ms @ 0..)), _) => Ok(ms.unsigned_abs().min(limits::DELAY_MS_MAX)),
         (None, Some(ms)) => Ok(ms),
-        _ => Err(invalid(name, "a number of milliseconds")),
+        _ => Err(invalid(name, "expected a number of milliseconds")),
     };
     let returns = match arguments.get("x-delayed-retry-type") {
         None | Some(FieldValue::Text("disabled")) => None,
         Some(FieldValue::Text("all")) => Some(RetriedReturns::All),
         Some(FieldValue::Text("failed")) => Some(RetriedReturns::Failed),
         Some(FieldValue::Text("returned")) => Some(RetriedReturns::Returned),
-        Some(_) => return Err(invalid("x-delayed-retry-type", "disabled, all, failed or returned")),
+        Some(_) => return Err(invalid("x-delayed-retry-type", "expected disabled, all, failed or returned")),
     };
     let mut options = DeclaredOptions::default();
     options.keeps_dead_letters = arguments.text("x-dead-letter-strategy") == Some("at-least-once");
@@ -268,8 +192,8 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Amqp
     Ok(options)
 }
 
-/// Reads [`CONSUMER_TIMEOUT`]. Other values than positive numbers are not refused, because programs that
-/// send them must still be able to declare their queues.
+/// Reads [`CONSUMER_TIMEOUT`]. A value that is not a positive number is ignored instead of refused, because
+/// programs that send one must still be able to declare their queues.
 pub(super) fn consumer_timeout_ms(arguments: &FieldTable) -> Option<u64> {
     let Some(FieldValue::Integer(ms @ 1..)) = arguments.get(CONSUMER_TIMEOUT) else { return None };
     Some(ms.unsigned_abs().min(limits::DELAY_MS_MAX))
@@ -287,42 +211,77 @@ pub(super) fn option_arguments(arguments: &FieldTable) -> OptionArguments {
     own
 }
 
-fn queue_type(text: Option<&str>) -> Result<QueueType, AmqpError> {
+fn queue_type(text: Option<&str>) -> Result<QueueType, String> {
     let why = match text {
         None | Some("classic") => return Ok(QueueType::Classic),
         Some("quorum") => return Ok(QueueType::Quorum),
         Some(other) => format!("unsupported queue type '{other}'; use classic, quorum or stream"),
     };
-    Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, format!("invalid arg 'x-queue-type': {why}")))
+    Err(invalid("x-queue-type", &why))
 }
 
-/// Returns the number of ready messages in a queue, including those that are still being published.
-pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
-    let counts = queue.read(Queue::snapshot).await.map_err(refused)?.counts;
-    let ready = counts.get(&JobState::Ready).copied().unwrap_or(0);
-    Ok(u32::try_from(ready + queue.figures().published.load(Ordering::Relaxed)).unwrap_or(u32::MAX))
+/// Parses an age in RabbitMQ's form, such as `7D`, into milliseconds.
+pub(crate) fn age_ms(text: &str) -> Option<u64> {
+    const DAY: u64 = 24 * 3_600;
+    let units = [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY), ('h', 3_600), ('m', 60), ('s', 1)];
+    let (digits, seconds) =
+        units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, seconds)))?;
+    let count: u64 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+    count.checked_mul(seconds * 1_000)
+}
+
+/// Returns the limits that `queue.declare` asks for, or `None` if it does not declare a stream.
+///
+/// # Errors
+/// Fails for a flag or argument that a stream cannot have.
+pub(super) fn stream_limits(
+    QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
+    arguments: &FieldTable,
+) -> Result<Option<StreamLimits>, String> {
+    if arguments.text("x-queue-type") != Some("stream") {
+        return Ok(None);
+    }
+    let flags = [("non-durable", !durable), ("exclusive-owner", exclusive), ("auto-delete", auto_delete)];
+    if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) {
+        return Err(format!("invalid property '{flag}' for a stream"));
+    }
+    // A policy for all queues may also give a stream a consumer timeout, which is ignored there.
+    let is_for_queues = |name: &&str| {
+        QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name) && *name != CONSUMER_TIMEOUT
+    };
+    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_queues) {
+        return Err(invalid(name, "a stream has only x-max-age and x-max-length-bytes"));
+    }
+    let age = |_| {
+        let age = arguments.text(MAX_AGE).and_then(age_ms).filter(|ms| *ms > 0);
+        age.ok_or_else(|| {
+            invalid(MAX_AGE, "expected a number and one of the units Y, M, D, h, m, s, such as 7D")
+        })
+    };
+    let bytes = |value| match value {
+        FieldValue::Integer(bytes @ 0..) => Ok(bytes.unsigned_abs()),
+        _ => Err(invalid(MAX_BYTES, "expected a number of bytes")),
+    };
+    let max_age_ms = arguments.get(MAX_AGE).map(age).transpose()?;
+    Ok(Some(StreamLimits { max_age_ms, max_bytes: arguments.get(MAX_BYTES).map(bytes).transpose()? }))
 }
 
 /// Parses the type, flags and arguments of `exchange.declare`.
 ///
 /// # Errors
-/// Returns `PRECONDITION_FAILED` for an unknown type. Only the channel is closed, so that a program can fall
-/// back to another type.
+/// Fails for an unknown type.
 pub(super) fn exchange_record(
     type_name: &str,
     ExchangeFlags { durable, auto_delete, internal }: ExchangeFlags,
     arguments: &FieldTable,
-) -> Result<ExchangeRecord, AmqpError> {
+) -> Result<ExchangeRecord, String> {
     let is_delayed = type_name == "x-delayed-message";
     let routes_as = if is_delayed { arguments.text(DELAYED_TYPE).unwrap_or_default() } else { type_name };
-    let kind = ExchangeKind::named(routes_as).ok_or_else(|| {
-        let text = match is_delayed {
-            true => format!("invalid arg '{DELAYED_TYPE}': expected direct, fanout, topic or headers"),
-            false => format!(
-                "unknown exchange type '{type_name}'; use direct, fanout, topic or headers, or x-delayed-message"
-            ),
-        };
-        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+    let kind = ExchangeKind::named(routes_as).ok_or_else(|| match is_delayed {
+        true => invalid(DELAYED_TYPE, "expected direct, fanout, topic or headers"),
+        false => format!(
+            "unknown exchange type '{type_name}'; use direct, fanout, topic or headers, or x-delayed-message"
+        ),
     })?;
     let alternate = arguments.text(ALTERNATE).map(str::to_owned);
     Ok(ExchangeRecord { kind, durable, auto_delete, internal, alternate, has_policy: false, is_delayed })
@@ -337,7 +296,7 @@ pub(super) fn binding(
     to: Destination,
     (exchange, routing_key): (&str, &str),
     arguments: &FieldTable,
-) -> Result<Binding, AmqpError> {
+) -> Result<Binding, String> {
     let binding = Binding::new(exchange, routing_key, to);
     let has_rule = table.exchange(exchange).is_ok_and(|record| record.kind == ExchangeKind::Headers);
     let headers = if has_rule { header_rule(arguments)? } else { HeaderRule::default() };
@@ -350,12 +309,11 @@ pub(super) fn binding(
 /// Parses the match rule of a binding to a `headers` exchange.
 ///
 /// # Errors
-/// Returns `PRECONDITION_FAILED` if the arguments are invalid or too large.
-pub(super) fn header_rule(arguments: &FieldTable) -> Result<HeaderRule, AmqpError> {
+/// Fails if the arguments are invalid or too large.
+fn header_rule(arguments: &FieldTable) -> Result<HeaderRule, String> {
     /// Maximum size of a header match rule, in bytes. It is limited because the rule is part of a key in the
     /// store.
     const RULE_BYTES_MAX: usize = 4 * 1024;
-    let refuse = |text: String| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text);
     let (is_any, has_x) = match arguments.get("x-match") {
         None | Some(FieldValue::Text("all")) => (false, false),
         Some(FieldValue::Text("any")) => (true, false),
@@ -363,11 +321,11 @@ pub(super) fn header_rule(arguments: &FieldTable) -> Result<HeaderRule, AmqpErro
         Some(FieldValue::Text("any-with-x")) => (true, true),
         Some(_) => {
             let text = "invalid x-match field value; expected all, any, all-with-x or any-with-x";
-            return Err(refuse(text.to_owned()));
+            return Err(text.to_owned());
         }
     };
     if arguments.0.len() > RULE_BYTES_MAX {
-        return Err(refuse(format!("the arguments of a binding must not exceed {RULE_BYTES_MAX} bytes")));
+        return Err(format!("the arguments of a binding must not exceed {RULE_BYTES_MAX} bytes"));
     }
     let asked =
         arguments.pairs().filter(|(name, _)| *name != "x-match" && (has_x || !name.starts_with("x-")));
@@ -377,13 +335,25 @@ pub(super) fn header_rule(arguments: &FieldTable) -> Result<HeaderRule, AmqpErro
             FieldValue::Integer(value) => HeaderValue::Number(value),
             FieldValue::Text(value) => HeaderValue::Text(value.to_owned()),
             FieldValue::Void => HeaderValue::Any,
-            _ => {
-                return Err(refuse(format!(
-                    "header '{name}': only text, integers and booleans can be matched"
-                )));
-            }
+            _ => return Err(format!("header '{name}': only text, integers and booleans can be matched")),
         };
         Ok((name.to_owned(), value))
     });
     Ok(HeaderRule { is_any, values: values.collect::<Result<_, _>>()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_has_digits_and_one_of_the_units_of_rabbitmq() {
+        assert_eq!(
+            ["7D", "1Y", "2M", "90m", "0s"].map(|text| age_ms(text).unwrap() / 1_000),
+            [604_800, 31_536_000, 5_184_000, 5_400, 0]
+        );
+        for text in ["7d", "7", "D", "", "+7D", "-1s", "1.5h", "1h30m", " 7D", "99999999999999999Y"] {
+            assert_eq!(age_ms(text), None, "{text}");
+        }
+    }
 }

@@ -1,5 +1,8 @@
 //! Defines AMQP errors. Each error closes either a channel or the whole connection.
 
+use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::routing::RoutingError;
+
 /// An AMQP reply code: its number, and the name that prefixes the error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplyCode(pub(super) u16, &'static str);
@@ -40,6 +43,12 @@ impl AmqpError {
         AmqpError { code, text: text.into(), ends_connection: true }
     }
 
+    /// Returns the error for an invalid name or argument. It closes only the channel, so that a program can fall
+    /// back to other arguments.
+    pub(super) fn invalid(text: String) -> AmqpError {
+        AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+    }
+
     /// Names the connection's virtual host in a text that was written for the default one.
     pub(super) fn in_namespace(&self, name: &windlass_core::namespace::NamespaceName) -> AmqpError {
         let host = if name.is_default() { "/" } else { name.as_str() };
@@ -55,5 +64,69 @@ impl AmqpError {
 impl std::fmt::Display for AmqpError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.reply_text())
+    }
+}
+
+/// Converts an error of a queue or the store into an AMQP error.
+pub(super) fn refused(error: ApiError) -> AmqpError {
+    let code = match error.code {
+        ErrorCode::Denied => ReplyCode::ACCESS_REFUSED,
+        ErrorCode::NotFound => ReplyCode::NOT_FOUND,
+        ErrorCode::Invalid | ErrorCode::TooLarge | ErrorCode::Conflict => ReplyCode::PRECONDITION_FAILED,
+        ErrorCode::Internal | ErrorCode::StoreFailed => ReplyCode::INTERNAL_ERROR,
+        _ => ReplyCode::RESOURCE_ERROR,
+    };
+    AmqpError {
+        ends_connection: code == ReplyCode::INTERNAL_ERROR,
+        ..AmqpError::channel(code, error.message)
+    }
+}
+
+impl From<RoutingError> for AmqpError {
+    /// Uses RabbitMQ's error texts, because client programs match on them.
+    fn from(error: RoutingError) -> AmqpError {
+        let (code, text) = match error {
+            RoutingError::NoExchange(name) => {
+                (ReplyCode::NOT_FOUND, format!("no exchange '{name}' in vhost '/'"))
+            }
+            RoutingError::NoQueue(name) => (ReplyCode::NOT_FOUND, format!("no queue '{name}' in vhost '/'")),
+            RoutingError::Differs { setting, name } => {
+                let text = format!("inequivalent arg '{setting}' for '{name}' in vhost '/'");
+                (ReplyCode::PRECONDITION_FAILED, text)
+            }
+            RoutingError::Reserved(name) => {
+                let text = format!("exchange name '{name}' contains reserved prefix 'amq.*'");
+                (ReplyCode::ACCESS_REFUSED, text)
+            }
+            RoutingError::ExchangeInUse(name) => {
+                (ReplyCode::PRECONDITION_FAILED, format!("exchange '{name}' in vhost '/' in use"))
+            }
+            RoutingError::Internal(name) => {
+                let text = format!("cannot publish to internal exchange '{name}' in vhost '/'");
+                (ReplyCode::ACCESS_REFUSED, text)
+            }
+            RoutingError::Locked(name) => {
+                let text = format!(
+                    "cannot obtain exclusive access to locked queue '{name}' in vhost '/'; another connection \
+                     owns it, or it exists as a permanent queue, which `windlass queue delete` removes"
+                );
+                (ReplyCode::RESOURCE_LOCKED, text)
+            }
+            RoutingError::QueueInUse(name) => {
+                (ReplyCode::ACCESS_REFUSED, format!("queue '{name}' in vhost '/' in exclusive use"))
+            }
+            RoutingError::HasConsumers(name) => {
+                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' in use"))
+            }
+            RoutingError::NotEmpty(name) => {
+                (ReplyCode::PRECONDITION_FAILED, format!("queue '{name}' in vhost '/' not empty"))
+            }
+            RoutingError::ReservedQueue(_) | RoutingError::DefaultExchange | RoutingError::Denied { .. } => {
+                (ReplyCode::ACCESS_REFUSED, error.to_string())
+            }
+            full @ RoutingError::Full { .. } => (ReplyCode::RESOURCE_ERROR, full.to_string()),
+            RoutingError::Failed(error) => return refused(error),
+        };
+        AmqpError::channel(code, text)
     }
 }

@@ -7,10 +7,10 @@ use windlass_core::requests::Declared;
 use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError, Topology};
 
 use super::channel::Arriving;
-use super::consume::Consume;
+use super::consume::{Consume, ready};
 use super::declare::{
-    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, binding,
-    consumer_timeout_ms, exchange_record, queue_name, ready,
+    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
+    binding, consumer_timeout_ms, exchange_record,
 };
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
@@ -19,9 +19,9 @@ use super::import::{apply_policy, queue_change, table};
 use super::message::Message;
 use super::method::Method;
 use super::policies::encode;
+use super::rights::queue_name;
 use super::session::AmqpSession;
 use super::settle::Settlement;
-use super::streams::STREAM_ARGUMENTS;
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";
@@ -110,8 +110,8 @@ impl AmqpSession {
                 if passive {
                     self.find_exchange(&exchange).map_err(|error| self.refusal(error))?;
                 } else {
-                    let mut record =
-                        exchange_record(&kind, ExchangeFlags { durable, auto_delete, internal }, &arguments)?;
+                    let flags = ExchangeFlags { durable, auto_delete, internal };
+                    let mut record = exchange_record(&kind, flags, &arguments).map_err(AmqpError::invalid)?;
                     if let Some(policies) = self.state.policies() {
                         apply_policy(&mut record, &encode(&policies.for_exchange(&exchange)));
                     }
@@ -226,7 +226,9 @@ impl AmqpSession {
         if !passive {
             let (name, flags) = (queue_name(&name)?, QueueFlags { durable, exclusive, auto_delete });
             let target = format!("queue {name}");
-            let change = self.declaration(name.clone(), flags, is_generated, &arguments)?;
+            let change = self
+                .declaration(name.clone(), flags, is_generated, &arguments)
+                .map_err(AmqpError::invalid)?;
             let is_stream = matches!(change, Change::DeclareStream { .. });
             let known = if is_stream { &STREAM_ARGUMENTS[..] } else { &QUEUE_ARGUMENTS[..] };
             let wanted =
@@ -255,7 +257,7 @@ impl AmqpSession {
         flags: QueueFlags,
         is_generated: bool,
         arguments: &FieldTable,
-    ) -> Result<Change, AmqpError> {
+    ) -> Result<Change, String> {
         let (is_new, is_quorum) = self.state.router().with_table(|table| {
             let known = table.queue(&name).filter(|queue| !queue.is_implicit);
             (
@@ -345,6 +347,9 @@ impl AmqpSession {
         (exchange, routing_key): (&str, &str),
         arguments: &FieldTable,
     ) -> Result<Binding, AmqpError> {
-        self.state.router().with_table(|table| binding(table, to, (exchange, routing_key), arguments))
+        self.state
+            .router()
+            .with_table(|table| binding(table, to, (exchange, routing_key), arguments))
+            .map_err(AmqpError::invalid)
     }
 }

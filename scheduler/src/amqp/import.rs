@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
+use windlass_core::job::amqp::FieldTable;
 use windlass_core::queue::Length;
 use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{
@@ -17,15 +18,12 @@ use windlass_core::routing::{
 use windlass_core::time::Mono;
 
 use super::declare::{
-    ALTERNATE, ExchangeFlags, QueueFlags, binding, exchange_record, option_arguments, options_of, queue_name,
-    settings_of,
+    ALTERNATE, ExchangeFlags, QueueFlags, binding, exchange_record, option_arguments, options_of,
+    settings_of, stream_limits,
 };
-use super::error::{AmqpError, ReplyCode};
-use super::field_table::FieldTable;
 use super::import_diff::{deletions, describe, settings_in, values};
 use super::policies::Policies;
 use super::policy_changes::{affected_by, after_import};
-use super::streams::stream_limits;
 
 /// The jobs in a queue, from which a dry run counts those that it would lose.
 #[derive(Clone, Copy, Default)]
@@ -39,12 +37,13 @@ pub(crate) struct Contents {
     pub(crate) is_stored: bool,
 }
 
-/// Joins encoded tables. If several have the same name, the first counts.
+/// Joins encoded tables. If several entries have the same name, a reader finds the first.
 pub(super) fn table(parts: &[&[u8]]) -> FieldTable {
     FieldTable(Bytes::from(parts.concat()))
 }
 
-/// Gives an exchange the alternate exchange of its policy. As in RabbitMQ, its own goes first.
+/// Gives an exchange the alternate exchange of its policy. As in RabbitMQ, an alternate exchange in the
+/// exchange's own arguments takes precedence.
 pub(super) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
     if record.alternate.is_none() {
         record.alternate = policy.text(ALTERNATE).map(str::to_owned);
@@ -57,7 +56,7 @@ pub(super) fn queue_change(
     name: QueueName,
     flags: QueueFlags,
     (arguments, policy): (&FieldTable, &FieldTable),
-) -> Result<Change, AmqpError> {
+) -> Result<Change, String> {
     let joined = table(&[&policy.0, &arguments.0]);
     if let Some(declared) = stream_limits(flags, arguments)? {
         return Ok(Change::DeclareStream { name, declared, imported: stream_limits(flags, &joined)? });
@@ -76,9 +75,10 @@ pub(crate) fn change_of(topology: &Topology, declaration: &Declaration) -> Resul
     noted_change_of(topology, declaration).map(|(change, _)| change)
 }
 
-/// Also returns a note for the report, if a binding meets a filter or a subscription to a stream.
+/// Like [`change_of`], but also returns a note for the report if a binding conflicts with the queue's filter
+/// or with its subscription to a stream.
 fn noted_change_of(topology: &Topology, declaration: &Declaration) -> Result<(Change, &'static str), String> {
-    let change = parse(topology, declaration).map_err(|error| error.text)?;
+    let change = parse(topology, declaration)?;
     let conflict = if let Change::Bind(binding) = &change { topology.conflict_of(binding) } else { None };
     Ok(match conflict {
         Some(BindingConflict::Superseded) => {
@@ -96,7 +96,8 @@ fn no_change(topology: &Topology) -> Change {
     Change::PutPolicies(topology.policies().cloned())
 }
 
-fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpError> {
+fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, String> {
+    let queue_name = |name: &str| QueueName::new(name).map_err(|error| error.0);
     Ok(match declaration {
         Declaration::Exchange { name, kind, durable, auto_delete, internal, arguments, policy } => {
             let flags = ExchangeFlags { durable: *durable, auto_delete: *auto_delete, internal: *internal };
@@ -115,9 +116,8 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, AmqpE
         }
         Declaration::Policies { json: None, .. } => no_change(topology),
         Declaration::Policies { json: Some(json), replace } => {
-            let invalid = |why: String| AmqpError::channel(ReplyCode::PRECONDITION_FAILED, why);
-            let json = after_import(topology, json, *replace).map_err(invalid)?;
-            let policies = Policies::parse(&json).map_err(invalid)?;
+            let json = after_import(topology, json, *replace)?;
+            let policies = Policies::parse(&json)?;
             Change::PutPolicies((!policies.is_empty()).then(|| json.as_str().into()))
         }
         Declaration::Binding { source, destination, to_exchange, routing_key, arguments } => {

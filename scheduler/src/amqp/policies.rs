@@ -11,12 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use fancy_regex::Regex;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
+use windlass_core::job::amqp::{FieldTable, FieldTableBuilder, FieldValue};
 use windlass_core::requests::ROUTING_KEY_BYTES_MAX;
 use windlass_core::routing::Topology;
 
-use super::declare::{QueueFlags, options_of, settings_of};
-use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use super::streams::{age_ms, stream_limits};
+use super::declare::{ALTERNATE, QueueFlags, age_ms, options_of, settings_of, stream_limits};
 
 /// The arguments of an object, or the definition of a policy.
 pub(crate) type Arguments = Map<String, Value>;
@@ -25,7 +24,6 @@ pub(crate) type Arguments = Map<String, Value>;
 const POLICIES_MAX: usize = 1_000;
 /// The maximum size of the policies of a namespace, in bytes.
 const POLICIES_BYTES_MAX: usize = 1024 * 1024;
-const ALTERNATE: &str = "alternate-exchange";
 /// Stands for an exchange where the type of a queue is expected.
 const EXCHANGE: &str = "exchange";
 const MAX_AGE: &str = "max-age";
@@ -320,7 +318,7 @@ fn check_values(definition: &Arguments) -> Result<(), String> {
         .and(options_of(&of_queue))
         .and(stream_limits(durable, &table(&[MAX_AGE], ("x-queue-type", "stream"))))
         .map(drop)
-        .map_err(|error| error.text.replace("arg 'x-", "'"))
+        .map_err(|error| error.replace("arg 'x-", "'"))
 }
 
 /// Escapes a hyphen beside a class such as `\w`. RabbitMQ reads it as a literal, and not as a range.

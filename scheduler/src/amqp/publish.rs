@@ -399,7 +399,7 @@ impl AmqpSession {
             router.route(&message.exchange, keys, facts)
         })?;
         self.allow_publish(&message.exchange, targets.names())?;
-        targets.check_size(&job.job).map_err(super::declare::refused)?;
+        targets.check_size(&job.job).map_err(super::error::refused)?;
         Ok((job, targets))
     }
 

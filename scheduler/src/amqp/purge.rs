@@ -5,8 +5,7 @@ use tokio::task::JoinHandle;
 use windlass_core::access::Operation;
 use windlass_core::requests::ApiError;
 
-use super::declare::refused;
-use super::error::AmqpError;
+use super::error::{AmqpError, refused};
 use super::method::Method;
 use super::session::AmqpSession;
 use crate::queue::stopping;

@@ -5,12 +5,15 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
 use windlass_core::routing::{Change, Requester};
 
-use super::declare::{queue_name, refused};
-use super::error::{AmqpError, ReplyCode};
+use super::error::{AmqpError, ReplyCode, refused};
 use super::session::AmqpSession;
 use crate::access::rights;
 use crate::queue::QueueHandle;
 use crate::routing::{Changed, RoutingError};
+
+pub(super) fn queue_name(text: &str) -> Result<QueueName, AmqpError> {
+    QueueName::new(text).map_err(|error| AmqpError::invalid(error.0))
+}
 
 impl AmqpSession {
     pub(super) fn requester(&self) -> Requester<'_> {

@@ -10,13 +10,13 @@ use tokio_util::task::AbortOnDropHandle;
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::limits::CHUNK_JOBS_MAX;
-use windlass_core::requests::{ApiError, ErrorCode, StreamLimits, StreamStart};
+use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
-use super::declare::{CONSUMER_TIMEOUT, QueueFlags, refused};
+use super::declare::{age_ms, invalid};
 use super::deliver::DELIVERY_BUFFER_BYTES;
-use super::error::{AmqpError, ReplyCode};
+use super::error::{AmqpError, ReplyCode, refused};
 use super::field_table::{FieldTable, FieldValue};
 use super::method::Method;
 use super::session::AmqpSession;
@@ -25,12 +25,8 @@ use crate::queue::consumers::ConsumerId;
 use crate::routing::{ConnectedReader, Found, Lane, MemoryWait, StreamCursor};
 use crate::task;
 
-const MAX_AGE: &str = "x-max-age";
-const MAX_BYTES: &str = "x-max-length-bytes";
 /// The argument that says where a consumer starts, and the header with the offset of a delivery.
 pub(super) const OFFSET: &str = "x-stream-offset";
-/// The arguments of `queue.declare` that have an effect on a stream.
-pub(crate) const STREAM_ARGUMENTS: [&str; 3] = ["x-queue-type", MAX_AGE, MAX_BYTES];
 
 /// An event from a stream consumer to its connection.
 pub(super) enum StreamEvent {
@@ -70,60 +66,6 @@ pub(super) struct StreamConsumer {
     _permit: OwnedSemaphorePermit,
 }
 
-fn precondition(text: String) -> AmqpError {
-    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
-}
-
-fn invalid(name: &str, why: &str) -> AmqpError {
-    precondition(format!("invalid arg '{name}': {why}"))
-}
-
-/// Parses an age in RabbitMQ's form, such as `7D`, into milliseconds.
-pub(crate) fn age_ms(text: &str) -> Option<u64> {
-    const DAY: u64 = 24 * 3_600;
-    let units = [('Y', 365 * DAY), ('M', 30 * DAY), ('D', DAY), ('h', 3_600), ('m', 60), ('s', 1)];
-    let (digits, seconds) =
-        units.iter().find_map(|(unit, seconds)| Some((text.strip_suffix(*unit)?, seconds)))?;
-    let count: u64 = digits.parse().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()))?;
-    count.checked_mul(seconds * 1_000)
-}
-
-/// Returns the limits that `queue.declare` asks for, or `None` if it does not declare a stream.
-///
-/// # Errors
-/// Returns `PRECONDITION_FAILED` for a flag or argument that a stream cannot have.
-pub(super) fn stream_limits(
-    QueueFlags { durable, exclusive, auto_delete }: QueueFlags,
-    arguments: &FieldTable,
-) -> Result<Option<StreamLimits>, AmqpError> {
-    if arguments.text("x-queue-type") != Some("stream") {
-        return Ok(None);
-    }
-    let flags = [("non-durable", !durable), ("exclusive-owner", exclusive), ("auto-delete", auto_delete)];
-    if let Some((flag, _)) = flags.into_iter().find(|(_, is_set)| *is_set) {
-        return Err(precondition(format!("invalid property '{flag}' for a stream")));
-    }
-    // A policy for all queues may also give a stream a consumer timeout, which is ignored there.
-    let is_for_queues = |name: &&str| {
-        super::QUEUE_ARGUMENTS.contains(name) && !STREAM_ARGUMENTS.contains(name) && *name != CONSUMER_TIMEOUT
-    };
-    if let Some(name) = arguments.pairs().map(|(name, _)| name).find(is_for_queues) {
-        return Err(invalid(name, "a stream has only x-max-age and x-max-length-bytes"));
-    }
-    let age = |_| {
-        let age = arguments.text(MAX_AGE).and_then(age_ms).filter(|ms| *ms > 0);
-        age.ok_or_else(|| {
-            invalid(MAX_AGE, "expected a number and one of the units Y, M, D, h, m, s, such as 7D")
-        })
-    };
-    let bytes = |value| match value {
-        FieldValue::Integer(bytes @ 0..) => Ok(bytes.unsigned_abs()),
-        _ => Err(invalid(MAX_BYTES, "expected a number of bytes")),
-    };
-    let max_age_ms = arguments.get(MAX_AGE).map(age).transpose()?;
-    Ok(Some(StreamLimits { max_age_ms, max_bytes: arguments.get(MAX_BYTES).map(bytes).transpose()? }))
-}
-
 /// Reads where a consumer starts.
 pub(super) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
     if let Some(time) = arguments.time(OFFSET) {
@@ -138,7 +80,8 @@ pub(super) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError>
         Some(_) => None,
     };
     start.ok_or_else(|| {
-        invalid(OFFSET, "expected first, last, next, an offset, a timestamp, or an age such as 1h")
+        let why = "expected first, last, next, an offset, a timestamp, or an age such as 1h";
+        AmqpError::invalid(invalid(OFFSET, why))
     })
 }
 
@@ -173,7 +116,7 @@ impl AmqpSession {
         self.allow(Operation::ReadStream, Some(&name))?;
         let credit = self.channel(number)?.stream_prefetch;
         if credit == 0 {
-            return Err(precondition(format!(
+            return Err(AmqpError::invalid(format!(
                 "consumer prefetch count is not set for stream queue '{name}' in vhost '/'"
             )));
         }
@@ -366,22 +309,6 @@ impl AmqpSession {
             if self.negotiated.supports_cancel_notify {
                 Method::Cancel { tag, no_wait: true }.put(&mut self.out, channel);
             }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn age_has_digits_and_one_of_the_units_of_rabbitmq() {
-        assert_eq!(
-            ["7D", "1Y", "2M", "90m", "0s"].map(|text| age_ms(text).unwrap() / 1_000),
-            [604_800, 31_536_000, 5_184_000, 5_400, 0]
-        );
-        for text in ["7d", "7", "D", "", "+7D", "-1s", "1.5h", "1h30m", " 7D", "99999999999999999Y"] {
-            assert_eq!(age_ms(text), None, "{text}");
         }
     }
 }

@@ -23,8 +23,7 @@ use windlass_core::queue::Length;
 use windlass_core::store::Room;
 use windlass_core::time::Timestamp;
 
-use super::declare::refused;
-use super::error::{AmqpError, ReplyCode};
+use super::error::{AmqpError, ReplyCode, refused};
 use super::message::{Message, MessageJob};
 use super::method::Method;
 use super::publish::{COPY_BYTES, Publisher, Routed, Stored};
