@@ -9,8 +9,8 @@
 //!
 //! - `frame`, `method`, `arguments`, `field_table` and `error` implement the wire format. `message` converts
 //!   between messages and jobs.
-//! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `declare` translates AMQP
-//!   arguments and errors for it, and `import` does so for imported definitions.
+//! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
+//!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
 //!   `execute`, `publish`, `transaction`, `consume`, `deliver`, `settle`, `direct_reply`, `events`,
 //!   `hung`, `reservations` and `channel` are parts of the session.
@@ -25,7 +25,6 @@ mod channel;
 mod connection;
 mod consume;
 mod dead_letter;
-mod declare;
 mod deliver;
 mod direct_reply;
 mod error;
@@ -36,12 +35,8 @@ mod frame;
 pub mod fuzz;
 mod handshake;
 mod hung;
-pub(crate) mod import;
-mod import_diff;
 mod message;
 mod method;
-pub(crate) mod policies;
-pub(crate) mod policy_changes;
 mod progress;
 mod publish;
 mod purge;
@@ -58,7 +53,6 @@ mod transaction;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
 pub(crate) use dead_letter::forward_dead_letters;
-pub(crate) use declare::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
 pub(crate) use returns::return_dead_letters;
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};

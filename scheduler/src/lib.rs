@@ -16,6 +16,7 @@
 //! - [`dispatch`]: executes the requests of the native and HTTP ports.
 //! - [`access`]: authentication and the audit log.
 //! - `namespaces`: the catalog that the namespaces of a node share.
+//! - `definitions`: interprets the declarations and policies of RabbitMQ.
 //! - [`routing`]: applies changes of exchanges and bindings, and publishes messages.
 //! - [`queue`]: one actor per queue, around the state machine in `windlass_core::queue`.
 //! - [`schedules`]: the actor that fires schedules.
@@ -38,6 +39,7 @@ pub mod clock;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 pub mod config;
+mod definitions;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod dispatch;
 mod dropped;

@@ -13,7 +13,6 @@ use tokio_util::sync::CancellationToken;
 use windlass_core::job::JobState;
 use windlass_core::queue::{Command, Queue};
 
-use super::declare::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode, refused};
@@ -23,6 +22,7 @@ use super::message::DeliveredJob;
 use super::method::Method;
 use super::session::AmqpSession;
 use super::settle::{Settlement, Unacked};
+use crate::definitions::arguments::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use crate::queue::consumers::{Acknowledgement, ConsumerId, ConsumerOptions, QueueOps};
 use crate::queue::{Op, QueueHandle};
 use crate::workers::inbox::{Inbox, JobRequest, TakenJob};

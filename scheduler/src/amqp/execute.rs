@@ -8,20 +8,20 @@ use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, Rou
 
 use super::channel::Arriving;
 use super::consume::{Consume, ready};
-use super::declare::{
-    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
-    binding, consumer_timeout_ms, exchange_record,
-};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
 use super::field_table::{FieldTable, FieldTableBuilder};
-use super::import::{apply_policy, queue_change, table};
 use super::message::Message;
 use super::method::Method;
-use super::policies::encode;
 use super::rights::queue_name;
 use super::session::AmqpSession;
 use super::settle::Settlement;
+use crate::definitions::arguments::{
+    CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
+    binding, consumer_timeout_ms, exchange_record,
+};
+use crate::definitions::import::{apply_policy, queue_change, table};
+use crate::definitions::policies::encode;
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";

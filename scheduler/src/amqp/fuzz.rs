@@ -13,7 +13,8 @@ use super::field_table::FieldTable;
 use super::frame::{METHOD, next_frame};
 use super::message::{Message, Properties};
 use super::method::Method;
-use super::{celery, dead_letter, handshake, import, streams};
+use super::{celery, dead_letter, handshake, streams};
+use crate::definitions::import;
 
 const NOW: Timestamp = Timestamp(1_780_000_000_000);
 

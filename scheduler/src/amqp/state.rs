@@ -13,8 +13,8 @@ use windlass_core::wire::Verdict;
 
 use super::celery::DeliveredTasks;
 use super::direct_reply::ReplyAddresses;
-use super::policies::Policies;
 use crate::clock::Clock;
+use crate::definitions::policies::Policies;
 use crate::listener::ConnectionLimit;
 use crate::mutex::lock;
 use crate::queue::consumers::{Consumers, QueueOps, connection_of};

@@ -14,13 +14,13 @@ use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
-use super::declare::{age_ms, invalid};
 use super::deliver::DELIVERY_BUFFER_BYTES;
 use super::error::{AmqpError, ReplyCode, refused};
 use super::field_table::{FieldTable, FieldValue};
 use super::method::Method;
 use super::session::AmqpSession;
 use super::stream_page::{LargePage, Recipient};
+use crate::definitions::arguments::{age_ms, invalid};
 use crate::queue::consumers::ConsumerId;
 use crate::routing::{ConnectedReader, Found, Lane, MemoryWait, StreamCursor};
 use crate::task;

@@ -16,8 +16,8 @@ use windlass_core::routing::{
 
 use super::{DispatcherParts, accept_jobs};
 use crate::access::rights::refused;
-use crate::amqp::import;
-use crate::amqp::policy_changes::affected_by;
+use crate::definitions::import;
+use crate::definitions::policy_changes::affected_by;
 use crate::queue::no_queue;
 use crate::routing::Router;
 

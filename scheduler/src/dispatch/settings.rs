@@ -8,7 +8,7 @@ use windlass_core::requests::{
 };
 
 use super::DispatcherParts;
-use crate::amqp::policy_changes::sources_of;
+use crate::definitions::policy_changes::sources_of;
 use crate::queue::{QueueHandle, QueueRegistry, no_queue};
 use crate::routing::Router;
 

@@ -4,8 +4,8 @@ use windlass_core::job::amqp::FieldTable;
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
-use crate::amqp::policies::{self, Policies, PolicyLists};
-use crate::amqp::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
+use crate::definitions::arguments::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
+use crate::definitions::policies::{self, Policies, PolicyLists};
 
 const QUEUE_TYPE: &str = "x-queue-type";
 /// The prefix of the exchanges to which RabbitMQ publishes its logs, traces and events.

@@ -13,11 +13,11 @@ use windlass_core::routing::{Topology, TopologyLimits};
 
 use super::definitions::Definitions;
 use super::objects;
-use crate::amqp::import::rehearse;
-use crate::amqp::policies::PolicyLists;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
 use crate::cli::stream::{count_deleted, describe_deleted};
+use crate::definitions::import::rehearse;
+use crate::definitions::policies::PolicyLists;
 
 /// The number of declarations per request. Each waits for a commit of its own.
 const DECLARATIONS_PER_REQUEST: usize = 200;

@@ -17,7 +17,7 @@ use windlass_core::routing::{
 };
 
 /// The argument of `queue.declare` that limits how long a consumer may hold a message.
-pub(super) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
 /// The arguments of `queue.declare` that have an effect.
 pub(crate) const QUEUE_ARGUMENTS: [&str; 17] = [
     CONSUMER_TIMEOUT,
@@ -52,7 +52,7 @@ const DELAYED_TYPE: &str = "x-delayed-type";
 pub(crate) const EXCHANGE_ARGUMENTS: [&str; 2] = [ALTERNATE, DELAYED_TYPE];
 
 /// Returns the error for an argument, in the words of RabbitMQ.
-pub(super) fn invalid(name: &str, why: &str) -> String {
+pub(crate) fn invalid(name: &str, why: &str) -> String {
     format!("invalid arg '{name}': {why}")
 }
 
@@ -90,10 +90,10 @@ pub(crate) struct QueueFlags {
 
 /// The flags of `exchange.declare`.
 #[derive(Clone, Copy)]
-pub(super) struct ExchangeFlags {
-    pub(super) durable: bool,
-    pub(super) auto_delete: bool,
-    pub(super) internal: bool,
+pub(crate) struct ExchangeFlags {
+    pub(crate) durable: bool,
+    pub(crate) auto_delete: bool,
+    pub(crate) internal: bool,
 }
 
 /// Parses the flags and arguments of `queue.declare` into queue settings.
@@ -194,7 +194,7 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Stri
 
 /// Reads [`CONSUMER_TIMEOUT`]. A value that is not a positive number is ignored instead of refused, because
 /// programs that send one must still be able to declare their queues.
-pub(super) fn consumer_timeout_ms(arguments: &FieldTable) -> Option<u64> {
+pub(crate) fn consumer_timeout_ms(arguments: &FieldTable) -> Option<u64> {
     let Some(FieldValue::Integer(ms @ 1..)) = arguments.get(CONSUMER_TIMEOUT) else { return None };
     Some(ms.unsigned_abs().min(limits::DELAY_MS_MAX))
 }
@@ -270,7 +270,7 @@ pub(super) fn stream_limits(
 ///
 /// # Errors
 /// Fails for an unknown type.
-pub(super) fn exchange_record(
+pub(crate) fn exchange_record(
     type_name: &str,
     ExchangeFlags { durable, auto_delete, internal }: ExchangeFlags,
     arguments: &FieldTable,
@@ -291,7 +291,7 @@ pub(super) fn exchange_record(
 ///
 /// # Errors
 /// Fails like [`header_rule`].
-pub(super) fn binding(
+pub(crate) fn binding(
     table: &Topology,
     to: Destination,
     (exchange, routing_key): (&str, &str),

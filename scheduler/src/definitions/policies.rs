@@ -15,7 +15,7 @@ use windlass_core::job::amqp::{FieldTable, FieldTableBuilder, FieldValue};
 use windlass_core::requests::ROUTING_KEY_BYTES_MAX;
 use windlass_core::routing::Topology;
 
-use super::declare::{ALTERNATE, QueueFlags, age_ms, options_of, settings_of, stream_limits};
+use super::arguments::{ALTERNATE, QueueFlags, age_ms, options_of, settings_of, stream_limits};
 
 /// The arguments of an object, or the definition of a policy.
 pub(crate) type Arguments = Map<String, Value>;
@@ -153,7 +153,7 @@ impl Policies {
     }
 
     /// Reads [`PolicyLists`] from JSON.
-    pub(super) fn parse(json: &str) -> Result<Policies, String> {
+    pub(crate) fn parse(json: &str) -> Result<Policies, String> {
         Policies::of(PolicyLists::parse(json)?, &mut Vec::new())
     }
 
@@ -198,7 +198,7 @@ impl Policies {
     }
 
     /// Like [`for_queue`](Policies::for_queue), for the arguments that a client has sent.
-    pub(super) fn for_declaration(&self, name: &str, arguments: &FieldTable) -> FieldTable {
+    pub(crate) fn for_declaration(&self, name: &str, arguments: &FieldTable) -> FieldTable {
         let value = |value| match value {
             FieldValue::Integer(number) => Value::from(number),
             FieldValue::Text(text) => Value::from(text),

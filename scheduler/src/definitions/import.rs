@@ -17,7 +17,7 @@ use windlass_core::routing::{
 };
 use windlass_core::time::Mono;
 
-use super::declare::{
+use super::arguments::{
     ALTERNATE, ExchangeFlags, QueueFlags, binding, exchange_record, option_arguments, options_of,
     settings_of, stream_limits,
 };
@@ -38,13 +38,13 @@ pub(crate) struct Contents {
 }
 
 /// Joins encoded tables. If several entries have the same name, a reader finds the first.
-pub(super) fn table(parts: &[&[u8]]) -> FieldTable {
+pub(crate) fn table(parts: &[&[u8]]) -> FieldTable {
     FieldTable(Bytes::from(parts.concat()))
 }
 
 /// Gives an exchange the alternate exchange of its policy. As in RabbitMQ, an alternate exchange in the
 /// exchange's own arguments takes precedence.
-pub(super) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
+pub(crate) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
     if record.alternate.is_none() {
         record.alternate = policy.text(ALTERNATE).map(str::to_owned);
         record.has_policy = record.alternate.is_some();
@@ -52,7 +52,7 @@ pub(super) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
 }
 
 /// Returns the change that declares a queue or stream. The entries of `policy` override the arguments.
-pub(super) fn queue_change(
+pub(crate) fn queue_change(
     name: QueueName,
     flags: QueueFlags,
     (arguments, policy): (&FieldTable, &FieldTable),
