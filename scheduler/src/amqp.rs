@@ -7,49 +7,37 @@
 //!                          └── deliver ◄─┴── queue::consumers (credit) ◄──────┘
 //! ```
 //!
-//! - `frame`, `method`, `arguments`, `field_table` and `error` implement the wire format. `message` converts
-//!   between messages and jobs.
+//! - `wire` implements the wire format, and `error` the reply codes. `message` converts between messages and jobs.
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
 //!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
-//!   `execute`, `publish`, `transaction`, `consume`, `deliver`, `settle`, `direct_reply`, `events`,
-//!   `hung`, `reservations` and `channel` are parts of the session.
+//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `purge`, `rights` and `channel` are parts of
+//!   the session.
 //! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange, and
 //!   `returns` sends them back.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
 //!   delivered messages until their connection closes.
 
-mod arguments;
 mod celery;
 mod channel;
 mod connection;
-mod consume;
+mod consuming;
 mod dead_letter;
-mod deliver;
 mod direct_reply;
 mod error;
 mod events;
 mod execute;
-mod field_table;
-mod frame;
 pub mod fuzz;
 mod handshake;
-mod hung;
 mod message;
-mod method;
-mod progress;
-mod publish;
+mod publishing;
 mod purge;
-mod reservations;
 mod returns;
 mod rights;
 mod service;
 mod session;
-mod settle;
 mod state;
-mod stream_page;
-mod streams;
-mod transaction;
+mod wire;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
 pub(crate) use dead_letter::forward_dead_letters;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use windlass_core::limits;
 
+use super::consuming::settle::Unacked;
 use super::direct_reply::ReplyConsumer;
 use super::error::{AmqpError, ReplyCode};
 use super::message::Message;
-use super::publish::Confirms;
-use super::reservations::Unfinished;
-use super::settle::Unacked;
-use super::transaction::Transaction;
+use super::publishing::publish::Confirms;
+use super::publishing::reservations::Unfinished;
+use super::publishing::transaction::Transaction;
 use crate::queue::consumers::ConsumerId;
 
 /// A published message whose frames have not all been received yet.

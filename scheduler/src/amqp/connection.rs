@@ -10,13 +10,13 @@ use windlass_core::requests::ApiError;
 
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
-use super::frame::{HEARTBEAT, next_frame, put_frame};
 use super::handshake::{self, HandshakeError, greet};
-use super::method::Method;
-use super::publish::BUSY_RETRY;
+use super::publishing::publish::BUSY_RETRY;
 use super::purge::purged;
 use super::service::AmqpParts;
 use super::session::{AmqpSession, Flow};
+use super::wire::frame::{HEARTBEAT, next_frame, put_frame};
+use super::wire::method::Method;
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
 use crate::listener::{AMQP_HALF_OPEN_MAX, ConnectionPermit, PeerOrigin, Rejection, Reserve, Serve};
 use crate::namespaces::Login;

@@ -20,8 +20,8 @@ use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
-use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
 use super::message::{CC, Message, Properties, is_message, replace_headers};
+use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use crate::background::Next;
 use crate::dropped::DropReason;
 use crate::queue::QueueHandle;

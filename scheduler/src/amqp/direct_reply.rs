@@ -14,11 +14,11 @@ use windlass_core::access::Operation;
 
 use super::channel::Channel;
 use super::error::{AmqpError, ReplyCode};
-use super::frame::put_content;
 use super::message::{self, Message, fields};
-use super::method::Method;
-use super::publish::Confirms;
+use super::publishing::publish::Confirms;
 use super::session::AmqpSession;
+use super::wire::frame::put_content;
+use super::wire::method::Method;
 use crate::dropped::DropReason;
 use crate::mutex::lock;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::consuming::streams::StreamEvent;
 use super::direct_reply::Reply;
-use super::publish::Stored;
+use super::publishing::publish::Stored;
 use super::session::AmqpSession;
-use super::streams::StreamEvent;
 
 /// An event that a session receives from inside the server.
 pub(super) enum SessionEvent {

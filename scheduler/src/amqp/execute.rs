@@ -7,15 +7,15 @@ use windlass_core::requests::Declared;
 use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError, Topology};
 
 use super::channel::Arriving;
-use super::consume::{Consume, ready};
+use super::consuming::consume::{Consume, ready};
+use super::consuming::settle::Settlement;
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
-use super::field_table::{FieldTable, FieldTableBuilder};
 use super::message::Message;
-use super::method::Method;
 use super::rights::queue_name;
 use super::session::AmqpSession;
-use super::settle::Settlement;
+use super::wire::method::Method;
+use super::wire::{FieldTable, FieldTableBuilder};
 use crate::definitions::arguments::{
     CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
     binding, consumer_timeout_ms, exchange_record,

@@ -9,11 +9,12 @@ use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{DeadLetterTarget, QueueSettings, Topology, TopologyLimits};
 use windlass_core::time::Timestamp;
 
-use super::field_table::FieldTable;
-use super::frame::{METHOD, next_frame};
+use super::consuming::streams;
 use super::message::{Message, Properties};
-use super::method::Method;
-use super::{celery, dead_letter, handshake, streams};
+use super::wire::FieldTable;
+use super::wire::frame::{METHOD, next_frame};
+use super::wire::method::Method;
+use super::{celery, dead_letter, handshake};
 use crate::definitions::import;
 
 const NOW: Timestamp = Timestamp(1_780_000_000_000);

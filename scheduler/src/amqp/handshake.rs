@@ -16,9 +16,9 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::error::{AmqpError, ReplyCode};
-use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
-use super::frame::{METHOD, next_frame};
-use super::method::Method;
+use super::wire::frame::{METHOD, next_frame};
+use super::wire::method::Method;
+use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use super::{CHANNELS_MAX, FRAME_BYTES_MAX, FRAME_BYTES_MIN, HEARTBEAT_S};
 use crate::access::Access;
 use crate::listener::{PeerOrigin, Reserve};

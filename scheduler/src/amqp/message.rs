@@ -21,9 +21,9 @@ use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 use windlass_core::{limits, unique};
 
-use super::arguments::{Argument, ArgumentWriter};
 use super::error::{AmqpError, ReplyCode};
-use super::field_table::{FieldTable, FieldTableBuilder, FieldValue};
+use super::wire::arguments::{Argument, ArgumentWriter};
+use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError, Targets};
 
 /// The job kind of a message that has no `task` header, `type` property or routing key.

@@ -6,8 +6,8 @@ use windlass_core::access::Operation;
 use windlass_core::requests::ApiError;
 
 use super::error::{AmqpError, refused};
-use super::method::Method;
 use super::session::AmqpSession;
+use super::wire::method::Method;
 use crate::queue::stopping;
 use crate::task;
 

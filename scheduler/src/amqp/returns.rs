@@ -14,8 +14,8 @@ use windlass_core::requests::{ApiError, JobQuery, JobView, ROUTING_KEY_BYTES_MAX
 use windlass_core::time::Timestamp;
 
 use super::dead_letter::DEATHS;
-use super::field_table::FieldValue;
 use super::message::{Message, MessageJob, Properties};
+use super::wire::FieldValue;
 use crate::queue::{Act, Permit, QueueHandle, stopping, store_full, unreadable};
 use crate::routing::{Outgoing, QueueSettings, Recipient, Router, with_permits};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::dead_letter::forward_dead_letters;
-use super::reservations::BodyBytes;
+use super::publishing::reservations::BodyBytes;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};

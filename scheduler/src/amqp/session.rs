@@ -13,25 +13,25 @@ use windlass_core::limits;
 use windlass_core::requests::ApiError;
 
 use super::channel::Channel;
-use super::consume::Consumer;
+use super::consuming::consume::Consumer;
+use super::consuming::hung::HungChannels;
+use super::consuming::settle::{EndedDeliveries, Unacked};
+use super::consuming::streams::{StreamConsumer, StreamEvent, StreamReads};
 use super::direct_reply::{Reply, ReplyTo};
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
-use super::frame::{
+use super::handshake::{Negotiated, login_error};
+use super::publishing::progress::HeldMessage;
+use super::publishing::publish::Publishes;
+use super::publishing::reservations::Reservations;
+use super::publishing::transaction::Commit;
+use super::purge::Purge;
+use super::service::AmqpParts;
+use super::state::AmqpState;
+use super::wire::frame::{
     BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
 };
-use super::handshake::{Negotiated, login_error};
-use super::hung::HungChannels;
-use super::method::Method;
-use super::progress::HeldMessage;
-use super::publish::Publishes;
-use super::purge::Purge;
-use super::reservations::Reservations;
-use super::service::AmqpParts;
-use super::settle::{EndedDeliveries, Unacked};
-use super::state::AmqpState;
-use super::streams::{StreamConsumer, StreamEvent, StreamReads};
-use super::transaction::Commit;
+use super::wire::method::Method;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit, Listed, TakesJobs};
 use crate::dropped::DropReason;
@@ -451,7 +451,7 @@ mod tests {
     use super::*;
     use crate::access::ConfiguredTokens;
     use crate::amqp::AmqpStateParts;
-    use crate::amqp::consume::Consume;
+    use crate::amqp::consuming::consume::Consume;
     use crate::clock::Clock;
     use crate::listener::ShutdownPhases;
     use crate::rng::Rng;
@@ -526,7 +526,7 @@ mod tests {
             ] {
                 let mut bytes = BytesMut::new();
                 method.put(&mut bytes, 1);
-                let frame = crate::amqp::frame::next_frame(&mut bytes, 4_096).unwrap().unwrap();
+                let frame = crate::amqp::wire::frame::next_frame(&mut bytes, 4_096).unwrap().unwrap();
                 assert_eq!(session.handle(frame).await.is_err(), is_error);
             }
         });

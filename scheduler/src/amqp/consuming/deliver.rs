@@ -9,13 +9,13 @@ use windlass_core::job::amqp::{HEADERS, fields};
 use windlass_core::routing::{DeclaredOptions, DelayedRetry};
 use windlass_core::time::Timestamp;
 
-use super::celery::task_id;
-use super::field_table::{FieldTable, FieldTableBuilder};
-use super::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
-use super::message::{DeliveredJob, Properties, due};
-use super::method::put_deliver;
-use super::session::AmqpSession;
 use super::settle::{Settlement, Unacked};
+use crate::amqp::celery::task_id;
+use crate::amqp::message::{DeliveredJob, Properties, due};
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
+use crate::amqp::wire::method::put_deliver;
+use crate::amqp::wire::{FieldTable, FieldTableBuilder};
 use crate::queue::consumers::Delivery;
 use crate::routing::QueueSettings;
 
@@ -125,7 +125,7 @@ fn with_number(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
 
 impl AmqpSession {
     /// Copies waiting deliveries to the buffer while it has room.
-    pub(super) fn deliver(&mut self) {
+    pub(in crate::amqp) fn deliver(&mut self) {
         let mut needs_heartbeat = false;
         while self.out.len() < DELIVERY_BUFFER_BYTES && !self.consumers.is_empty() {
             let Some(delivery) = self.state.consumers().table().next_delivery(self.connection) else { break };

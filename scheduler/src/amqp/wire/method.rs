@@ -2,16 +2,16 @@
 
 use bytes::{Bytes, BytesMut};
 
+use super::FieldTable;
 use super::arguments::{Argument, ArgumentReader, ArgumentWriter};
-use super::error::{AmqpError, ReplyCode};
-use super::field_table::FieldTable;
 use super::frame::{METHOD, put_frame};
+use crate::amqp::error::{AmqpError, ReplyCode};
 
 macro_rules! methods {
     ($($class:literal $id:literal $name:ident { $($argument:ident: $kind:ty),* })*) => {
         /// A method with its arguments.
         #[derive(Debug, Clone, PartialEq, Eq)]
-        pub(super) enum Method {
+        pub(in crate::amqp) enum Method {
             $($name { $($argument: $kind),* },)*
         }
 
@@ -20,7 +20,7 @@ macro_rules! methods {
             ///
             /// # Errors
             /// Returns `SYNTAX_ERROR` for malformed arguments and `NOT_IMPLEMENTED` for an unknown method.
-            pub(super) fn read(payload: Bytes) -> Result<Method, AmqpError> {
+            pub(in crate::amqp) fn read(payload: Bytes) -> Result<Method, AmqpError> {
                 let mut from = ArgumentReader::new(payload);
                 match (u16::read(&mut from)?, u16::read(&mut from)?) {
                     $(($class, $id) => Ok(Method::$name { $($argument: Argument::read(&mut from)?),* }),)*
@@ -32,7 +32,7 @@ macro_rules! methods {
             }
 
             /// Returns the class id and the method id.
-            pub(super) fn id(&self) -> (u16, u16) {
+            pub(in crate::amqp) fn id(&self) -> (u16, u16) {
                 match self { $(Method::$name { .. } => ($class, $id),)* }
             }
 
@@ -110,7 +110,7 @@ methods! {
 
 impl Method {
     /// Appends the method's frame.
-    pub(super) fn put(&self, out: &mut BytesMut, channel: u16) {
+    pub(in crate::amqp) fn put(&self, out: &mut BytesMut, channel: u16) {
         let (class, id) = self.id();
         put_frame(out, METHOD, channel, |out| {
             let mut to = ArgumentWriter::new(out);
@@ -123,7 +123,7 @@ impl Method {
 
 /// Appends a `basic.deliver` frame. This runs for every message, so it avoids building a [`Method`], which
 /// would copy the strings.
-pub(super) fn put_deliver(
+pub(in crate::amqp) fn put_deliver(
     out: &mut BytesMut,
     channel: u16,
     (tag, delivery, redelivered): (&str, u64, bool),
@@ -145,7 +145,7 @@ pub(super) fn put_deliver(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::amqp::frame::next_frame;
+    use crate::amqp::wire::frame::next_frame;
 
     fn read_back(method: &Method) -> Result<Method, AmqpError> {
         let mut sent = BytesMut::new();

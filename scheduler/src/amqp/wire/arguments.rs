@@ -2,11 +2,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::error::{AmqpError, ReplyCode};
-use super::field_table::FieldTable;
+use super::FieldTable;
+use crate::amqp::error::{AmqpError, ReplyCode};
 
 /// Reads arguments in order.
-pub(super) struct ArgumentReader {
+pub(in crate::amqp) struct ArgumentReader {
     bytes: Bytes,
     /// AMQP packs consecutive boolean arguments into one octet. This field holds the unread bits of that
     /// octet and how many there are.
@@ -14,7 +14,7 @@ pub(super) struct ArgumentReader {
 }
 
 impl ArgumentReader {
-    pub(super) fn new(bytes: Bytes) -> ArgumentReader {
+    pub(in crate::amqp) fn new(bytes: Bytes) -> ArgumentReader {
         ArgumentReader { bytes, bits: (0, 0) }
     }
 
@@ -43,14 +43,14 @@ impl ArgumentReader {
 }
 
 /// Writes arguments in order.
-pub(super) struct ArgumentWriter<'a> {
+pub(in crate::amqp) struct ArgumentWriter<'a> {
     out: &'a mut BytesMut,
     /// The number of bits that are used in the last octet.
     bits: u8,
 }
 
 impl<'a> ArgumentWriter<'a> {
-    pub(super) fn new(out: &'a mut BytesMut) -> ArgumentWriter<'a> {
+    pub(in crate::amqp) fn new(out: &'a mut BytesMut) -> ArgumentWriter<'a> {
         ArgumentWriter { out, bits: 0 }
     }
 
@@ -71,7 +71,7 @@ impl<'a> ArgumentWriter<'a> {
 }
 
 /// A type that can be an argument of an AMQP method.
-pub(super) trait Argument: Sized {
+pub(in crate::amqp) trait Argument: Sized {
     fn read(from: &mut ArgumentReader) -> Result<Self, AmqpError>;
     fn write(&self, to: &mut ArgumentWriter<'_>);
 }

@@ -15,11 +15,11 @@ use windlass_core::stream::PageSize;
 
 use super::consume::Consume;
 use super::deliver::DELIVERY_BUFFER_BYTES;
-use super::error::{AmqpError, ReplyCode, refused};
-use super::field_table::{FieldTable, FieldValue};
-use super::method::Method;
-use super::session::AmqpSession;
 use super::stream_page::{LargePage, Recipient};
+use crate::amqp::error::{AmqpError, ReplyCode, refused};
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::method::Method;
+use crate::amqp::wire::{FieldTable, FieldValue};
 use crate::definitions::arguments::{age_ms, invalid};
 use crate::queue::consumers::ConsumerId;
 use crate::routing::{ConnectedReader, Found, Lane, MemoryWait, StreamCursor};
@@ -29,7 +29,7 @@ use crate::task;
 pub(super) const OFFSET: &str = "x-stream-offset";
 
 /// An event from a stream consumer to its connection.
-pub(super) enum StreamEvent {
+pub(in crate::amqp) enum StreamEvent {
     /// The stream has a message for it.
     Arrived(ConsumerId),
     /// Its read has ended.
@@ -41,17 +41,17 @@ pub(super) enum StreamEvent {
 /// The reads of a connection. Its consumers take turns, and hold no messages in between, so the connection
 /// needs memory for one page however many consumers it has.
 #[derive(Default)]
-pub(super) struct StreamReads {
+pub(in crate::amqp) struct StreamReads {
     reading: Option<AbortOnDropHandle<()>>,
     /// The consumer that has read last.
     last: Option<ConsumerId>,
-    pub(super) page: Option<LargePage>,
+    pub(in crate::amqp) page: Option<LargePage>,
     /// Whether the rest of that page cannot be read again, so that the connection must be closed.
-    pub(super) is_lost: bool,
+    pub(in crate::amqp) is_lost: bool,
 }
 
 /// A consumer of a stream.
-pub(super) struct StreamConsumer {
+pub(in crate::amqp) struct StreamConsumer {
     channel: u16,
     tag: Arc<str>,
     name: QueueName,
@@ -62,12 +62,12 @@ pub(super) struct StreamConsumer {
     waiting: Option<AbortOnDropHandle<()>>,
     listed: ConnectedReader,
     /// Cancelled when the stream is deleted.
-    pub(super) deleted: CancellationToken,
+    pub(in crate::amqp) deleted: CancellationToken,
     _permit: OwnedSemaphorePermit,
 }
 
 /// Reads where a consumer starts.
-pub(super) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
+pub(in crate::amqp) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
     if let Some(time) = arguments.time(OFFSET) {
         return Ok(StreamStart::Time(time));
     }
@@ -87,7 +87,11 @@ pub(super) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError>
 
 impl AmqpSession {
     /// Returns the stream that a method names, or `None` if the name is not that of a stream.
-    pub(super) fn named_stream(&mut self, channel: u16, name: &str) -> Result<Option<QueueName>, AmqpError> {
+    pub(in crate::amqp) fn named_stream(
+        &mut self,
+        channel: u16,
+        name: &str,
+    ) -> Result<Option<QueueName>, AmqpError> {
         let name = self.resolve_name(channel, name)?;
         if self.state.router().with_table(|table| table.stream(&name).is_none()) {
             return Ok(None);
@@ -96,7 +100,7 @@ impl AmqpSession {
     }
 
     /// Refuses a method that takes messages away, if it names a stream.
-    pub(super) fn refuse_for_stream(
+    pub(in crate::amqp) fn refuse_for_stream(
         &mut self,
         channel: u16,
         name: &str,
@@ -218,7 +222,7 @@ impl AmqpSession {
         self.stream_reads.reading = Some(self.spawn_for_stream(read));
     }
 
-    pub(super) async fn stream_event(&mut self, event: StreamEvent) {
+    pub(in crate::amqp) async fn stream_event(&mut self, event: StreamEvent) {
         let (id, page) = match event {
             StreamEvent::Arrived(id) => {
                 self.stream_consumers.entry(id).and_modify(|it| it.waiting = None);
@@ -257,7 +261,7 @@ impl AmqpSession {
         let Some(channel) = self.channels.get_mut(&consumer.channel) else { return };
         if missed > 0 {
             // The protocol has no way to tell the consumer, apart from the gap in its offsets.
-            tracing::warn!(stream = %consumer.name, tag = &*consumer.tag, missed, "messages were deleted before an AMQP consumer had read them");
+            tracing::warn!(target: "windlass_scheduler::amqp::streams", stream = %consumer.name, tag = &*consumer.tag, missed, "messages were deleted before an AMQP consumer had read them");
         }
         consumer.listed.moved(next, consumer.cursor.offset + missed);
         consumer.cursor.offset = next;
@@ -289,7 +293,7 @@ impl AmqpSession {
     }
 
     /// Stops a consumer of a stream, if `id` is one. Its deliveries can still be acknowledged.
-    pub(super) async fn stop_stream_consumer(&mut self, id: ConsumerId) {
+    pub(in crate::amqp) async fn stop_stream_consumer(&mut self, id: ConsumerId) {
         let Some(consumer) = self.stream_consumers.remove(&id) else { return };
         if let Some(channel) = self.channels.get_mut(&consumer.channel) {
             channel.consumers.remove(&consumer.tag);
@@ -300,7 +304,7 @@ impl AmqpSession {
     }
 
     /// Cancels the consumers whose streams were deleted.
-    pub(super) async fn cancel_lost_streams(&mut self) {
+    pub(in crate::amqp) async fn cancel_lost_streams(&mut self) {
         let lost = self.stream_consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
         let lost: Vec<_> =
             lost.map(|(id, consumer)| (*id, consumer.channel, consumer.tag.to_string())).collect();

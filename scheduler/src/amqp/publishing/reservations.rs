@@ -19,8 +19,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::limits;
 
-use super::error::{AmqpError, ReplyCode};
-use super::{FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::{FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
 
 /// Time after which a memory reservation for a message body expires.
@@ -33,16 +33,16 @@ const STALL: Duration = Duration::from_secs(10);
 
 /// The bytes of the bodies that all connections are receiving.
 #[derive(Clone, Default)]
-pub(super) struct BodyBytes {
+pub(in crate::amqp) struct BodyBytes {
     reserved: Arc<AtomicUsize>,
     unfinished: Arc<AtomicUsize>,
 }
 
 /// Counts a body for all connections and for its own.
-pub(super) type Unfinished = [CountedBytes; 2];
+pub(in crate::amqp) type Unfinished = [CountedBytes; 2];
 
 /// The memory that one connection has reserved for message bodies that it is receiving.
-pub(super) struct Reservations {
+pub(in crate::amqp) struct Reservations {
     all: BodyBytes,
     /// The bytes of this connection's unfinished bodies, and when the last part of one arrived.
     unfinished: Arc<AtomicUsize>,
@@ -60,7 +60,7 @@ fn needed(size: u64) -> Option<usize> {
 }
 
 impl Reservations {
-    pub(super) fn new(all: BodyBytes, in_flight: Arc<AtomicUsize>) -> Reservations {
+    pub(in crate::amqp) fn new(all: BodyBytes, in_flight: Arc<AtomicUsize>) -> Reservations {
         Reservations {
             all,
             unfinished: Arc::default(),
@@ -71,7 +71,7 @@ impl Reservations {
     }
 
     /// Whether the connection may begin to read a body of this size.
-    pub(super) fn has_room(&self, size: u64) -> bool {
+    pub(in crate::amqp) fn has_room(&self, size: u64) -> bool {
         let used = || self.all.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
         needed(size).is_none() || self.is_receiving() || used() < PUBLISH_BYTES_MAX && !self.is_full()
     }
@@ -88,7 +88,7 @@ impl Reservations {
     ///
     /// # Errors
     /// Fails if there is none, and the connection cannot wait because it has another unfinished message.
-    pub(super) fn reserve(&mut self, channel: u16, size: u64) -> Result<Unfinished, AmqpError> {
+    pub(in crate::amqp) fn reserve(&mut self, channel: u16, size: u64) -> Result<Unfinished, AmqpError> {
         if self.is_receiving() && self.is_full() {
             let text =
                 "too many messages are unfinished; send the body of a message before the next one begins";
@@ -103,12 +103,12 @@ impl Reservations {
         Ok([&self.all.unfinished, &self.unfinished].map(|total| CountedBytes::new(total, bytes)))
     }
 
-    pub(super) fn note_progress(&mut self) {
+    pub(in crate::amqp) fn note_progress(&mut self) {
         self.progress_at = Instant::now();
     }
 
     /// Releases the reservation of a channel, if it has one.
-    pub(super) fn release(&mut self, channel: u16) {
+    pub(in crate::amqp) fn release(&mut self, channel: u16) {
         self.own.remove(&channel);
     }
 
@@ -116,7 +116,7 @@ impl Reservations {
     ///
     /// # Errors
     /// Fails if the connection has stalled with memory that others need.
-    pub(super) fn expire(&mut self) -> Result<(), AmqpError> {
+    pub(in crate::amqp) fn expire(&mut self) -> Result<(), AmqpError> {
         if !self.needs_timer() {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl Reservations {
     }
 
     /// Whether the connection holds enough memory to be checked with [`expire`](Reservations::expire).
-    pub(super) fn needs_timer(&self) -> bool {
+    pub(in crate::amqp) fn needs_timer(&self) -> bool {
         !self.own.is_empty() || self.unfinished.load(Ordering::Relaxed) > FRAME_BYTES_MAX
     }
 }

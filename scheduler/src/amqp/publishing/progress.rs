@@ -9,17 +9,17 @@ use std::sync::atomic::Ordering;
 use windlass_core::job::JobSpec;
 use windlass_core::store::Room;
 
-use super::frame::{is_publish, is_settlement, peek_payload};
-use super::message::Message;
-use super::method::Method;
-use super::session::AmqpSession;
-use super::{PUBLISH_BYTES_MAX, is_celery_control};
+use crate::amqp::message::Message;
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::frame::{is_publish, is_settlement, peek_payload};
+use crate::amqp::wire::method::Method;
+use crate::amqp::{PUBLISH_BYTES_MAX, is_celery_control};
 use crate::counted_bytes::CountedBytes;
 use crate::routing::{MessageFacts, Targets};
 
 /// A blocked message with a time to live. That time must not begin before the message can enter its queues,
 /// so it is routed again once there is room. No frames are handled until then.
-pub(super) struct HeldMessage {
+pub(in crate::amqp) struct HeldMessage {
     channel: u16,
     message: Message,
     mandatory: bool,
@@ -39,7 +39,7 @@ fn carries_replies(exchange: &str) -> bool {
 
 impl AmqpSession {
     /// Returns whether a message is progress, and notifies the client if the message is blocked.
-    pub(super) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
+    pub(in crate::amqp) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
         let is_reply = is_reply(&message.exchange, targets);
         let is_progress = self.publishes.admits_progress() && (is_reply || self.may_forward());
         if !is_reply {
@@ -61,7 +61,7 @@ impl AmqpSession {
     }
 
     /// Publishes the held message if there is room, or in any case if its client has gone.
-    pub(super) async fn release_held_message(&mut self, is_gone: bool) {
+    pub(in crate::amqp) async fn release_held_message(&mut self, is_gone: bool) {
         let held = self.held_message.take_if(|_| is_gone || !*self.state.inner.is_full.borrow());
         if let Some(HeldMessage { channel, message, mandatory, .. }) = held
             && let Err(error) = self.publish(channel, (message, mandatory), false)
@@ -86,7 +86,7 @@ impl AmqpSession {
 
     /// Returns whether the next frame begins a message that would be blocked, while blocked messages already
     /// hold half of the memory for publishes. The other half is for progress.
-    pub(super) fn would_crowd_out_progress(&self, next: &[u8]) -> bool {
+    pub(in crate::amqp) fn would_crowd_out_progress(&self, next: &[u8]) -> bool {
         let is_crowded = self.state.inner.publish_bytes.load(Ordering::Relaxed) >= PUBLISH_BYTES_MAX / 2;
         if !is_crowded || !is_publish(next) || !*self.state.inner.is_full.borrow() {
             return false;
@@ -102,7 +102,7 @@ impl AmqpSession {
 
     /// Returns whether the next frame settles a delivery while a message that may replace it waits for space.
     /// Without confirms, the client takes that message for stored, and a restart would lose both.
-    pub(super) fn settles_too_early(&self, next: &[u8]) -> bool {
+    pub(in crate::amqp) fn settles_too_early(&self, next: &[u8]) -> bool {
         is_settlement(next) && *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed_forward()
     }
 }

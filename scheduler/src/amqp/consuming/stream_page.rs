@@ -9,11 +9,11 @@ use windlass_core::id::QueueName;
 use windlass_core::stream::{Entry, PageSize, UnsentPage};
 
 use super::deliver::with_number_if_it_fits;
-use super::frame::put_content;
-use super::message::DeliveredJob;
-use super::method::put_deliver;
-use super::session::AmqpSession;
 use super::streams::{OFFSET, StreamReads};
+use crate::amqp::message::DeliveredJob;
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::frame::put_content;
+use crate::amqp::wire::method::put_deliver;
 use crate::routing::{Found, MemoryWait, PageMemory, StreamCursor};
 
 const TURN: Duration = Duration::from_millis(UnsentPage::TURN_MS);
@@ -82,14 +82,14 @@ impl LargePage {
         })
     }
 
-    pub(super) fn is_released(&self) -> bool {
+    pub(in crate::amqp) fn is_released(&self) -> bool {
         self.unsent.missing().is_some()
     }
 }
 
 impl StreamReads {
     /// Returns the next bytes for the socket. `out` is the output buffer, of which `written` bytes have gone.
-    pub(super) fn writable<'a>(&'a self, out: &'a [u8], written: u64) -> &'a [u8] {
+    pub(in crate::amqp) fn writable<'a>(&'a self, out: &'a [u8], written: u64) -> &'a [u8] {
         match &self.page {
             Some(page) if page.place == written => page.unsent.bytes(),
             Some(page) => &out[..(page.place - written) as usize],
@@ -100,7 +100,7 @@ impl StreamReads {
 
 impl AmqpSession {
     /// Records that some of the [writable](StreamReads::writable) bytes were written.
-    pub(super) fn wrote(&mut self, bytes: usize) {
+    pub(in crate::amqp) fn wrote(&mut self, bytes: usize) {
         let Some(page) = self.stream_reads.page.as_mut().filter(|page| page.place == self.written) else {
             return self.wrote_from_buffer(bytes);
         };
@@ -112,12 +112,12 @@ impl AmqpSession {
     }
 
     /// Returns the time for [`end_turn`](AmqpSession::end_turn), if the connection holds a large page.
-    pub(super) fn turn_ends_at(&self) -> Option<Instant> {
+    pub(in crate::amqp) fn turn_ends_at(&self) -> Option<Instant> {
         self.stream_reads.page.as_ref()?.memory.as_ref().map(|(_, at)| *at)
     }
 
     /// Releases the page if other readers need its memory, and otherwise starts another turn.
-    pub(super) fn end_turn(&mut self) {
+    pub(in crate::amqp) fn end_turn(&mut self) {
         let Some(page) = &mut self.stream_reads.page else { return };
         if self.state.router().lacks_page_memory() {
             page.unsent.release();
@@ -129,7 +129,7 @@ impl AmqpSession {
 
     /// Moves the page into the output buffer for the last write, and returns its memory. Returns `None` if a
     /// frame is incomplete, so that nothing more can be sent.
-    pub(super) fn gather_output(&mut self) -> Option<PageMemory> {
+    pub(in crate::amqp) fn gather_output(&mut self) -> Option<PageMemory> {
         let Some(page) = self.stream_reads.page.take() else { return Some(PageMemory::default()) };
         if page.is_released() {
             return None;

@@ -9,20 +9,20 @@ use std::collections::BTreeSet;
 
 use windlass_core::time::Mono;
 
-use super::error::{AmqpError, ReplyCode};
-use super::session::AmqpSession;
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::session::AmqpSession;
 
 /// The minimum time between two searches for overdue deliveries, in milliseconds. Each visits all of them.
 const CHECK_INTERVAL_MS: u64 = 250;
 
 /// The channels of a connection that must be closed, now or after a timeout.
 #[derive(Default)]
-pub(super) struct HungChannels {
+pub(in crate::amqp) struct HungChannels {
     /// The channels with a consumer from which an operator has taken a message, by
-    /// [`Channel::opened`](super::channel::Channel::opened).
-    pub(super) dismissed: BTreeSet<u64>,
+    /// [`Channel::opened`](crate::amqp::channel::Channel::opened).
+    pub(in crate::amqp) dismissed: BTreeSet<u64>,
     /// When to search for deliveries that have exceeded `x-consumer-timeout`.
-    pub(super) check_at: Option<Mono>,
+    pub(in crate::amqp) check_at: Option<Mono>,
 }
 
 impl HungChannels {
@@ -32,7 +32,7 @@ impl HungChannels {
 }
 
 impl AmqpSession {
-    pub(super) async fn close_hung_channels(&mut self) {
+    pub(in crate::amqp) async fn close_hung_channels(&mut self) {
         // The reply to a commit or a purge needs its channel.
         let is_replying = self.commit.is_some() || self.purge.is_some();
         while !is_replying && let Some(opened) = self.hung.dismissed.pop_first() {
@@ -74,7 +74,7 @@ impl AmqpSession {
     }
 
     async fn close_hung(&mut self, number: u16, overdue: Option<u64>, text: String) {
-        tracing::warn!(from = self.caller.from, "closing an AMQP channel: {text}");
+        tracing::warn!(target: "windlass_scheduler::amqp::hung", from = self.caller.from, "closing an AMQP channel: {text}");
         self.return_uncounted(number, overdue);
         // No method of the client has caused this error.
         self.method = (0, 0);

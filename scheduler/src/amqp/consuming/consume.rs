@@ -14,52 +14,56 @@ use windlass_core::job::JobState;
 use windlass_core::queue::{Command, Queue};
 
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
-use super::direct_reply::REPLY_TO;
-use super::error::{AmqpError, ReplyCode, refused};
-use super::field_table::{FieldTable, FieldValue};
-use super::frame::put_content;
-use super::message::DeliveredJob;
-use super::method::Method;
-use super::session::AmqpSession;
 use super::settle::{Settlement, Unacked};
+use crate::amqp::direct_reply::REPLY_TO;
+use crate::amqp::error::{AmqpError, ReplyCode, refused};
+use crate::amqp::message::DeliveredJob;
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::frame::put_content;
+use crate::amqp::wire::method::Method;
+use crate::amqp::wire::{FieldTable, FieldValue};
 use crate::definitions::arguments::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use crate::queue::consumers::{Acknowledgement, ConsumerId, ConsumerOptions, QueueOps};
 use crate::queue::{Op, QueueHandle};
 use crate::workers::inbox::{Inbox, JobRequest, TakenJob};
 
 /// A consumer of a queue.
-pub(super) struct Consumer {
+pub(in crate::amqp) struct Consumer {
     /// The number of the consumer's channel.
-    pub(super) channel: u16,
-    pub(super) tag: Arc<str>,
-    pub(super) queue: QueueHandle,
-    pub(super) no_ack: bool,
-    pub(super) rules: DeliveryRules,
+    pub(in crate::amqp) channel: u16,
+    pub(in crate::amqp) tag: Arc<str>,
+    pub(in crate::amqp) queue: QueueHandle,
+    pub(in crate::amqp) no_ack: bool,
+    pub(in crate::amqp) rules: DeliveryRules,
     /// Cancelled when the consumer's queue is deleted.
-    pub(super) deleted: CancellationToken,
+    pub(in crate::amqp) deleted: CancellationToken,
 }
 
 /// The fields of `basic.consume`.
 #[derive(Default)]
-pub(super) struct Consume {
-    pub(super) queue: String,
-    pub(super) tag: String,
-    pub(super) no_local: bool,
-    pub(super) no_ack: bool,
-    pub(super) exclusive: bool,
-    pub(super) no_wait: bool,
-    pub(super) arguments: FieldTable,
+pub(in crate::amqp) struct Consume {
+    pub(in crate::amqp) queue: String,
+    pub(in crate::amqp) tag: String,
+    pub(in crate::amqp) no_local: bool,
+    pub(in crate::amqp) no_ack: bool,
+    pub(in crate::amqp) exclusive: bool,
+    pub(in crate::amqp) no_wait: bool,
+    pub(in crate::amqp) arguments: FieldTable,
 }
 
 /// Returns the number of ready messages in a queue, including those that are still being published.
-pub(super) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
+pub(in crate::amqp) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
     let counts = queue.read(Queue::snapshot).await.map_err(refused)?.counts;
     let ready = counts.get(&JobState::Ready).copied().unwrap_or(0);
     Ok(u32::try_from(ready + queue.figures().published.load(Ordering::Relaxed)).unwrap_or(u32::MAX))
 }
 
 impl AmqpSession {
-    pub(super) async fn consume(&mut self, number: u16, mut request: Consume) -> Result<(), AmqpError> {
+    pub(in crate::amqp) async fn consume(
+        &mut self,
+        number: u16,
+        mut request: Consume,
+    ) -> Result<(), AmqpError> {
         let (queue, tag) = (std::mem::take(&mut request.queue), std::mem::take(&mut request.tag));
         let Consume { no_ack, exclusive, no_wait, .. } = request;
         let stream = self.named_stream(number, &queue)?;
@@ -155,7 +159,7 @@ impl AmqpSession {
         Ok(ConsumerId { connection: self.connection, channel, serial: self.last_serial })
     }
 
-    pub(super) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
+    pub(in crate::amqp) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
         let channel = self.channel(number)?;
         channel.reply_consumer.take_if(|consumer| consumer.tag == tag);
         let Some(id) = channel.consumers.get(tag).copied() else { return Ok(()) };
@@ -188,7 +192,7 @@ impl AmqpSession {
     /// Unregisters a consumer from the router. This is skipped if its queue was deleted, because that removed
     /// the consumer already and a new queue may have the same name. A stop must not delete auto-delete
     /// queues.
-    pub(super) async fn unregister_consumer(&self, consumer: &Consumer) {
+    pub(in crate::amqp) async fn unregister_consumer(&self, consumer: &Consumer) {
         let is_stopping = self.state.consumers().table().keeps_leases();
         if !consumer.deleted.is_cancelled() && !is_stopping {
             self.state.router().unregister_consumer(consumer.queue.name()).await;
@@ -196,7 +200,7 @@ impl AmqpSession {
     }
 
     /// Cancels the consumers whose queues were deleted.
-    pub(super) fn cancel_lost(&mut self) {
+    pub(in crate::amqp) fn cancel_lost(&mut self) {
         let lost = self.consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
             if let Some(Consumer { channel, tag, .. }) = self.stop_consumer(id)
@@ -207,7 +211,7 @@ impl AmqpSession {
         }
     }
 
-    pub(super) fn set_prefetch(
+    pub(in crate::amqp) fn set_prefetch(
         &mut self,
         number: u16,
         bytes: u32,
@@ -238,7 +242,12 @@ impl AmqpSession {
         Ok(())
     }
 
-    pub(super) async fn get(&mut self, number: u16, queue: &str, no_ack: bool) -> Result<(), AmqpError> {
+    pub(in crate::amqp) async fn get(
+        &mut self,
+        number: u16,
+        queue: &str,
+        no_ack: bool,
+    ) -> Result<(), AmqpError> {
         self.refuse_for_stream(number, queue, "basic.get")?;
         let queue = self.named_queue(number, queue)?;
         self.allow_consume(&queue)?;

@@ -19,15 +19,15 @@ use windlass_core::stream::StreamNo;
 use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
 
-use super::dead_letter::{Death, Letter, TOO_LONG, route};
-use super::direct_reply::DirectReply;
-use super::error::{AmqpError, ReplyCode};
-use super::frame::put_content;
-use super::message::{Message, MessageJob, Properties};
-use super::method::Method;
-use super::session::AmqpSession;
 use super::transaction::Uncommitted;
-use super::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
+use crate::amqp::dead_letter::{Death, Letter, TOO_LONG, route};
+use crate::amqp::direct_reply::DirectReply;
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::message::{Message, MessageJob, Properties};
+use crate::amqp::session::AmqpSession;
+use crate::amqp::wire::frame::put_content;
+use crate::amqp::wire::method::Method;
+use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
 use crate::queue::{Permit, QueueHandle};
@@ -38,7 +38,7 @@ use crate::routing::{
 /// Size in bytes at which a batch of messages is sent to the queues.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Delay before a publish that was blocked by back-pressure is retried.
-pub(super) const BUSY_RETRY: Duration = Duration::from_millis(20);
+pub(in crate::amqp) const BUSY_RETRY: Duration = Duration::from_millis(20);
 /// Approximate memory for one queue's copy of a message, in bytes. The copies share the body and headers.
 pub(super) const COPY_BYTES: usize = 512;
 /// Maximum number of dead letters that one published message may cause when several full queues refuse it.
@@ -47,7 +47,7 @@ const LETTERS_MAX: usize = 1_024;
 
 /// Identifies who must be notified when a published message has been stored or refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Publisher {
+pub(in crate::amqp) enum Publisher {
     /// `follows_delivery` says that the connection had an unacknowledged delivery, which the message may
     /// replace.
     Unconfirmed { follows_delivery: bool },
@@ -62,7 +62,7 @@ pub(super) enum Publisher {
 type Addressed = (JobSpec, Vec<CopyFor>, Vec<StreamNo>, Vec<Permit>);
 
 /// The result of a batch of publishes.
-pub(super) struct Stored {
+pub(in crate::amqp) struct Stored {
     publishes: Vec<u64>,
     is_stored: bool,
 }
@@ -85,7 +85,7 @@ struct Gathered {
 }
 
 /// Tracks the messages that a connection has published and that have not been stored yet.
-pub(super) struct Publishes {
+pub(in crate::amqp) struct Publishes {
     router: Router,
     order: PublishOrder,
     /// Batches of messages with a single destination, by queue. To preserve the publish order, either this or
@@ -106,7 +106,10 @@ pub(super) struct Publishes {
 
 impl Publishes {
     /// Creates an empty set of publishes. `in_flight` counts the uncommitted bytes of all connections.
-    pub(super) fn new(router: Router, in_flight: Arc<AtomicUsize>) -> (Publishes, mpsc::Receiver<Stored>) {
+    pub(in crate::amqp) fn new(
+        router: Router,
+        in_flight: Arc<AtomicUsize>,
+    ) -> (Publishes, mpsc::Receiver<Stored>) {
         // The result channel is large enough that it can never fill up, because it holds at most one result
         // per pending publish. Pending publishes can exceed `PUBLISHES_IN_FLIGHT_MAX` only by the dead
         // letters of the last message, or by one transaction of at most `PUBLISHES_IN_FLIGHT_MAX` messages.
@@ -128,7 +131,7 @@ impl Publishes {
     }
 
     /// Returns whether the in-flight limits allow another publish.
-    pub(super) fn has_room(&self) -> bool {
+    pub(in crate::amqp) fn has_room(&self) -> bool {
         let has_byte_room = self.in_flight.load(Ordering::Relaxed) < PUBLISH_BYTES_MAX;
         has_byte_room && self.open.len() < PUBLISHES_IN_FLIGHT_MAX
     }
@@ -136,12 +139,12 @@ impl Publishes {
     /// Returns whether any multi-queue message is still in flight. If so, a request that is sent to a queue
     /// now could arrive before that message. The session is woken by the commit result once the message has
     /// reached its queues.
-    pub(super) fn can_be_overtaken(&self) -> bool {
+    pub(in crate::amqp) fn can_be_overtaken(&self) -> bool {
         !self.shared.publishes.is_empty() || self.order.has_transfers()
     }
 
     /// Returns whether this connection has published messages of a sort that the lack of room blocks.
-    pub(super) fn would_be_blocked(&self) -> bool {
+    pub(in crate::amqp) fn would_be_blocked(&self) -> bool {
         self.had_new_work || self.count > 0 && !self.admits_progress()
     }
 
@@ -151,7 +154,7 @@ impl Publishes {
     }
 
     /// Returns whether a message of this connection waits because the store has no room.
-    pub(super) fn is_blocked(&self) -> bool {
+    pub(in crate::amqp) fn is_blocked(&self) -> bool {
         !self.open.is_empty() && self.router.room() != Room::Ample
     }
 
@@ -198,7 +201,7 @@ impl Publishes {
     }
 
     /// Sends all pending batches to their queues.
-    pub(super) fn flush(&mut self) {
+    pub(in crate::amqp) fn flush(&mut self) {
         self.bytes = 0;
         let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
         for Gathered { messages, permits, publishes, has_new_work } in
@@ -231,7 +234,10 @@ impl Publishes {
 
     /// Removes the publishes of a finished batch from the pending set. Returns the publisher of each message
     /// and whether the message was stored.
-    pub(super) fn settle(&mut self, Stored { publishes, is_stored }: Stored) -> Vec<(Publisher, bool)> {
+    pub(in crate::amqp) fn settle(
+        &mut self,
+        Stored { publishes, is_stored }: Stored,
+    ) -> Vec<(Publisher, bool)> {
         let settled = publishes.iter().filter_map(|publish| self.open.remove(publish));
         settled.map(|open| (open.publisher, is_stored && !open.is_refused)).collect()
     }
@@ -239,7 +245,7 @@ impl Publishes {
 
 /// The state of a channel's publisher confirms.
 #[derive(Debug, Default)]
-pub(super) struct Confirms {
+pub(in crate::amqp) struct Confirms {
     /// The number of messages published on the channel since it entered confirm mode.
     count: u64,
     open: BTreeSet<u64>,
@@ -253,12 +259,12 @@ impl Confirms {
         self.count
     }
 
-    pub(super) fn published(&self) -> u64 {
+    pub(in crate::amqp) fn published(&self) -> u64 {
         self.count
     }
 
     /// Returns whether a publish up to this sequence number has not been confirmed or refused yet.
-    pub(super) fn awaits_up_to(&self, number: u64) -> bool {
+    pub(in crate::amqp) fn awaits_up_to(&self, number: u64) -> bool {
         self.open.first().is_some_and(|first| *first <= number)
     }
 
@@ -276,7 +282,7 @@ impl Confirms {
 }
 
 /// A message and the queues that it goes to.
-pub(super) struct Routed {
+pub(in crate::amqp) struct Routed {
     message: Message,
     mandatory: bool,
     job: JobSpec,
@@ -294,7 +300,7 @@ pub(super) struct Routed {
 
 impl Routed {
     /// Creates the copies of a message that enters its queues at `now`.
-    pub(super) fn new(
+    pub(in crate::amqp) fn new(
         (message, mandatory): (Message, bool),
         (job, targets): (MessageJob, Targets),
         permits: Vec<Permit>,
@@ -323,7 +329,7 @@ fn letter_bytes(letter: &Letter) -> usize {
 impl AmqpSession {
     /// Routes and publishes a fully received message. With `may_wait`, one that would expire while it is
     /// blocked is [held](super::progress::HeldMessage) instead.
-    pub(super) fn publish(
+    pub(in crate::amqp) fn publish(
         &mut self,
         number: u16,
         (mut message, mandatory): (Message, bool),
@@ -399,7 +405,7 @@ impl AmqpSession {
             router.route(&message.exchange, keys, facts)
         })?;
         self.allow_publish(&message.exchange, targets.names())?;
-        targets.check_size(&job.job).map_err(super::error::refused)?;
+        targets.check_size(&job.job).map_err(crate::amqp::error::refused)?;
         Ok((job, targets))
     }
 
@@ -418,7 +424,7 @@ impl AmqpSession {
         Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text))
     }
 
-    pub(super) fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
+    pub(in crate::amqp) fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
         let Message { exchange, routing_key, .. } = message;
         let detail = format_args!("exchange '{exchange}', routing key '{routing_key}': {cause}");
         self.state.router().dropped().record(reason, 1, detail);
@@ -457,7 +463,7 @@ impl AmqpSession {
     }
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
-    pub(super) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
+    pub(in crate::amqp) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
         let Routed { message, mandatory, job, copies, streams, permits, refused_by, letters, is_progress } =
             routed;
         let is_accepted = !copies.is_empty() || !streams.is_empty();
@@ -494,7 +500,7 @@ impl AmqpSession {
     }
 
     /// Handles the result of a batch of publishes.
-    pub(super) fn stored(&mut self, stored: Stored) {
+    pub(in crate::amqp) fn stored(&mut self, stored: Stored) {
         let settled = self.publishes.settle(stored);
         self.notify_publishers(settled);
     }

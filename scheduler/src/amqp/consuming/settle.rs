@@ -13,19 +13,19 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Mono;
 use windlass_core::wire::{Token, Verdict};
 
-use super::channel::Channel;
-use super::dead_letter::TOO_MANY_DELIVERIES;
 use super::deliver::DeliveryRules;
-use super::error::{AmqpError, ReplyCode};
-use super::message::is_message;
-use super::session::{AmqpSession, not_open};
+use crate::amqp::channel::Channel;
+use crate::amqp::dead_letter::TOO_MANY_DELIVERIES;
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::message::is_message;
+use crate::amqp::session::{AmqpSession, not_open};
 use crate::dropped::DropReason;
 use crate::queue::consumers::{ConsumerId, Delivery, QueueOps};
 use crate::queue::{Op, QueueHandle, next_request};
 
 /// How a client settles a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Settlement {
+pub(in crate::amqp) enum Settlement {
     Acknowledged,
     /// The message returns to its position in the queue, unless it has reached the delivery limit.
     Requeued,
@@ -39,13 +39,13 @@ pub(super) enum Settlement {
 }
 
 /// A delivered message that has not been settled.
-pub(super) struct Unacked {
-    pub(super) consumer: ConsumerId,
+pub(in crate::amqp) struct Unacked {
+    pub(in crate::amqp) consumer: ConsumerId,
     queue: QueueHandle,
-    pub(super) id: JobId,
-    pub(super) token: Token,
+    pub(in crate::amqp) id: JobId,
+    pub(in crate::amqp) token: Token,
     /// The size of the message's job, in bytes.
-    pub(super) bytes: u64,
+    pub(in crate::amqp) bytes: u64,
     /// Whether the message is kept as a dead job if the consumer rejects it. Applications reject messages
     /// routinely, so a rejected message is kept only if it has a dead-letter exchange.
     is_kept: bool,
@@ -55,11 +55,11 @@ pub(super) struct Unacked {
     retry: Option<(DelayedRetry, u64)>,
     /// The queue's `x-consumer-timeout`, and when it ends for this delivery.
     pub(super) timeout_ms: Option<u64>,
-    pub(super) deadline: Option<Mono>,
+    pub(in crate::amqp) deadline: Option<Mono>,
 }
 
 impl Unacked {
-    pub(super) fn new(
+    pub(in crate::amqp) fn new(
         consumer: ConsumerId,
         queue: QueueHandle,
         (job, token): (&Job, Token),
@@ -97,17 +97,17 @@ type Outcome = (JobId, Token, Verdict);
 
 /// Settled deliveries that have not been reported to their queues yet. They are reported in batches.
 #[derive(Default)]
-pub(super) struct EndedDeliveries {
+pub(in crate::amqp) struct EndedDeliveries {
     outcomes: BTreeMap<QueueNo, (QueueHandle, Vec<Outcome>)>,
     released: BTreeMap<ConsumerId, Length>,
     /// The channels whose prefetch limits may now allow more deliveries, identified by [`Channel::opened`].
-    pub(super) channels: BTreeSet<u64>,
+    pub(in crate::amqp) channels: BTreeSet<u64>,
     /// Whether bytes were released, so that the connection's byte limits may allow more deliveries.
     pub(super) frees_bytes: bool,
 }
 
 impl EndedDeliveries {
-    pub(super) fn push(&mut self, message: Unacked, how: Settlement) {
+    pub(in crate::amqp) fn push(&mut self, message: Unacked, how: Settlement) {
         let outcome = (message.id, message.token, message.verdict(how));
         let released = self.released.entry(message.consumer).or_default();
         *released = *released + Length { jobs: 1, bytes: message.bytes };
@@ -123,7 +123,7 @@ impl EndedDeliveries {
 impl AmqpSession {
     /// Settles one delivery, or with `multiple` all deliveries up to that tag, where tag 0 means all. In a
     /// transaction this takes effect at the commit.
-    pub(super) fn settle(
+    pub(in crate::amqp) fn settle(
         &mut self,
         number: u16,
         (delivery, multiple): (u64, bool),
@@ -154,7 +154,7 @@ impl AmqpSession {
     }
 
     /// Requeues all messages that the client has not acknowledged or rejected.
-    pub(super) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
+    pub(in crate::amqp) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
         let tags = self.unacked(number, 0..=u64::MAX)?;
         self.end_deliveries(number, tags.into_iter().map(|tag| (tag, Settlement::Requeued))).map(drop)
     }
@@ -172,7 +172,7 @@ impl AmqpSession {
 
     /// Settles the deliveries with the given tags, and returns how many existed. The next
     /// [flush](AmqpSession::flush) reports them.
-    pub(super) fn end_deliveries(
+    pub(in crate::amqp) fn end_deliveries(
         &mut self,
         number: u16,
         settled: impl IntoIterator<Item = (u64, Settlement)>,
@@ -198,7 +198,7 @@ impl AmqpSession {
     }
 
     /// Reports the settled deliveries to their queues, and wakes the consumers that have credit again.
-    pub(super) fn report_ended(&mut self) {
+    pub(in crate::amqp) fn report_ended(&mut self) {
         if self.ended.channels.is_empty() && !self.ended.frees_bytes {
             return;
         }
@@ -224,7 +224,7 @@ impl AmqpSession {
     }
 
     /// Ends the consumers without counting their deliveries or deleting their auto-delete queues.
-    pub(super) fn interrupt(&mut self) {
+    pub(in crate::amqp) fn interrupt(&mut self) {
         self.flush();
         for id in self.consumers.keys().copied().collect::<Vec<_>>() {
             if let Some(consumer) = self.stop_consumer(id).filter(|it| !it.deleted.is_cancelled()) {
@@ -241,7 +241,7 @@ impl AmqpSession {
 
     /// Returns the messages of a channel that the server is about to close. They are not the cause, so only
     /// the delivery with the tag `failed` counts for the delivery limit.
-    pub(super) fn return_uncounted(&mut self, number: u16, failed: Option<u64>) {
+    pub(in crate::amqp) fn return_uncounted(&mut self, number: u16, failed: Option<u64>) {
         // A publish after the report would make a queue deliver the messages to this channel again.
         self.flush();
         let Some(channel) = self.channels.get_mut(&number) else { return };
@@ -263,7 +263,7 @@ impl AmqpSession {
 
     /// Requeues the messages of closed channels without counting an attempt, and stops deliveries to these
     /// channels.
-    pub(super) fn return_messages(&mut self, channels: &mut [Channel]) {
+    pub(in crate::amqp) fn return_messages(&mut self, channels: &mut [Channel]) {
         let is_stopping = self.state.consumers().table().keeps_leases();
         self.unacked_count -= channels.iter().map(|channel| channel.unacked.len()).sum::<usize>();
         for channel in channels.iter_mut().filter(|_| !is_stopping) {
