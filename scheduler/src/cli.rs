@@ -5,50 +5,30 @@
 //! Commands write data to stdout and messages to stderr, and report the result in the exit code.
 //! `docs/reference/cli.md` documents these conventions.
 
-mod alert;
-mod allocator;
-mod annotation;
-mod audit;
+mod admin;
 mod backup;
 mod bench;
 mod bulk;
 mod check;
-mod clock;
-mod cluster;
 mod connect;
-mod dead_letters;
 mod deletion;
-mod demo;
 mod dev;
 mod doctor;
 mod error;
-mod exchange;
 mod failure;
-mod findings;
 mod import;
 mod job;
-mod job_flags;
-mod message;
-mod namespace;
-mod node;
+mod messaging;
 mod outbox;
 mod output;
 mod process;
-mod process_tree;
 mod queue;
-mod queue_limits;
-mod queue_purge;
-mod queue_retention;
-mod queue_status;
 mod runner;
 mod schedule;
 mod server;
 mod shell;
 mod store;
-mod stream;
-mod token;
 mod top;
-mod unique_flags;
 mod value;
 mod worker;
 mod workflow;
@@ -59,11 +39,12 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::shown::shown;
 
+use admin::{alert, annotation, audit, clock, cluster, namespace, node, token};
 pub use error::{CliError, Exit};
-#[doc(hidden)]
 #[doc(hidden)]
 pub use import::{fuzz_crontab, fuzz_definitions};
 pub use job::payloads_of_rows;
+use messaging::{exchange, message, stream};
 use output::Output;
 
 use crate::schedules::Zones;
@@ -282,7 +263,7 @@ fn check_namespace(cli: &Cli) -> Result<(), CliError> {
 
 fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
     if matches!(command, CliCommand::Dev(_) | CliCommand::Server(_)) {
-        allocator::configure();
+        server::allocator::configure();
     }
     match command {
         CliCommand::Dev(args) => dev::run(args, out),

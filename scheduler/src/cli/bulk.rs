@@ -1,5 +1,7 @@
 //! `windlass bulk`: retries, cancels or deletes all jobs that match a filter, after counting them.
 
+mod dead_letters;
+
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, Request};
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{self, Output};
-use super::{dead_letters, value};
+use super::value;
 
 /// Interval at which the progress of an operation is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

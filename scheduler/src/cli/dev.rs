@@ -1,5 +1,7 @@
 //! `windlass dev` runs a server, a shell worker and the dashboard in one process, for development.
 
+mod demo;
+
 use std::io::IsTerminal;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -12,7 +14,7 @@ use windlass_worker::Worker;
 use super::error::CliError;
 use super::output::{self, Output};
 use super::process::{Signals, UNOPTIMISED, raise_file_limit};
-use super::{demo, runner, server, shell};
+use super::{runner, server, shell};
 use crate::access::AdminToken;
 use crate::clock::Clock;
 use crate::config::{

@@ -7,8 +7,8 @@ use serde_json::json;
 use windlass_core::namespace::decode_catalog;
 
 use super::error::{CliError, Exit};
-use super::findings::Finding;
 use super::output::{Output, bytes, count};
+use super::store::findings::Finding;
 use crate::config::{ServerFlags, environment, resolve};
 use crate::schedules::Zones;
 use crate::store::{Damage, OpenError, StoreReport, examine_with_catalog, is_in, namespaces};

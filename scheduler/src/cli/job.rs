@@ -6,11 +6,13 @@ mod batch_line;
 mod by_key;
 mod copy;
 mod enqueue;
+pub(super) mod flags;
 mod follow;
 mod rows;
 mod sender;
 mod show;
 pub(super) mod steps;
+mod unique_flags;
 mod update;
 mod wait;
 

@@ -1,5 +1,10 @@
 //! `windlass queue` lists, pauses, resumes, configures, purges and deletes queues.
 
+mod limits;
+mod purge;
+mod retention;
+mod status;
+
 use std::io::IsTerminal;
 
 use clap::Subcommand;
@@ -7,14 +12,14 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage};
 
+use self::limits::LimitsArgs;
+use self::purge::PurgeArgs;
+use self::retention::RetentionArgs;
+use self::status::StatusArgs;
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::deletion;
 use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
-use super::queue_limits::{self, LimitsArgs};
-use super::queue_purge::{self, PurgeArgs};
-use super::queue_retention::{self, RetentionArgs};
-use super::queue_status::{self, StatusArgs};
 
 /// Arguments of `windlass queue`.
 pub(crate) type QueueArgs = ClientCommand<Verb>;
@@ -115,19 +120,19 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
         let server = Server::connect(&args.client).await?;
         match args.verb {
             Verb::List { sort } => list(&server, sort, out).await,
-            Verb::Get(args) => queue_status::run(&server, args, out).await,
+            Verb::Get(args) => status::run(&server, args, out).await,
             Verb::Pause(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::PauseQueue { queue }, "paused", out).await
             }
             Verb::Resume(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::ResumeQueue { queue }, "resumed", out).await
             }
-            Verb::Purge(args) => queue_purge::run(&server, args, out).await,
+            Verb::Purge(args) => purge::run(&server, args, out).await,
             Verb::Delete(args) => delete(&server, &args, out).await,
             Verb::Events(args) => events(&server, args, out).await,
-            Verb::Limits(args) => queue_limits::run(&server, args, out).await,
-            Verb::Groups { name } => queue_limits::groups(&server, name, out).await,
-            Verb::Retention(args) => queue_retention::run(&server, args, out).await,
+            Verb::Limits(args) => limits::run(&server, args, out).await,
+            Verb::Groups { name } => limits::groups(&server, name, out).await,
+            Verb::Retention(args) => retention::run(&server, args, out).await,
         }
     })
 }

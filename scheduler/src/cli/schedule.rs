@@ -17,7 +17,7 @@ use windlass_core::time::{Timestamp, millis};
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
 use super::error::CliError;
-use super::job_flags::JobFlags;
+use super::job::flags::JobFlags;
 use super::output::{Output, TableCell, cell, count, one_line, payload_text, relative, span};
 use super::value;
 use crate::schedules::Zones;

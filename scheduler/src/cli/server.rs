@@ -1,5 +1,7 @@
 //! `windlass server` runs a node until it receives SIGTERM or SIGINT.
 
+pub(super) mod allocator;
+
 use std::io::{ErrorKind, Write};
 
 use serde_json::json;

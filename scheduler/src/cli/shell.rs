@@ -10,6 +10,7 @@
 
 mod capture;
 mod lines;
+mod process_tree;
 mod start_error;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,9 +34,9 @@ use windlass_worker::{JobCtx, Verdict};
 
 use self::capture::{STDOUT_BYTES_MAX, failure, join, read, result};
 use self::lines::Lines;
+use self::process_tree::{groups_below, is_running};
 use self::start_error::not_started;
 use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
-use super::process_tree::{groups_below, is_running};
 use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
 use crate::task;
 

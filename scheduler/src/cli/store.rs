@@ -2,6 +2,7 @@
 //! namespace to another database.
 
 pub(super) mod backup_dir;
+pub(super) mod findings;
 mod move_namespace;
 mod namespace_checks;
 mod orphans;
@@ -18,9 +19,9 @@ use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::text;
 
 use self::backup_dir::BackupDir;
+use self::findings::Finding;
 use super::backup::continuous::{self, TargetChecks};
 use super::error::{CliError, Exit};
-use super::findings::Finding;
 use super::output::{self, Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve, resolve_with_extras};
 use crate::store::copy::{Copied, CopyError, copy_into};

@@ -15,7 +15,7 @@ use super::definitions::Definitions;
 use super::objects;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
-use crate::cli::stream::{count_deleted, describe_deleted};
+use crate::cli::messaging::stream::{count_deleted, describe_deleted};
 use crate::definitions::import::rehearse;
 use crate::definitions::policies::PolicyLists;
 

@@ -5,9 +5,9 @@ use windlass_core::job::JobSpec;
 use windlass_core::requests::{JobView, Request};
 use windlass_core::unique::{Unique, UniqueScope};
 
+use super::unique_flags::word;
 use crate::cli::connect::Server;
 use crate::cli::error::CliError;
-use crate::cli::unique_flags::word;
 use crate::cli::value;
 
 /// The flags that describe a unique key. The command must have a positional argument with the id `id`.

@@ -9,11 +9,11 @@ use windlass_core::job::{JobSpec, RunAt};
 use windlass_core::requests::{Enqueued, Request};
 use windlass_core::time::{Timestamp, millis};
 
+use super::flags::JobFlags;
 use super::sender::enqueue_in_parts;
 use super::{batch, rows, wait};
 use crate::cli::connect::{ClientArgs, Server, new_id};
 use crate::cli::error::CliError;
-use crate::cli::job_flags::JobFlags;
 use crate::cli::output::{self, Output};
 use crate::cli::value;
 

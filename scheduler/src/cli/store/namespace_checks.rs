@@ -4,7 +4,7 @@ use tokio_postgres::Row;
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{Catalog, DEFAULT_SHARD, decode_catalog};
 
-use crate::cli::findings::Finding;
+use super::findings::Finding;
 use crate::store::postgres::database::{DbConnection, DbError};
 use crate::store::postgres::leader_row::{self, ShardRow};
 use crate::store::postgres::{catalog, migrations, nodes};

@@ -2,24 +2,24 @@
 
 use serde_json::{Value, json};
 
-use super::error::CliError;
-use super::output::Output;
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
 
 /// Result of one check.
-pub(super) struct Finding {
-    pub(super) name: &'static str,
-    pub(super) ok: bool,
-    pub(super) detail: String,
+pub(in crate::cli) struct Finding {
+    pub(in crate::cli) name: &'static str,
+    pub(in crate::cli) ok: bool,
+    pub(in crate::cli) detail: String,
     /// Advice for a failed check. Empty if the check passed or `detail` already contains the advice.
-    pub(super) advice: &'static str,
+    pub(in crate::cli) advice: &'static str,
 }
 
 impl Finding {
-    pub(super) fn json(&self) -> Value {
+    pub(in crate::cli) fn json(&self) -> Value {
         json!({ "name": self.name, "ok": self.ok, "detail": self.detail, "advice": self.advice })
     }
 
-    pub(super) fn print(&self, out: Output) -> Result<(), CliError> {
+    pub(in crate::cli) fn print(&self, out: Output) -> Result<(), CliError> {
         let verdict = if self.ok { out.paint(32, "ok  ") } else { out.paint(31, "FAIL") };
         out.line(format!("{verdict}  {:<10} {}", self.name, self.detail))?;
         if self.advice.is_empty() {

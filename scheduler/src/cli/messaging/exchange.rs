@@ -8,10 +8,10 @@ use windlass_core::requests::{
 };
 use windlass_core::routing::TopicSet;
 
-use super::connect::{ClientCommand, Server, block_on, unexpected};
-use super::error::CliError;
 use super::message;
-use super::output::{Output, cell, note};
+use crate::cli::connect::{ClientCommand, Server, block_on, unexpected};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, cell, note};
 
 /// Arguments of `windlass exchange`.
 pub(crate) type ExchangeArgs = ClientCommand<Verb>;

@@ -9,11 +9,11 @@ use std::time::Duration;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{LengthView, Request, Response};
 
-use super::connect::Server;
-use super::deletion;
-use super::error::CliError;
-use super::output::{Output, jobs, note};
-use super::queue::may_delete;
+use super::may_delete;
+use crate::cli::connect::Server;
+use crate::cli::deletion;
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, jobs, note};
 
 /// The interval at which the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

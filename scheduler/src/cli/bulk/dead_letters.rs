@@ -4,10 +4,10 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::shown::shown;
 
-use super::bulk::require_terminal;
-use super::connect::Server;
-use super::error::CliError;
-use super::output::{Output, confirmed, jobs, note};
+use super::require_terminal;
+use crate::cli::connect::Server;
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, confirmed, jobs, note};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReturnArgs {

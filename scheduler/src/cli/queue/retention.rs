@@ -8,11 +8,11 @@ use windlass_core::requests::{
     QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView,
 };
 
-use super::connect::Server;
-use super::deletion;
-use super::error::CliError;
-use super::output::{self, Output, count};
-use super::value::Setting;
+use crate::cli::connect::Server;
+use crate::cli::deletion;
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, count};
+use crate::cli::value::Setting;
 
 #[derive(Debug, clap::Args)]
 #[command(before_help = "\

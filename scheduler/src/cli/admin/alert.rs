@@ -10,10 +10,10 @@ use windlass_core::requests::{Alert, Request};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{self, Output, span};
-use super::value;
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, span};
+use crate::cli::value;
 
 /// Arguments of `windlass alert`.
 pub(crate) type AlertArgs = ClientCommand<Verb>;

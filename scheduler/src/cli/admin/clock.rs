@@ -6,9 +6,9 @@ use clap::Subcommand;
 use windlass_core::requests::Request;
 use windlass_core::requests::calls::{AcceptClock, HeldData};
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{self, Output, count};
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, count};
 
 /// Arguments of `windlass clock`.
 pub(crate) type ClockArgs = ClientCommand<Verb>;

@@ -7,10 +7,10 @@ use windlass_core::namespace::NamespaceState;
 use windlass_core::requests::{ClusterView, NamespaceView, Request};
 use windlass_core::time::millis;
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{Output, span};
-use super::value;
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, span};
+use crate::cli::value;
 
 /// The interval at which the owners are read while the namespaces leave.
 const POLL: Duration = Duration::from_millis(200);
@@ -126,7 +126,7 @@ async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<Strin
     let waiting: Vec<_> = all.iter().filter(is_waiting).map(|view| view.name.to_string()).collect();
     for view in all.iter().filter(|view| waiting.is_empty() && view.owner.is_none()) {
         if let Some(error) = &view.error {
-            super::output::note(format!("windlass: no node serves namespace {}: {error}", view.name));
+            crate::cli::output::note(format!("windlass: no node serves namespace {}: {error}", view.name));
         }
     }
     Ok(waiting)

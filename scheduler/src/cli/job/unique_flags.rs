@@ -8,7 +8,7 @@ use windlass_core::requests::body;
 use windlass_core::time::millis;
 use windlass_core::unique::{OnConflict, Unique, UniqueOption, UniqueScope, UniqueUntil};
 
-use super::value;
+use crate::cli::value;
 
 /// The flags for a job's unique key. A job is unique if any of these flags has a value other than its
 /// default.

@@ -11,10 +11,10 @@ use windlass_core::requests::{
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
-use super::connect::Server;
-use super::error::CliError;
-use super::output::{Output, TableCell, bytes, cell, count, span};
-use super::{queue, value};
+use crate::cli::connect::Server;
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, TableCell, bytes, cell, count, span};
+use crate::cli::value;
 
 /// Arguments of `windlass queue get`.
 #[derive(Debug, clap::Args)]
@@ -41,7 +41,7 @@ pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Resul
         let all = serde_json::json!({ "status": status, "series": series, "settings": settings.sources });
         return out.json_value(&all);
     }
-    out.table(&queue::HEADERS, vec![queue::row(&status.queue)])?;
+    out.table(&super::HEADERS, vec![super::row(&status.queue)])?;
     if let Some(ms) = status.empty_in_ms().filter(|ms| *ms > 0) {
         out.line(format!("empty in about {}", span(ms)))?;
     } else if let Some(growth) = status.growth_per_minute.filter(|growth| *growth >= 1.0) {

@@ -17,7 +17,7 @@ const PURGE_DELAY: (&str, &str) = ("MIMALLOC_PURGE_DELAY", "40");
 /// Re-executes the process with the allocator's settings in its environment. Returns without effect if the
 /// system is not Linux, if the variable is already set, or if `exec` fails. In the last case the server only
 /// uses more memory.
-pub(super) fn configure() {
+pub(in crate::cli) fn configure() {
     // The server uses mimalloc only on Linux.
     if !cfg!(target_os = "linux") || std::env::var_os(PURGE_DELAY.0).is_some() {
         return;

@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use windlass_core::requests::Request;
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::Output;
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
 
 /// Arguments of `windlass annotation`.
 pub(crate) type AnnotationArgs = ClientCommand<Verb>;

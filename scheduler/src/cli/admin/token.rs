@@ -9,10 +9,10 @@ use windlass_core::requests::{
 };
 use windlass_core::time::millis;
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{Output, TableCell, cell, relative};
-use super::value;
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, TableCell, cell, relative};
+use crate::cli::value;
 
 /// Arguments of `windlass token`.
 pub(crate) type TokenArgs = ClientCommand<Verb>;

@@ -9,9 +9,9 @@ use windlass_core::limits;
 use windlass_core::retry::Backoff;
 use windlass_core::time::millis;
 
-use super::error::CliError;
 use super::unique_flags::UniqueFlags;
-use super::value;
+use crate::cli::error::CliError;
+use crate::cli::value;
 
 /// The maximum number of attempts, as the `i64` that clap's range check needs.
 const ATTEMPTS_MAX: i64 = limits::ATTEMPTS_MAX as i64;

@@ -12,10 +12,10 @@ use windlass_core::requests::{
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
 
-use super::connect::{ClientArgs, ClientCommand, Server, block_on};
-use super::error::{CliError, Exit};
-use super::output::{Output, TableCell, cell, count, relative, span};
-use super::value;
+use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::{Output, TableCell, cell, count, relative, span};
+use crate::cli::value;
 
 /// How long the command waits for an owner at most. That covers a fail-over.
 const OWNER_WAIT: Duration = Duration::from_secs(5);

@@ -13,10 +13,10 @@ use windlass_core::requests::{
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
-use super::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
-use super::error::CliError;
-use super::output::{Output, cell, payload_text};
-use super::value;
+use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, cell, payload_text};
+use crate::cli::value;
 
 /// Arguments of `windlass message`.
 pub(crate) type MessageArgs = ClientCommand<Verb>;
@@ -178,7 +178,7 @@ fn announce(Published { queues, .. }: Published, out: Output) -> Result<(), CliE
 }
 
 /// Returns the table cells for a binding: its destination, and its topic, routing key or headers.
-pub(super) fn row(binding: &BindingView) -> [super::output::TableCell; 2] {
+pub(in crate::cli) fn row(binding: &BindingView) -> [crate::cli::output::TableCell; 2] {
     let to = match (&binding.queue, &binding.to_exchange) {
         (Some(queue), _) => queue.to_string(),
         (None, exchange) => format!("exchange {}", cell(exchange.as_deref().unwrap_or_default())),

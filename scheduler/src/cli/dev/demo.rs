@@ -17,9 +17,9 @@ use windlass_core::requests::GroupLimits;
 use windlass_worker::{Client, Error, Schedule};
 
 use self::traffic::job;
-use super::connect::translate;
-use super::error::CliError;
-use super::runner::{self, RunningWorker};
+use crate::cli::connect::translate;
+use crate::cli::error::CliError;
+use crate::cli::runner::{self, RunningWorker};
 use crate::task;
 
 /// The running producer and workers of the demo.

@@ -2,9 +2,9 @@
 
 use windlass_core::requests::{AuditEntry, AuditPage, Request};
 
-use super::connect::{ClientArgs, Server, block_on};
-use super::error::CliError;
-use super::output::{Output, TableCell, cell, count};
+use crate::cli::connect::{ClientArgs, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, TableCell, cell, count};
 
 /// Arguments of `windlass audit`.
 #[derive(Debug, clap::Args)]

@@ -8,10 +8,10 @@ use windlass_core::requests::{
 use windlass_core::routing::QueueSettings;
 use windlass_core::{limits, quantity};
 
-use super::connect::Server;
-use super::error::CliError;
-use super::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
-use super::value::{self, Setting};
+use crate::cli::connect::Server;
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
+use crate::cli::value::{self, Setting};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LimitsArgs {

@@ -14,9 +14,9 @@ use windlass_core::requests::{
 use windlass_core::shown::shown;
 use windlass_core::text;
 
-use super::connect::{ClientArgs, ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{self, Output, TableCell, bytes, count};
+use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, TableCell, bytes, count};
 
 /// A namespace may always grow by this much while the user is asked whether to delete it.
 const IGNORED_GROWTH_BYTES: u64 = 16 * 1024;
@@ -235,7 +235,7 @@ async fn may_delete(server: &Server, name: &NamespaceName, content: &str) -> Res
         return Ok(false);
     }
     let (agreed, now) = (view.figures, find(server, name).await?.unwrap_or_default().figures);
-    super::deletion::check_growth(agreed.jobs, now.jobs)?;
+    crate::cli::deletion::check_growth(agreed.jobs, now.jobs)?;
     // Only the size shows new stored jobs and new messages in streams.
     if now.bytes.saturating_sub(agreed.bytes) > IGNORED_GROWTH_BYTES.max(agreed.bytes / 10) {
         let [from, to] = [agreed.bytes, now.bytes].map(bytes);

@@ -13,11 +13,11 @@ use windlass_core::requests::{
     StreamSubscription, StreamView,
 };
 
-use super::connect::{ClientCommand, Server, block_on};
-use super::error::CliError;
-use super::output::{Output, cell, note};
-use super::queue::may_delete;
-use super::value::{self, Setting};
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{Output, cell, note};
+use crate::cli::queue::may_delete;
+use crate::cli::value::{self, Setting};
 
 /// Arguments of `windlass stream`.
 pub(crate) type StreamArgs = ClientCommand<Verb>;
@@ -194,7 +194,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
 }
 
 /// Estimates how many messages a change of the limits deletes.
-pub(super) async fn count_deleted(
+pub(in crate::cli) async fn count_deleted(
     server: &Server,
     stream: &QueueName,
     change: &StreamChange,
@@ -220,7 +220,7 @@ pub(super) async fn count_deleted(
     Ok(count)
 }
 
-pub(super) fn describe_deleted(stream: &QueueName, count: u64) -> String {
+pub(in crate::cli) fn describe_deleted(stream: &QueueName, count: u64) -> String {
     format!("this deletes about {} of stream {stream}", show::messages(count))
 }
 
@@ -234,10 +234,10 @@ async fn may_shorten(
     let count = count_deleted(server, stream, change).await?;
     let found = describe_deleted(stream, count);
     if count > 0 && std::io::stdin().is_terminal() {
-        if !super::output::confirmed(format!("{found}; go on?"))? {
+        if !crate::cli::output::confirmed(format!("{found}; go on?"))? {
             return Ok(false);
         }
-        return super::deletion::check_growth(count, count_deleted(server, stream, change).await?)
+        return crate::cli::deletion::check_growth(count, count_deleted(server, stream, change).await?)
             .map(|()| true);
     }
     if count > 0 && !out.json {
@@ -263,7 +263,7 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
             return Ok(());
         }
         let now: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
-        super::deletion::check_growth(view.messages(), now.messages())?;
+        crate::cli::deletion::check_growth(view.messages(), now.messages())?;
     }
     let print = |count: u64| out.line(format!("stream {stream} deleted, with {}", show::messages(count)));
     server.show(Request::DeleteStream { stream: stream.clone() }, out, print).await
