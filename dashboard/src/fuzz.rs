@@ -2,7 +2,7 @@
 
 use crate::api::{events, rabbitmq};
 use crate::i18n::Lang;
-use crate::pages::job_error;
+use crate::pages::job::error;
 use crate::{base_path, pretty_json, trace_context};
 
 /// Parses the input as a path, and as the value of each header that has a syntax of its own.
@@ -35,7 +35,7 @@ pub fn page_text(data: &[u8]) {
     };
     check(&pretty_json::to_html(text).unwrap_or_default(), &["span"]);
     for lang in Lang::ALL {
-        check(&job_error::render(lang, text).0, &["pre", "bdi", "mark", "p class=\"caption\"", "p>"]);
+        check(&error::render(lang, text).0, &["pre", "bdi", "mark", "p class=\"caption\"", "p>"]);
     }
     if !text.contains("/n/") {
         assert_eq!(base_path::with_links("/n/\0", text.to_owned()).replace("/n/\0", ""), text);

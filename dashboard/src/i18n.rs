@@ -189,11 +189,14 @@ mod tests {
     /// All string literals in templates and source files.
     fn literals() -> BTreeSet<String> {
         let mut found = BTreeSet::new();
-        for folder in ["templates", "src", "src/pages", "src/chart", "src/api", "src/forms"] {
-            let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-            for entry in std::fs::read_dir(path).unwrap() {
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+        let mut folders = vec![root.join("templates"), root.join("src")];
+        while let Some(folder) = folders.pop() {
+            for entry in std::fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();
-                if path.is_file() && !path.ends_with("i18n.rs") {
+                if path.is_dir() {
+                    folders.push(path);
+                } else if !path.ends_with("i18n.rs") {
                     let text = std::fs::read_to_string(path).unwrap();
                     // Escaped or unpaired quotes make it unclear what is inside a literal, so collect the
                     // text on both sides of every quote.

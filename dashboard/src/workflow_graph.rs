@@ -12,7 +12,7 @@ use windlass_core::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, Workflo
 use self::fold::{Folded, Group};
 use self::layout::{Layout, Rect, int};
 use crate::i18n::Lang;
-use crate::pages::workflow_node::{self, NodeRow};
+use crate::pages::workflow::node::{self, NodeRow};
 use crate::ui::{self, Html, esc};
 
 /// The height of a box with two lines of text, and what the bar of a batch adds. These lengths and the next
@@ -98,7 +98,7 @@ impl Drawing<'_> {
             esc(&row.summary()),
             ui::icon(node.state.name()),
             ui::name(&node.name),
-            workflow_node::state_name(self.lang, node.state),
+            node::state_name(self.lang, node.state),
             row.bar(),
             state = node.state.name(),
         )
@@ -132,7 +132,7 @@ impl Drawing<'_> {
             state.name(),
             ui::icon(state.name()),
             ui::name(&title),
-            workflow_node::state_name(self.lang, state),
+            node::state_name(self.lang, state),
             nodes.len()
         )
     }

@@ -7,8 +7,8 @@ use windlass_core::filter::Filter;
 use windlass_core::job::JobState;
 use windlass_core::requests::{BulkAct, BulkState, BulkView, FailureId, JobSummary, Request, SummaryQuery};
 
-use super::row::JobRow;
-use super::scan;
+use super::parts::row::JobRow;
+use super::parts::scan;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

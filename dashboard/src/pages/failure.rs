@@ -11,8 +11,9 @@ use windlass_core::requests::{
 };
 
 use super::failures::{FailureRow, chosen_queue};
-use super::row::JobRow;
-use super::{job_error, range, scan};
+use super::job::error;
+use super::parts::row::JobRow;
+use super::parts::{range, scan};
 use crate::Dashboard;
 use crate::api::path;
 use crate::chart::{Chart, Panel};
@@ -46,7 +47,7 @@ impl Page {
 
     fn newest_error(&self) -> Html {
         let error = self.jobs.first().and_then(|job| job.view.last_error());
-        job_error::render(self.shell.lang, error.unwrap_or_default())
+        error::render(self.shell.lang, error.unwrap_or_default())
     }
 
     /// Renders the button that retries the listed dead jobs, to see whether the cause is fixed before all

@@ -13,7 +13,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{FailureList, FailureQuery, FailureView, QueueView, Request};
 
-use super::{range, scan};
+use super::parts::{range, scan};
 use crate::format::{self, encode};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

@@ -1,7 +1,10 @@
 //! Renders `/jobs/{id}`, which shows a job with its history, or lists its copies if several queues have a job
 //! with this id.
 
+pub(crate) mod error;
+mod life;
 mod output;
+mod steps;
 
 use actix_web::HttpRequest;
 use askama::Template;
@@ -20,10 +23,10 @@ use windlass_core::schedule::HEADER_SCHEDULE;
 use windlass_core::shown::without_colours;
 use windlass_core::unique::UniqueOption;
 
-use super::job_life::{self, Phase};
-use super::job_steps::{self, Place, Steps};
+use self::life::Phase;
+use self::steps::{Place, Steps};
 use super::jobs::{self, JobListFilter};
-use super::row::{JobRow, buttons, cause, celery_call, is_only_acknowledged, state_label};
+use super::parts::row::{JobRow, buttons, cause, celery_call, is_only_acknowledged, state_label};
 use crate::api::jobs::queue_of;
 use crate::api::path;
 use crate::format::encode;
@@ -208,7 +211,7 @@ impl Page {
 
     /// Returns the call of a Celery task, or the command of a shell job.
     fn call(&self) -> Option<String> {
-        celery_call(&self.view).or_else(|| super::command::of(&self.view.kind, &self.view.payload))
+        celery_call(&self.view).or_else(|| super::parts::command::of(&self.view.kind, &self.view.payload))
     }
 
     /// Returns the last error, and the URL of its failure. The errors of a job that has succeeded since are
@@ -216,7 +219,7 @@ impl Page {
     fn last_error(&self) -> Option<(Html, String)> {
         let error = self.view.last_error().filter(|_| self.view.state != JobState::Succeeded)?;
         let failure = format!("/failures/{}", Cause::of(&self.view)?.id());
-        Some((super::job_error::render(self.shell.lang, &without_colours(error)), failure))
+        Some((error::render(self.shell.lang, &without_colours(error)), failure))
     }
 
     /// The URL of the same data in the JSON API.
@@ -383,9 +386,9 @@ pub(crate) async fn load(
         format_payload(&view.payload),
         view.result.as_ref().filter(|result| result.as_note().is_none()).map(format_payload),
     );
-    let steps = job_steps::steps(dashboard, &view, shell.parameter("steps")).await?;
-    let (life, workflow) = (job_life::phases(&shell, &view), job_steps::place(dashboard, &view).await);
-    let children = job_steps::children(dashboard, &view).await;
+    let steps = steps::steps(dashboard, &view, shell.parameter("steps")).await?;
+    let (life, workflow) = (life::phases(&shell, &view), steps::place(dashboard, &view).await);
+    let children = steps::children(dashboard, &view).await;
     let output = output::load(dashboard, &view).await?;
     if let Some(stdout) = stdout_of(&view) {
         // A live log already has all that the command has printed.

@@ -12,8 +12,8 @@ use windlass_core::requests::{
     SummaryQuery,
 };
 
-use super::row::JobRow;
-use super::scan;
+use super::parts::row::JobRow;
+use super::parts::scan;
 use crate::format::encode;
 use crate::forms::typed_queue;
 use crate::layout::{NavItem, PageLayout, pairs};

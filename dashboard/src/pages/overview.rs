@@ -7,9 +7,9 @@ use windlass_core::requests::calls::GetAlerts;
 use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage};
 
 use super::failures::FailureTable;
+use super::parts::range;
+use super::parts::strip::{Figure, figures};
 use super::queues::{self, QueueRow};
-use super::range;
-use super::strip::{Figure, figures};
 use crate::chart::{Chart, Panel};
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

@@ -1,6 +1,10 @@
 //! Renders `/queues/{queue}`, which shows whether a queue keeps up, and its failures, groups, running jobs,
 //! limits, settings and subscriptions.
 
+mod length;
+mod limits;
+mod settings;
+
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::id::QueueName;
@@ -10,14 +14,13 @@ use windlass_core::requests::{
     QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView,
 };
 
+use self::length::LengthCard;
+use self::limits::{GroupRow, LimitRow, group_rows, limit_rows};
 use super::failures::{FailureTable, failed_jobs};
-use super::limits::{GroupRow, LimitRow, group_rows, limit_rows};
-use super::queue_length::LengthCard;
-use super::queue_settings;
+use super::parts::range;
+use super::parts::row::JobRow;
+use super::parts::strip::{Figure, figures};
 use super::queues::QueueRow;
-use super::range;
-use super::row::JobRow;
-use super::strip::{Figure, figures};
 use crate::api::queues::find;
 use crate::api::{jobs, path};
 use crate::chart::{Chart, Panel};
@@ -149,7 +152,7 @@ pub(crate) async fn load(
     Ok(Page {
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),
-        settings: queue_settings::rows(shell.lang, &kept, &settings),
+        settings: settings::rows(shell.lang, &kept, &settings),
         bindings_left_out: routing.bindings.len().saturating_sub(ROWS_MAX),
         bindings: routing.bindings.into_iter().take(ROWS_MAX).collect(),
         ranges: range::picker(&shell, series.range_ms),

@@ -8,8 +8,8 @@ use askama::Template;
 use windlass_core::job::JobState;
 use windlass_core::requests::{QueueView, Request, SeriesView, Usage};
 
-use super::listing::Listing;
-use super::range;
+use super::parts::listing::Listing;
+use super::parts::range;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

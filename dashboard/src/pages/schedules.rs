@@ -7,7 +7,7 @@ use windlass_core::requests::{Request, ScheduleView};
 use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
 
-use super::listing::Listing;
+use super::parts::listing::Listing;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -94,7 +94,7 @@ impl ScheduleRow {
 
     /// Returns the command of a shell schedule.
     pub(super) fn command(&self) -> Option<String> {
-        super::command::of(&self.view.spec.job.kind, &self.view.spec.job.payload)
+        super::parts::command::of(&self.view.spec.job.kind, &self.view.spec.job.payload)
     }
 
     fn menu(&self, shell: &PageLayout) -> Html {
@@ -149,7 +149,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
     views.retain(|view| {
         listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str()])
-            || listing.matches(super::command::of(&view.spec.job.kind, &view.spec.job.payload).as_deref())
+            || listing
+                .matches(super::parts::command::of(&view.spec.job.kind, &view.spec.job.payload).as_deref())
     });
     match listing.sort {
         "next" => views

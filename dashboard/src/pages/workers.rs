@@ -5,7 +5,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView, worker_to_text};
 
-use super::listing::Listing;
+use super::parts::listing::Listing;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, format};

@@ -1,6 +1,8 @@
 //! Renders `/workflows/{workflow}`: the diagram of a workflow, a table of its nodes, and the results of one
 //! node.
 
+pub(crate) mod node;
+
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::Payload;
@@ -8,8 +10,8 @@ use windlass_core::requests::{
     EdgeKind, ErrorCode, NodeRef, NodeResults, Request, WorkflowNodeState, WorkflowState, WorkflowView,
 };
 
+use self::node::NodeRow;
 use super::job::{ShownPayload, format_payload};
-use super::workflow_node::{self, NodeRow};
 use crate::api::path;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
@@ -103,7 +105,7 @@ impl Page {
             href: self.shell.here_with("state", state.map_or("", WorkflowNodeState::name))
                 + "#workflow-nodes",
             class: state.map_or("", WorkflowNodeState::name),
-            text: state.map_or(lang.t("jobs.all"), |state| workflow_node::state_name(lang, state)),
+            text: state.map_or(lang.t("jobs.all"), |state| node::state_name(lang, state)),
             count: nodes.iter().filter(|node| state.is_none_or(|state| node.state == state)).count(),
             here: state == self.filter,
         };
@@ -141,7 +143,7 @@ impl Page {
     }
 
     fn took(&self) -> Html {
-        workflow_node::took(self.shell.lang, self.view.started_at, self.view.ended_at)
+        node::took(self.shell.lang, self.view.started_at, self.view.ended_at)
     }
 
     fn retention(&self) -> String {

@@ -8,7 +8,7 @@ use windlass_core::requests::{
     WorkflowView,
 };
 
-use super::workflow_node;
+use super::workflow::node;
 use crate::api::workflows::listing;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
@@ -68,11 +68,11 @@ impl Page {
 
     fn reason(&self, workflow: &WorkflowSummary) -> String {
         let Some((node, why)) = workflow.reason.split_once(": ") else { return workflow.reason.clone() };
-        format!("{node}: {}", workflow_node::reason(self.shell.lang, why))
+        format!("{node}: {}", node::reason(self.shell.lang, why))
     }
 
     fn took(&self, workflow: &WorkflowSummary) -> Html {
-        workflow_node::took(self.shell.lang, workflow.started_at, workflow.ended_at)
+        node::took(self.shell.lang, workflow.started_at, workflow.ended_at)
     }
 
     fn first_page(&self) -> Option<String> {
@@ -90,7 +90,7 @@ fn progress(workflow: &WorkflowSummary) -> Html {
     let count = |state| workflow.nodes.get(&state).copied().unwrap_or(0);
     let (done, total) = (count(Succeeded) + count(Skipped), workflow.nodes.values().sum());
     let rest = [Running, Dead, Cancelled].map(|state| (state.name(), count(state)));
-    let bar = workflow_node::bar(&[&[(Succeeded.name(), done)], &rest[..]].concat(), total);
+    let bar = node::bar(&[&[(Succeeded.name(), done)], &rest[..]].concat(), total);
     Html(format!("{bar} {} / {}", ui::num(done), ui::num(total)))
 }
 

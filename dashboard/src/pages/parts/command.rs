@@ -5,7 +5,7 @@ use windlass_core::job::{Payload, SHELL_KIND};
 const COMMAND_CHARS_MAX: usize = 1_000;
 
 /// Returns the command, if the kind is `shell`.
-pub(super) fn of(kind: &str, payload: &Payload) -> Option<String> {
+pub(in crate::pages) fn of(kind: &str, payload: &Payload) -> Option<String> {
     let payload: serde_json::Value =
         serde_json::from_slice(&(kind == SHELL_KIND).then_some(payload)?.data).ok()?;
     let command = without_wrapper(payload.as_str().or(payload["command"].as_str())?);

@@ -7,7 +7,7 @@ use crate::layout::PageLayout;
 use crate::ui::{self, Html};
 
 /// How long a page waits for a long scan, in milliseconds. Live updates then fill it in.
-pub(super) const QUICK_MS: u64 = 30;
+pub(in crate::pages) const QUICK_MS: u64 = 30;
 /// How long a page waits for a scan of few jobs, which only takes this long on an overloaded server.
 const PATIENT_MS: u64 = 5_000;
 /// The maximum number of jobs that count as few.
@@ -15,18 +15,18 @@ const FEW_JOBS_MAX: u64 = 5_000;
 /// A result that is older than this many milliseconds is shown with its age.
 const OLD_MS: u64 = 10_000;
 
-pub(super) fn is_small(jobs: u64) -> bool {
+pub(in crate::pages) fn is_small(jobs: u64) -> bool {
     jobs <= FEW_JOBS_MAX
 }
 
 /// Returns how long to wait for a scan of this many jobs.
-pub(super) fn within_ms(jobs: u64) -> u64 {
+pub(in crate::pages) fn within_ms(jobs: u64) -> u64 {
     if is_small(jobs) { PATIENT_MS } else { QUICK_MS }
 }
 
 /// Renders the progress of a scan, or the age of its result. Renders nothing for a complete and recent
 /// result. `found` is the number of matches of a search.
-pub(super) fn progress(shell: &PageLayout, scan: &ScanProgress, found: Option<u64>) -> Html {
+pub(in crate::pages) fn progress(shell: &PageLayout, scan: &ScanProgress, found: Option<u64>) -> Html {
     let lang = shell.lang;
     if scan.complete {
         let is_old = shell.now.since_ms(scan.started_at) > OLD_MS && scan.scanned > FEW_JOBS_MAX;

@@ -6,8 +6,8 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::time::Timestamp;
 
-use super::row::is_only_acknowledged;
 use crate::layout::PageLayout;
+use crate::pages::parts::row::is_only_acknowledged;
 use crate::ui::Html;
 use crate::{format, ui};
 

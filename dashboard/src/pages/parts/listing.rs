@@ -21,7 +21,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// Reads the parameters from the page's URL. The first of `sorts` is the default.
-    pub(super) fn of(shell: &PageLayout, sorts: &[&'static str]) -> Result<Listing, Problem> {
+    pub(in crate::pages) fn of(shell: &PageLayout, sorts: &[&'static str]) -> Result<Listing, Problem> {
         let search = shell.parameter("search").unwrap_or_default();
         let asked = shell.parameter("sort");
         let sort = sorts.iter().copied().find(|sort| asked.as_ref().is_none_or(|asked| asked == sort));
@@ -33,13 +33,13 @@ impl Listing {
     }
 
     /// Whether one of a row's texts contains the search text, ignoring case.
-    pub(super) fn matches<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
+    pub(in crate::pages) fn matches<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
         self.search.is_empty()
             || texts.into_iter().any(|text| text.to_lowercase().contains(&self.lowercase_search))
     }
 
     /// Returns the rows of the selected page, or of the last page if the list has become shorter.
-    pub(super) fn page_of<T>(&mut self, rows: Vec<T>) -> Vec<T> {
+    pub(in crate::pages) fn page_of<T>(&mut self, rows: Vec<T>) -> Vec<T> {
         self.total = rows.len();
         self.page = self.page.min(self.pages());
         rows.into_iter().skip((self.page - 1) * PAGE_ROWS).take(PAGE_ROWS).collect()

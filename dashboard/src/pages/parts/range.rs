@@ -19,14 +19,14 @@ const RANGES: [(&str, u64); 5] = [
 ];
 
 /// Returns the range that the page's URL selects, in milliseconds. `None` leaves the choice to the server.
-pub(super) fn chosen(shell: &PageLayout) -> Result<Option<u64>, Problem> {
+pub(in crate::pages) fn chosen(shell: &PageLayout) -> Result<Option<u64>, Problem> {
     let Some(name) = shell.parameter("range") else { return Ok(None) };
     let range = RANGES.iter().find(|(known, _)| *known == name);
     range.map(|(_, ms)| Some(*ms)).ok_or_else(|| Problem::invalid("range must be live, 1h, 24h, 7d or 30d"))
 }
 
 /// Adds the page's range to the URL of another page that has charts.
-pub(super) fn carried(shell: &PageLayout, address: &str) -> String {
+pub(in crate::pages) fn carried(shell: &PageLayout, address: &str) -> String {
     let join = if address.contains('?') { '&' } else { '?' };
     shell
         .parameter("range")
@@ -34,7 +34,7 @@ pub(super) fn carried(shell: &PageLayout, address: &str) -> String {
 }
 
 /// Names a range, such as `24 h`.
-pub(super) fn name(shell: &PageLayout, range_ms: u64) -> String {
+pub(in crate::pages) fn name(shell: &PageLayout, range_ms: u64) -> String {
     if range_ms == DAY_MS {
         format!("24 {}", shell.lang.t("unit.h"))
     } else {
@@ -43,7 +43,7 @@ pub(super) fn name(shell: &PageLayout, range_ms: u64) -> String {
 }
 
 /// Renders the links that select a range. `range_ms` is the range that the page shows.
-pub(super) fn picker(shell: &PageLayout, range_ms: u64) -> Html {
+pub(in crate::pages) fn picker(shell: &PageLayout, range_ms: u64) -> Html {
     let current = RANGES.iter().position(|(_, ms)| range_ms <= *ms);
     let mut out =
         format!("<nav id=\"range\" class=\"ranges\" aria-label=\"{}\">", shell.lang.t("chart.range"));

@@ -121,7 +121,7 @@ pub(crate) fn state_name(lang: Lang, state: WorkflowNodeState) -> &'static str {
 }
 
 /// Shortens a reason to one line, and translates it if possible.
-pub(super) fn reason(lang: Lang, text: &str) -> String {
+pub(in crate::pages) fn reason(lang: Lang, text: &str) -> String {
     // The server puts its own words before the error of a job, which may be a whole stack trace.
     let first_line = text.lines().next().unwrap_or_default();
     let ends = ["last error: ", " attempts: "].map(|words| first_line.find(words).map(|at| at + words.len()));
@@ -131,12 +131,12 @@ pub(super) fn reason(lang: Lang, text: &str) -> String {
 }
 
 /// Renders a duration, which keeps counting if there is no end yet.
-pub(super) fn took(lang: Lang, start: Timestamp, end: Option<Timestamp>) -> Html {
+pub(in crate::pages) fn took(lang: Lang, start: Timestamp, end: Option<Timestamp>) -> Html {
     end.map_or_else(|| ui::since(start), |end| Html(format::duration(lang, end.since_ms(start))))
 }
 
 /// Renders the shares of `total` as a bar, each in the colour of the state that it names.
-pub(super) fn bar(parts: &[(&str, u64)], total: u64) -> Html {
+pub(in crate::pages) fn bar(parts: &[(&str, u64)], total: u64) -> Html {
     // One dead job among a million must still be visible.
     let width = |count: u64| (format::float(count) / format::float(total.max(1)) * 100.0).max(2.0);
     let (mut rects, mut x) = (String::new(), 0.0_f64);

@@ -75,7 +75,7 @@ impl Measure {
 }
 
 /// Returns the figures of these queues. If `only` is set, the links lead to the jobs of that queue.
-pub(super) fn figures(
+pub(in crate::pages) fn figures(
     shell: &PageLayout,
     queues: &[&QueueView],
     only: Option<&QueueView>,
