@@ -40,12 +40,13 @@ fn functions_do_not_exceed_the_line_limit() {
 }
 
 #[test]
-fn folders_of_the_queue_engine_have_at_most_30_files() {
+fn folders_below_src_have_at_most_30_files() {
     let mut counts = std::collections::BTreeMap::<String, usize>::new();
-    for file in files(&[".rs"]).into_iter().filter(|file| file.path.starts_with("core/src/queue/")) {
+    for file in files(&[".rs"]).into_iter().filter(|file| file.path.contains("/src/")) {
         *counts.entry(file.path.rsplit_once('/').unwrap().0.to_owned()).or_default() += 1;
     }
-    counts.retain(|_, count| *count > 30);
+    // The top level of a crate is exempt, because its modules are public paths or layers of the code map.
+    counts.retain(|folder, count| *count > 30 && !folder.ends_with("/src"));
     report("group the files of a folder by subject", &Vec::from_iter(counts.into_keys()));
 }
 
