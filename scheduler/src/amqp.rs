@@ -7,12 +7,13 @@
 //!                          └── deliver ◄─┴── queue::consumers (credit) ◄──────┘
 //! ```
 //!
-//! - `wire` implements the wire format, and `error` the reply codes. `message` converts between messages and jobs.
+//! - `wire` implements the wire format, and `error` the reply codes. `message` converts between messages and
+//!   jobs.
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
 //!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
-//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `purge`, `rights` and `channel` are parts of
-//!   the session.
+//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `purge`, `rights` and `channel` are
+//!   parts of the session.
 //! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange, and
 //!   `returns` sends them back.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of

@@ -2,7 +2,8 @@
 //! dispatcher and `windlass import rabbitmq` all use it, so that a declaration means the same in each.
 //!
 //! - `arguments` parses the flags and arguments of a declaration.
-//! - `policies` finds the policy of an object, and `policy_changes` applies changed policies to existing objects.
+//! - `policies` finds the policy of an object, and `policy_changes` applies changed policies to existing
+//!   objects.
 //! - `import` turns declarations into changes of the routing table, and `import_diff` describes them.
 
 pub(crate) mod arguments;

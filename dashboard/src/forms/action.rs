@@ -35,8 +35,8 @@ impl Action {
 }
 
 /// Parses the form field `id` into a job id and its queue. A selected table row sends both in this field (see
-/// [`key`](crate::pages::parts::row::JobRow::key)), since the rows of a list can be in different queues. The button
-/// for a single job sends only the id here, and the queue in a separate field.
+/// [`key`](crate::pages::parts::row::JobRow::key)), since the rows of a list can be in different queues. The
+/// button for a single job sends only the id here, and the queue in a separate field.
 fn chosen_job(value: &str, queue: &str) -> Result<(JobId, Option<QueueName>), Problem> {
     let Some((id, encoded)) = value.split_once('/') else {
         let queue = Some(queue).filter(|name| !name.is_empty()).map(QueueName::new).transpose()?;

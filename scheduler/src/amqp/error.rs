@@ -43,8 +43,8 @@ impl AmqpError {
         AmqpError { code, text: text.into(), ends_connection: true }
     }
 
-    /// Returns the error for an invalid name or argument. It closes only the channel, so that a program can fall
-    /// back to other arguments.
+    /// Returns the error for an invalid name or argument. It closes only the channel, so that a program can
+    /// fall back to other arguments.
     pub(super) fn invalid(text: String) -> AmqpError {
         AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
     }

@@ -1,5 +1,5 @@
-//! Implements the wire format of AMQP: frames, methods and their arguments. Field tables are defined in `core`,
-//! which reads the headers of stored messages.
+//! Implements the wire format of AMQP: frames, methods and their arguments. Field tables are defined in
+//! `core`, which reads the headers of stored messages.
 
 pub(super) mod arguments;
 pub(super) mod frame;
