@@ -69,12 +69,12 @@ pub(crate) async fn revoke(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Page {
+struct AuditQuery {
     before: Option<u64>,
     limit: Option<u32>,
 }
 
 pub(crate) async fn audit(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let Page { before, limit } = query(&req)?;
+    let AuditQuery { before, limit } = query(&req)?;
     forward(&dashboard, Request::ListAudit { before, limit }).await
 }

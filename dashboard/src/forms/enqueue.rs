@@ -15,14 +15,14 @@ use crate::{Dashboard, pages};
 
 #[derive(Template)]
 #[template(path = "enqueue.html")]
-pub(super) struct Page {
+pub(super) struct EnqueuePage {
     shell: PageLayout,
     error: Option<String>,
     queues: Vec<String>,
     fields: Fields,
 }
 
-impl Page {
+impl EnqueuePage {
     /// Returns the URL of the job that the form copies.
     fn original(&self) -> Option<&str> {
         self.fields.given("original").map(super::safe_back)
@@ -50,9 +50,9 @@ pub(super) async fn page(
     req: &HttpRequest,
     fields: Fields,
     error: Option<String>,
-) -> Page {
+) -> EnqueuePage {
     let shell = PageLayout::of(dashboard, req, NavItem::Enqueue);
-    Page { shell, error, queues: queue_names(dashboard).await, fields }
+    EnqueuePage { shell, error, queues: queue_names(dashboard).await, fields }
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

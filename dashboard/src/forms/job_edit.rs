@@ -17,14 +17,14 @@ const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Template)]
 #[template(path = "job_edit.html")]
-struct Page {
+struct JobEditPage {
     shell: PageLayout,
     error: Option<String>,
     job: Box<JobView>,
     fields: Fields,
 }
 
-impl Page {
+impl JobEditPage {
     fn is_dead(&self) -> bool {
         self.job.state == JobState::Dead
     }
@@ -57,7 +57,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     ]);
     pages::send(
         &req,
-        &Page { shell: PageLayout::of(&dashboard, &req, NavItem::Jobs), error: None, job, fields },
+        &JobEditPage { shell: PageLayout::of(&dashboard, &req, NavItem::Jobs), error: None, job, fields },
     )
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         Ok(notice) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), notice, 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
-            pages::send_with(&req, problem.status, &Page { shell, error: Some(problem.detail), job, fields })
+            pages::send_with(&req, problem.status, &JobEditPage { shell, error: Some(problem.detail), job, fields })
         }
     }
 }

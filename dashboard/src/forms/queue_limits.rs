@@ -136,7 +136,7 @@ pub(super) fn length_limits(fields: &Fields) -> Result<SettingsChange, Problem> 
 
 #[derive(Template)]
 #[template(path = "limits.html")]
-struct Page {
+struct LimitsPage {
     shell: PageLayout,
     error: Option<String>,
     queue: QueueName,
@@ -146,7 +146,7 @@ struct Page {
     fields: Fields,
 }
 
-impl Page {
+impl LimitsPage {
     fn title(&self) -> String {
         let lang = self.shell.lang;
         match &self.target {
@@ -230,13 +230,13 @@ fn read(fields: &Fields) -> Result<GroupLimits, Problem> {
     })
 }
 
-async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<Page, Problem> {
+async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<LimitsPage, Problem> {
     let queue: QueueName = path(req, "queue")?;
     let target = LimitTarget::of(parameter(req, "kind"), parameter(req, "groups"));
     let is_named = target.field().is_none_or(|(_, name)| !name.is_empty());
     let fields = fields_of(&target.limits(dashboard, &queue).await?);
     let shell = PageLayout::of(dashboard, req, NavItem::Queues);
-    Ok(Page { shell, error: None, queue, target, is_named, fields })
+    Ok(LimitsPage { shell, error: None, queue, target, is_named, fields })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -252,7 +252,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         Ok(()) => Ok(redirect_with_notice(&queue_address(&queue), "limits_saved", 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Queues);
-            let page = Page { shell, error: Some(problem.detail), queue, target, is_named, fields };
+            let page = LimitsPage { shell, error: Some(problem.detail), queue, target, is_named, fields };
             pages::send_with(&req, problem.status, &page)
         }
     }

@@ -25,7 +25,7 @@ use crate::{Dashboard, pages};
 
 #[derive(Template)]
 #[template(path = "schedule_new.html")]
-struct Page {
+struct NewSchedulePage {
     shell: PageLayout,
     error: Option<String>,
     is_change: bool,
@@ -118,7 +118,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
         Some(name) => with_digests(fields_of(&*find(&dashboard, name).await?)),
         None => Fields::of([("zone", "UTC"), ("queue", "default"), ("payload", "{}")]),
     };
-    pages::send(&req, &Page { shell, error: None, is_change: from.is_some(), fields })
+    pages::send(&req, &NewSchedulePage { shell, error: None, is_change: from.is_some(), fields })
 }
 
 /// Reads the payload from the form. An unchanged payload keeps its exact bytes, even if it is binary. A
@@ -230,7 +230,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         Ok(()) => Ok(redirect_with_notice("/schedules", "schedule_saved", 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
-            let page = Page { shell, error: Some(problem.detail), is_change, fields };
+            let page = NewSchedulePage { shell, error: Some(problem.detail), is_change, fields };
             pages::send_with(&req, problem.status, &page)
         }
     }

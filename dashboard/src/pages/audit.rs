@@ -13,13 +13,13 @@ const SHOWN: u32 = 100;
 
 #[derive(Template)]
 #[template(path = "audit.html")]
-struct Page {
+struct AuditLogPage {
     shell: PageLayout,
     entries: Vec<AuditEntry>,
     older: Option<u64>,
 }
 
-async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<Page, Problem> {
+async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<AuditLogPage, Problem> {
     let before = parameter(req, "before").map(|text| {
         text.parse::<u64>().map_err(|_| {
             Problem::malformed(format!(
@@ -29,7 +29,7 @@ async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<Page, Problem>
     });
     let request = Request::ListAudit { before: before.transpose()?, limit: Some(SHOWN) };
     let AuditPage { entries, next } = dashboard.ask(request).await?;
-    Ok(Page { shell: PageLayout::of(dashboard, req, NavItem::Audit), entries, older: next })
+    Ok(AuditLogPage { shell: PageLayout::of(dashboard, req, NavItem::Audit), entries, older: next })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

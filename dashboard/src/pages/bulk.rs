@@ -73,7 +73,7 @@ impl BulkProgress {
 
 #[derive(Template)]
 #[template(path = "bulk.html", blocks = ["head", "figures", "question", "sample", "facts"])]
-pub(crate) struct Page {
+pub(crate) struct BulkPage {
     shell: PageLayout,
     op: BulkProgress,
     sample: Vec<JobRow>,
@@ -85,10 +85,10 @@ pub(crate) struct Page {
     with_steps: u64,
 }
 
-super::fragments!(Page:
+super::fragments!(BulkPage:
     "bulk-head" as_head, "figures" as_figures, "question" as_question, "sample" as_sample, "facts" as_facts);
 
-impl Page {
+impl BulkPage {
     fn title(&self) -> &'static str {
         let lang = self.shell.lang;
         match self.op.view.act {
@@ -172,9 +172,9 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
         .then(|| (summary.counts.values().sum(), format!("/jobs?filter={}", encode(&filter))))
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<BulkPage, Problem> {
     let view: Box<BulkView> = dashboard.ask(Request::GetBulk { id }).await?;
-    let mut page = Page {
+    let mut page = BulkPage {
         shell,
         op: BulkProgress { view: *view },
         sample: Vec::new(),

@@ -11,17 +11,17 @@ use crate::problem::{HttpResult, Problem};
 
 #[derive(Template)]
 #[template(path = "bulks.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct BulkListPage {
     shell: PageLayout,
     operations: Vec<BulkProgress>,
 }
 
-super::fragments!(Page: "bulks" as_list);
+super::fragments!(BulkListPage: "bulks" as_list);
 
 /// Loads all bulk operations. The list needs no paging, because a node keeps at most a hundred.
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<BulkListPage, Problem> {
     let views: Vec<BulkView> = dashboard.ask(Request::ListBulks).await?;
-    Ok(Page { shell, operations: views.into_iter().map(|view| BulkProgress { view }).collect() })
+    Ok(BulkListPage { shell, operations: views.into_iter().map(|view| BulkProgress { view }).collect() })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

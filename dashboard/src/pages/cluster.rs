@@ -62,7 +62,7 @@ impl NodeRow {
 
 #[derive(Template)]
 #[template(path = "cluster.html", blocks = ["notes", "map", "nodes", "node", "moves"])]
-pub(crate) struct Page {
+pub(crate) struct ClusterPage {
     shell: PageLayout,
     view: Box<ClusterView>,
     overview: Box<Overview>,
@@ -78,7 +78,7 @@ pub(crate) struct Page {
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }
 
-impl Page {
+impl ClusterPage {
     /// Returns the name of a shard's namespace, or else the shard's number.
     fn shard(&self, shard: impl ui::Value<u16>) -> String {
         let shard = shard.get();
@@ -86,9 +86,9 @@ impl Page {
     }
 }
 
-super::fragments!(Page: "notes" as_notes, "map" as_map, "nodes" as_nodes, "node" as_node, "moves" as_moves);
+super::fragments!(ClusterPage: "notes" as_notes, "map" as_map, "nodes" as_nodes, "node" as_node, "moves" as_moves);
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ClusterPage, Problem> {
     let view: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
     let alive = view.nodes.iter().filter(|node| node.state != NodeState::Gone).count();
     let advice =
@@ -111,7 +111,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         }
     };
     let rows = view.nodes.iter().map(row).collect();
-    Ok(Page {
+    Ok(ClusterPage {
         overview: dashboard.ask(Request::GetOverview).await?,
         backup: dashboard.inner.backend.continuous_backup(),
         last_backup_at: dashboard.inner.backend.last_backup_at(),

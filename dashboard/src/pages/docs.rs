@@ -12,7 +12,7 @@ use crate::{Dashboard, openapi};
 
 #[derive(Template)]
 #[template(path = "docs.html")]
-struct Page {
+struct ApiDocsPage {
     shell: PageLayout,
     routes: Vec<RouteDoc>,
     shapes: Vec<ShapeDoc>,
@@ -63,7 +63,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let routes = routes.collect();
     let shapes = document["components"]["schemas"].as_object().into_iter().flatten();
     let shapes = shapes.map(|(name, schema)| shape(name, schema)).collect();
-    super::send(&req, &Page { shell, routes, shapes })
+    super::send(&req, &ApiDocsPage { shell, routes, shapes })
 }
 
 fn list(value: &Value) -> &[Value] {

@@ -35,7 +35,7 @@ impl ExchangeRow {
 
 #[derive(Template)]
 #[template(path = "exchanges.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct ExchangeListPage {
     shell: PageLayout,
     exchanges: Vec<ExchangeRow>,
     left_out: usize,
@@ -45,9 +45,9 @@ pub(crate) struct Page {
     route: Option<Result<Vec<BindingView>, Problem>>,
 }
 
-super::fragments!(Page: "exchanges" as_list);
+super::fragments!(ExchangeListPage: "exchanges" as_list);
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ExchangeListPage, Problem> {
     let mut views: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
     let (grant, all) = (&dashboard.known()?.grant, dashboard.inner.backend.exchange_traffic());
     let mut traffic: BTreeMap<_, _> = all
@@ -69,7 +69,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         .sort_by_key(|row| (row.traffic.unrouted == 0, row.traffic.published == 0, row.binding_count == 0));
     let left_out = exchanges.len().saturating_sub(SHOWN_MAX);
     exchanges.truncate(SHOWN_MAX);
-    Ok(Page {
+    Ok(ExchangeListPage {
         shell,
         exchanges,
         left_out,

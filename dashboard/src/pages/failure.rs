@@ -23,7 +23,7 @@ use crate::ui::{Button, Html};
 
 #[derive(Template)]
 #[template(path = "failure.html", blocks = ["head", "history", "details"])]
-pub(crate) struct Page {
+pub(crate) struct FailurePage {
     shell: PageLayout,
     ranges: Html,
     range: String,
@@ -34,9 +34,9 @@ pub(crate) struct Page {
     jobs: Vec<JobRow>,
 }
 
-super::fragments!(Page: "failure-head" as_head, "history" as_history, "details" as_details);
+super::fragments!(FailurePage: "failure-head" as_head, "history" as_history, "details" as_details);
 
-impl Page {
+impl FailurePage {
     fn title(&self) -> &str {
         self.failure.as_ref().map_or(self.shell.lang.t("nav.failures"), |failure| failure.error(&self.shell))
     }
@@ -77,7 +77,7 @@ async fn list(dashboard: &Dashboard, query: FailureQuery) -> Result<Box<FailureL
     }
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: FailureId) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: FailureId) -> Result<FailurePage, Problem> {
     let (queue, range_ms) = (chosen_queue(&shell)?, range::chosen(&shell)?);
     let query =
         FailureQuery { id: Some(id), queue: queue.clone(), range_ms, within_ms: Some(scan::QUICK_MS) };
@@ -96,7 +96,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: FailureId
         .flat_map(|failure| failure.view.jobs.drain(..))
         .map(|view| JobRow { view })
         .collect();
-    Ok(Page {
+    Ok(FailurePage {
         ranges: range::picker(&shell, series.range_ms),
         range: range::name(&shell, series.range_ms),
         chart: Chart {

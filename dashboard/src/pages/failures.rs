@@ -196,7 +196,7 @@ fn folded(rows: Vec<FailureRow>) -> Vec<FailureGroup> {
 
 #[derive(Template)]
 #[template(path = "failures.html", blocks = ["range", "list"])]
-pub(crate) struct Page {
+pub(crate) struct FailureListPage {
     shell: PageLayout,
     ranges: Html,
     queue: Option<QueueName>,
@@ -204,9 +204,9 @@ pub(crate) struct Page {
     groups: Vec<FailureGroup>,
 }
 
-super::fragments!(Page: "range" as_range, "failures" as_list);
+super::fragments!(FailureListPage: "range" as_range, "failures" as_list);
 
-impl Page {
+impl FailureListPage {
     /// Says which share of the attempts failed, and whether that is better than before.
     fn verdict(&self) -> String {
         let (lang, list) = (self.shell.lang, &self.table.list);
@@ -235,7 +235,7 @@ pub(super) fn chosen_queue(shell: &PageLayout) -> Result<Option<QueueName>, Prob
     Ok(shell.exact_parameter("queue").as_deref().map(QueueName::new).transpose()?)
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<FailureListPage, Problem> {
     let queue = chosen_queue(&shell)?;
     let mut table = FailureTable::try_load(dashboard, &shell, queue.as_ref(), scan::QUICK_MS).await?;
     if !table.is_complete() && scan::is_small(table.list.scan.total) {
@@ -243,7 +243,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     }
     let mut table = table.first(SHOWN_MAX);
     let groups = folded(std::mem::take(&mut table.rows));
-    Ok(Page { ranges: range::picker(&shell, table.list.range_ms), queue, table, groups, shell })
+    Ok(FailureListPage { ranges: range::picker(&shell, table.list.range_ms), queue, table, groups, shell })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -17,14 +17,14 @@ use crate::{Dashboard, ui};
 
 #[derive(Template)]
 #[template(path = "schedule_firings.html", blocks = ["head", "plan", "list"])]
-pub(crate) struct Page {
+pub(crate) struct FiringsPage {
     shell: PageLayout,
     schedule: ScheduleRow,
     list: FiringList,
     runs: Vec<ScheduleRun>,
 }
 
-super::fragments!(Page: "schedule-head" as_head, "plan" as_plan, "firings" as_list);
+super::fragments!(FiringsPage: "schedule-head" as_head, "plan" as_plan, "firings" as_list);
 
 pub(super) fn run_label(shell: &PageLayout, run: &ScheduleRun) -> Html {
     let class = match run.state {
@@ -36,7 +36,7 @@ pub(super) fn run_label(shell: &PageLayout, run: &ScheduleRun) -> Html {
     ui::label(class, shell.lang.t(&format!("runs.{}", run.state.name())))
 }
 
-impl Page {
+impl FiringsPage {
     fn took(&self, run: &ScheduleRun) -> String {
         run.took_ms.map(|ms| crate::format::duration(self.shell.lang, ms)).unwrap_or_default()
     }
@@ -51,13 +51,13 @@ impl Page {
     }
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: String) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: String) -> Result<FiringsPage, Problem> {
     let view: Box<ScheduleView> = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
     let mut runs = dashboard.invoke(ListRuns::new(name.clone())).await?.runs;
     runs.iter_mut().for_each(|run| run.output = without_colours(&run.output).into_owned());
     let schedule = ScheduleRow { view: *view, last_run: None };
     let list = dashboard.ask(Request::ListFirings { name }).await?;
-    Ok(Page { shell, schedule, list, runs })
+    Ok(FiringsPage { shell, schedule, list, runs })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

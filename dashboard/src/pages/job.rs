@@ -51,7 +51,7 @@ pub(crate) struct ShownPayload {
 
 #[derive(Template)]
 #[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "output", "steps", "signal", "input", "commands"])]
-pub(crate) struct Page {
+pub(crate) struct JobDetailPage {
     shell: PageLayout,
     view: Box<JobView>,
     payload: ShownPayload,
@@ -69,11 +69,11 @@ pub(crate) struct Page {
     cli: String,
 }
 
-super::fragments!(Page:
+super::fragments!(JobDetailPage:
     "job-head" as_head, "error" as_error, "life" as_life, "attempts" as_attempts, "facts" as_facts, "result" as_result,
     "output" as_output, "steps" as_steps, "signal" as_signal, "input" as_input, "commands" as_commands);
 
-impl Page {
+impl JobDetailPage {
     fn id(&self) -> String {
         self.view.id.to_string()
     }
@@ -372,7 +372,7 @@ pub(crate) async fn load(
     shell: PageLayout,
     id: JobId,
     queue: Option<QueueName>,
-) -> Result<Page, Problem> {
+) -> Result<JobDetailPage, Problem> {
     let view: Box<JobView> = dashboard.ask(JobAct::Get.on(id, queue)).await?;
     let server = shell.native_addr.as_ref().map(|addr| format!(" --server {}", format::shell_quote(addr)));
     let cli = format!("{}{}{}", view.get_command(), server.unwrap_or_default(), shell.namespace_option());
@@ -396,7 +396,7 @@ pub(crate) async fn load(
         let text = Payload { content_type: "text/plain".to_owned(), data: stdout.into() };
         result = (!is_repeated && !text.data.is_empty()).then(|| format_payload(&text));
     }
-    Ok(Page { life, steps, output, workflow, children, shell, payload, result, copies, trace, cli, view })
+    Ok(JobDetailPage { life, steps, output, workflow, children, shell, payload, result, copies, trace, cli, view })
 }
 
 /// Returns the result of a shell job as plain text.

@@ -116,7 +116,7 @@ impl Tab {
 
 #[derive(Template)]
 #[template(path = "jobs.html", blocks = ["tabs", "list"])]
-pub(crate) struct Page {
+pub(crate) struct JobListPage {
     shell: PageLayout,
     filter: JobListFilter,
     tabs: Vec<Tab>,
@@ -138,9 +138,9 @@ pub(crate) struct Page {
     acts: Vec<BulkAct>,
 }
 
-super::fragments!(Page: "tabs" as_tabs, "jobs" as_list);
+super::fragments!(JobListPage: "tabs" as_tabs, "jobs" as_list);
 
-impl Page {
+impl JobListPage {
     /// Renders the button that applies an action to the selected rows. Scripts add the number of rows, and
     /// ask for confirmation before cancelling or deleting.
     fn act_on_selected(&self, act: &BulkAct) -> Html {
@@ -171,8 +171,8 @@ impl Page {
     }
 
     /// Marks the page as listing the jobs that share one id in several queues.
-    pub(super) fn of_copies(self) -> Page {
-        Page { lists_copies: true, ..self }
+    pub(super) fn of_copies(self) -> JobListPage {
+        JobListPage { lists_copies: true, ..self }
     }
 
     /// Returns the text for a page without results. It says that no job matches only if the search has
@@ -197,10 +197,10 @@ impl Page {
 
     /// Converts this page to the page for an invalid filter. It keeps the input, shows the error, and lists
     /// no jobs that could be mistaken for a result.
-    fn refused(self, query: &str, problem: Problem) -> Page {
+    fn refused(self, query: &str, problem: Problem) -> JobListPage {
         let typed =
             |name: &str| pairs(query).find(|(key, _)| key == name).map_or(String::new(), |(_, text)| text);
-        Page {
+        JobListPage {
             typed: ["queue", "kind", "filter"].map(typed),
             error: Some(problem.detail),
             jobs: Vec::new(),
@@ -266,7 +266,7 @@ pub(crate) async fn load(
     dashboard: &Dashboard,
     shell: PageLayout,
     mut filter: JobListFilter,
-) -> Result<Page, Problem> {
+) -> Result<JobListPage, Problem> {
     filter.queue = typed_queue(dashboard, filter.queue.as_ref().map_or("", QueueName::as_str)).await?;
     let (queue, state, kind) = (filter.queue.clone(), filter.state, filter.kind.clone());
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
@@ -297,7 +297,7 @@ pub(crate) async fn load(
     if filter.is_search() {
         counts = found.counts;
     }
-    Ok(Page {
+    Ok(JobListPage {
         lists_copies: false,
         tabs: tabs(&shell, &filter, &counts, has_recent),
         jobs: found.jobs.into_iter().map(|view| JobRow { view }).collect(),

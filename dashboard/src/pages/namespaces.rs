@@ -63,14 +63,14 @@ fn with_limit(value: u64, limit: Option<u64>, text: fn(u64) -> String) -> String
 
 #[derive(Template)]
 #[template(path = "namespaces.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct NamespaceListPage {
     shell: PageLayout,
     rows: Vec<NamespaceRow>,
     /// Whether any namespace has its own database.
     has_databases: bool,
 }
 
-impl Page {
+impl NamespaceListPage {
     /// States the memory that a node needs to run all namespaces.
     fn memory(&self) -> String {
         let sum = self.rows.iter().map(|row| row.view.figures.memory_limit_bytes).sum();
@@ -78,13 +78,13 @@ impl Page {
     }
 }
 
-super::fragments!(Page: "namespaces" as_list);
+super::fragments!(NamespaceListPage: "namespaces" as_list);
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<NamespaceListPage, Problem> {
     let views: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
     let has_databases = views.iter().any(|view| view.database.is_some());
     let rows = views.into_iter().map(|view| NamespaceRow { delete: delete(&shell, &view), view }).collect();
-    Ok(Page { shell, rows, has_databases })
+    Ok(NamespaceListPage { shell, rows, has_databases })
 }
 
 /// The button that deletes a namespace. The server refuses to delete one that has jobs or schedules.

@@ -103,7 +103,7 @@ impl AlertRow {
 
 #[derive(Template)]
 #[template(path = "overview.html", blocks = ["backup", "range", "problems", "history", "queues", "failures", "outboxes"])]
-pub(crate) struct Page {
+pub(crate) struct OverviewPage {
     shell: PageLayout,
     ranges: Html,
     alerts: Vec<AlertRow>,
@@ -120,7 +120,7 @@ pub(crate) struct Page {
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }
 
-super::fragments!(Page:
+super::fragments!(OverviewPage:
     "backup" as_backup, "range" as_range, "problems" as_problems, "history" as_history, "queues" as_queues, "failures" as_failures,
     "outboxes" as_outboxes);
 
@@ -141,7 +141,7 @@ fn fold(alerts: Vec<KeyedAlert>) -> [Vec<KeyedAlert>; 2] {
     [shown, folded]
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<OverviewPage, Problem> {
     let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
     let (mut all, series, mut status, outboxes) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
@@ -162,7 +162,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     let rows = |alerts: Vec<_>| alerts.into_iter().map(|it| AlertRow::new(&shell, it, may_silence)).collect();
     let [alerts, more_alerts] = fold(status.alerts).map(rows);
     let panels = &[(Panel::Throughput, 132), (Panel::Backlog, 58)];
-    Ok(Page {
+    Ok(OverviewPage {
         ranges: range::picker(&shell, series.range_ms),
         silences: status.rules.silences,
         more_alerts,
@@ -180,7 +180,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
     })
 }
 
-impl Page {
+impl OverviewPage {
     fn end_silence(&self, key: &str) -> Html {
         let (fields, text) = ([("name", key)], self.shell.lang.t("overview.unsilence"));
         Button {

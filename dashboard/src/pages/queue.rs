@@ -42,7 +42,7 @@ const FORECAST_JOBS_MIN: u64 = 100;
 
 #[derive(Template)]
 #[template(path = "queue.html", blocks = ["head", "history", "kinds", "failures", "limits", "length", "running", "groups", "settings"])]
-pub(crate) struct Page {
+pub(crate) struct QueuePage {
     shell: PageLayout,
     queue: QueueRow,
     ranges: Html,
@@ -69,11 +69,11 @@ pub(crate) struct Page {
     bindings_left_out: usize,
 }
 
-super::fragments!(Page:
+super::fragments!(QueuePage:
     "queue-head" as_head, "history" as_history, "kinds" as_kinds, "failures" as_failures, "limits" as_limits, "length" as_length, "running" as_running,
     "groups" as_groups, "settings" as_settings);
 
-impl Page {
+impl QueuePage {
     /// Returns the URL of the form that adds limits for a job kind.
     fn new_kind(&self) -> String {
         LimitTarget::Kind(String::new()).address(&self.queue.view.name)
@@ -126,7 +126,7 @@ pub(crate) async fn load(
     dashboard: &Dashboard,
     shell: PageLayout,
     name: &QueueName,
-) -> Result<Page, Problem> {
+) -> Result<QueuePage, Problem> {
     // Look up the queue first, so that a queue which the caller may not see is reported as not found.
     let status = *find(dashboard, name).await?;
     let query = SeriesQuery {
@@ -149,7 +149,7 @@ pub(crate) async fn load(
         dashboard.ask(Request::GetQueueSettings { queue: name.clone() }).await?;
     let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
     let kept: Box<RetentionView> = dashboard.ask(Request::GetRetention { queue: name.clone() }).await?;
-    Ok(Page {
+    Ok(QueuePage {
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),
         settings: settings::rows(shell.lang, &kept, &settings),

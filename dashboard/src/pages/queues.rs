@@ -144,7 +144,7 @@ pub(super) fn take_temporary(dashboard: &Dashboard, queues: &mut Vec<QueueView>)
 
 #[derive(Template)]
 #[template(path = "queues.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct QueueListPage {
     shell: PageLayout,
     listing: Listing,
     queues: Vec<QueueRow>,
@@ -153,9 +153,9 @@ pub(crate) struct Page {
     usage: Usage,
 }
 
-super::fragments!(Page: "queues" as_list);
+super::fragments!(QueueListPage: "queues" as_list);
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<QueueListPage, Problem> {
     let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done", "size"])?;
     let (mut all, series) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
@@ -178,7 +178,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
             _ => (0, 0),
         })
     });
-    Ok(Page { queues: rows(listing.page_of(all), &series), listing, temporary, usage, shell })
+    Ok(QueueListPage { queues: rows(listing.page_of(all), &series), listing, temporary, usage, shell })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

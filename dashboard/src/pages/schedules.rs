@@ -136,15 +136,15 @@ impl ScheduleRow {
 
 #[derive(Template)]
 #[template(path = "schedules.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct ScheduleListPage {
     shell: PageLayout,
     schedules: Vec<ScheduleRow>,
     listing: Listing,
 }
 
-super::fragments!(Page: "schedules" as_list);
+super::fragments!(ScheduleListPage: "schedules" as_list);
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ScheduleListPage, Problem> {
     let mut listing = Listing::of(&shell, &["name", "next", "last"])?;
     let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
     views.retain(|view| {
@@ -164,7 +164,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         .into_iter()
         .map(|view| ScheduleRow { last_run: runs.most_telling(&view.spec.name).cloned(), view })
         .collect();
-    Ok(Page { shell, schedules, listing })
+    Ok(ScheduleListPage { shell, schedules, listing })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

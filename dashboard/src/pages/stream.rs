@@ -24,16 +24,16 @@ const PREVIEW_CHARS: (usize, usize) = (120, 10_000);
 
 #[derive(Template)]
 #[template(path = "stream.html", blocks = ["state"])]
-pub(crate) struct Page {
+pub(crate) struct StreamDetailPage {
     shell: PageLayout,
     stream: Box<StreamView>,
     /// The messages. They are not updated live, so that they stay in place while they are read.
     found: Result<StreamPage, Problem>,
 }
 
-super::fragments!(Page: "stream-state" as_state);
+super::fragments!(StreamDetailPage: "stream-state" as_state);
 
-impl Page {
+impl StreamDetailPage {
     fn typed(&self, name: &str) -> String {
         self.shell.parameter(name).map(|text| text.trim().to_owned()).unwrap_or_default()
     }
@@ -101,8 +101,8 @@ pub(crate) async fn load(
     dashboard: &Dashboard,
     shell: PageLayout,
     stream: QueueName,
-) -> Result<Page, Problem> {
-    Ok(Page {
+) -> Result<StreamDetailPage, Problem> {
+    Ok(StreamDetailPage {
         shell,
         stream: dashboard.ask(Request::GetStream { stream }).await?,
         found: Ok(StreamPage::default()),

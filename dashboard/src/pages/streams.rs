@@ -10,12 +10,12 @@ use crate::{Dashboard, format};
 
 #[derive(Template)]
 #[template(path = "streams.html", blocks = ["list"])]
-pub(crate) struct Page {
+pub(crate) struct StreamListPage {
     shell: PageLayout,
     streams: Vec<StreamView>,
 }
 
-super::fragments!(Page: "streams" as_list);
+super::fragments!(StreamListPage: "streams" as_list);
 
 /// Returns the URL of a stream's page.
 pub(super) fn address(stream: &StreamView) -> String {
@@ -27,8 +27,8 @@ fn missed(stream: &StreamView) -> u64 {
     stream.consumers.iter().map(|reader| reader.missed).sum()
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
-    Ok(Page { shell, streams: dashboard.ask(Request::ListStreams).await? })
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<StreamListPage, Problem> {
+    Ok(StreamListPage { shell, streams: dashboard.ask(Request::ListStreams).await? })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

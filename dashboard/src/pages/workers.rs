@@ -93,7 +93,7 @@ fn address_of(job: &WorkerJob) -> String {
 
 #[derive(Template)]
 #[template(path = "workers.html", blocks = ["list", "connections"])]
-pub(crate) struct Page {
+pub(crate) struct WorkerListPage {
     shell: PageLayout,
     listing: Listing,
     workers: Vec<WorkerRow>,
@@ -104,7 +104,7 @@ pub(crate) struct Page {
     connections: (Vec<ConnectionView>, u64),
 }
 
-super::fragments!(Page: "workers" as_list, "connections" as_connections);
+super::fragments!(WorkerListPage: "workers" as_list, "connections" as_connections);
 
 async fn other_connections(
     dashboard: &Dashboard,
@@ -125,7 +125,7 @@ async fn other_connections(
     Ok((all, count))
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<WorkerListPage, Problem> {
     let mut listing = Listing::of(&shell, &["name", "busy", "connected"])?;
     let mut views: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
     views.retain(|view| {
@@ -144,7 +144,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
         WorkerRow { left_out: (view.running_count as usize).saturating_sub(view.running.len()), view }
     };
     let workers = listing.page_of(views).into_iter().map(row).collect();
-    Ok(Page {
+    Ok(WorkerListPage {
         may_limit: !shell.read_only && !dashboard.known()?.grant.is_limited(),
         connections: other_connections(dashboard, &listing).await?,
         shell,

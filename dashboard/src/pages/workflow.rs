@@ -44,7 +44,7 @@ struct Tab {
 
 #[derive(Template)]
 #[template(path = "workflow.html", blocks = ["head", "graph", "nodes", "results", "facts"])]
-pub(crate) struct Page {
+pub(crate) struct WorkflowDetailPage {
     shell: PageLayout,
     view: Box<WorkflowView>,
     /// The state of the nodes that the table lists.
@@ -52,10 +52,10 @@ pub(crate) struct Page {
     results: Option<Results>,
 }
 
-super::fragments!(Page:
+super::fragments!(WorkflowDetailPage:
     "workflow-head" as_head, "graph" as_graph, "workflow-nodes" as_nodes, "results" as_results, "facts" as_facts);
 
-impl Page {
+impl WorkflowDetailPage {
     fn state(&self) -> Html {
         let name = self.view.state.name();
         ui::label(name, self.shell.lang.t(&format!("state.{name}")))
@@ -190,7 +190,7 @@ async fn results(
     Ok(Results { position, values: page.results.into_iter().map(shown).collect(), refusal, next: page.next })
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: &str) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: &str) -> Result<WorkflowDetailPage, Problem> {
     let unknown = || {
         let names = WorkflowNodeState::ALL.map(WorkflowNodeState::name);
         Problem::invalid(format!("state must be one of: {}", names.join(", ")))
@@ -202,7 +202,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: &str) -
         Some(position) => Some(results(dashboard, &view, position, shell.parameter("cursor")).await?),
         None => None,
     };
-    Ok(Page { shell, view, filter, results })
+    Ok(WorkflowDetailPage { shell, view, filter, results })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -26,7 +26,7 @@ const EXPLAINED_NODES_MAX: u64 = 20;
 
 #[derive(Template)]
 #[template(path = "workflows.html", blocks = ["tabs", "list"])]
-pub(crate) struct Page {
+pub(crate) struct WorkflowListPage {
     shell: PageLayout,
     state: Option<WorkflowState>,
     /// The beginning of the names, or an empty string.
@@ -37,9 +37,9 @@ pub(crate) struct Page {
     next: Option<String>,
 }
 
-super::fragments!(Page: "workflow-tabs" as_tabs, "workflows" as_list);
+super::fragments!(WorkflowListPage: "workflow-tabs" as_tabs, "workflows" as_list);
 
-impl Page {
+impl WorkflowListPage {
     /// Returns the URL, the name of the state, whether it is selected, and the count, for each tab after the
     /// first.
     fn states(&self) -> Vec<(String, &'static str, bool, Option<u64>)> {
@@ -94,7 +94,7 @@ fn progress(workflow: &WorkflowSummary) -> Html {
     Html(format!("{bar} {} / {}", ui::num(done), ui::num(total)))
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Page, Problem> {
+pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<WorkflowListPage, Problem> {
     let unknown = || {
         let names = WorkflowState::ALL.map(WorkflowState::name);
         Problem::invalid(format!("state must be one of: {}", names.join(", ")))
@@ -129,7 +129,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Pag
             .map(|it| explain(dashboard, it)),
     )
     .await;
-    Ok(Page { shell, state, name, counts, workflows, next })
+    Ok(WorkflowListPage { shell, state, name, counts, workflows, next })
 }
 
 /// Adds what the first running node waits for, which only the queues know.

@@ -19,7 +19,7 @@ use crate::{Dashboard, base_path, pages};
 
 #[derive(Template)]
 #[template(path = "login.html")]
-struct Page {
+struct LoginPage {
     shell: PageLayout,
     back: String,
     wrong: bool,
@@ -28,7 +28,7 @@ struct Page {
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let back = safe_back(&parameter(&req, "back").unwrap_or_default()).to_owned();
     let shell = PageLayout::of(&dashboard, &req, NavItem::Nowhere);
-    pages::send(&req, &Page { shell, back, wrong: false })
+    pages::send(&req, &LoginPage { shell, back, wrong: false })
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -61,7 +61,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
                 return Ok(problem.error_response());
             }
             let shell = PageLayout::of(&dashboard, &req, NavItem::Nowhere);
-            pages::send_with(&req, StatusCode::FORBIDDEN, &Page { shell, back, wrong: true })
+            pages::send_with(&req, StatusCode::FORBIDDEN, &LoginPage { shell, back, wrong: true })
         }
     }
 }

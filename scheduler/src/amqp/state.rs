@@ -47,10 +47,10 @@ pub struct AmqpStateParts {
 /// A cheap handle to the state that all AMQP connections share.
 #[derive(Clone)]
 pub struct AmqpState {
-    pub(super) inner: Arc<Inner>,
+    pub(super) inner: Arc<SharedAmqpState>,
 }
 
-pub(super) struct Inner {
+pub(super) struct SharedAmqpState {
     parts: AmqpStateParts,
     pub(super) connection_limit: Arc<ConnectionLimit>,
     next_connection: AtomicU32,
@@ -79,7 +79,7 @@ impl AmqpState {
         // numbers from before the restart must not be reused.
         let first_connection = (parts.chance.u64() >> 33) as u32 + 1;
         let state = AmqpState {
-            inner: Arc::new(Inner {
+            inner: Arc::new(SharedAmqpState {
                 connection_limit: Arc::new(ConnectionLimit::new(parts.connections_max)),
                 parts,
                 next_connection: AtomicU32::new(first_connection),

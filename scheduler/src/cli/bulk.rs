@@ -18,7 +18,7 @@ use super::value;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `windlass bulk`.
-pub(crate) type BulkArgs = ClientCommand<Verb>;
+pub(crate) type BulkArgs = ClientCommand<BulkVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -32,7 +32,7 @@ Examples:
   windlass bulk return mail.XQ
   # Show running and finished operations
   windlass bulk list")]
-pub(crate) enum Verb {
+pub(crate) enum BulkVerb {
     /// Make matching dead, cancelled, expired or waiting jobs ready to run now
     Retry(ActArgs),
     /// Cancel matching jobs; running jobs are asked to stop
@@ -94,19 +94,19 @@ pub(crate) fn run(args: BulkArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&client).await?;
         match args.verb {
-            Verb::Retry(args) => {
+            BulkVerb::Retry(args) => {
                 act(&server, BulkAct::Retry, &args.filter.join(" "), args.options, out).await
             }
-            Verb::Cancel(args) => {
+            BulkVerb::Cancel(args) => {
                 act(&server, BulkAct::Cancel, &args.filter.join(" "), args.options, out).await
             }
-            Verb::Delete(args) => {
+            BulkVerb::Delete(args) => {
                 act(&server, BulkAct::Delete, &args.filter.join(" "), args.options, out).await
             }
-            Verb::Return(args) => dead_letters::run(&server, args, out).await,
-            Verb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
-            Verb::Show(args) => show_one(&server, Request::GetBulk { id: args.id }, out).await,
-            Verb::Stop(args) => show_one(&server, Request::CancelBulk { id: args.id }, out).await,
+            BulkVerb::Return(args) => dead_letters::run(&server, args, out).await,
+            BulkVerb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
+            BulkVerb::Show(args) => show_one(&server, Request::GetBulk { id: args.id }, out).await,
+            BulkVerb::Stop(args) => show_one(&server, Request::CancelBulk { id: args.id }, out).await,
         }
     })
 }

@@ -14,7 +14,7 @@ use super::output::{Output, TableCell, cell, count, relative};
 use super::{bulk, value};
 
 /// Arguments of `windlass failure`.
-pub(crate) type FailureArgs = ClientCommand<Verb>;
+pub(crate) type FailureArgs = ClientCommand<FailureVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -25,7 +25,7 @@ Examples:
   windlass failure get 5f0c3a9d12e4b7a8
   # Retry its dead jobs; asks for confirmation
   windlass failure retry 5f0c3a9d12e4b7a8 --pace 100")]
-pub(crate) enum Verb {
+pub(crate) enum FailureVerb {
     /// List failures, starting with the one that has the most dead and retrying jobs
     #[command(visible_alias = "ls")]
     List(Scope),
@@ -64,13 +64,13 @@ pub(crate) fn run(args: FailureArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::List(scope) => list(&fetch(&server, None, scope, out).await?, out),
-            Verb::Get { id, scope } => fetch(&server, Some(id), scope, out)
+            FailureVerb::List(scope) => list(&fetch(&server, None, scope, out).await?, out),
+            FailureVerb::Get { id, scope } => fetch(&server, Some(id), scope, out)
                 .await?
                 .failures
                 .iter()
                 .try_for_each(|failure| show(failure, out)),
-            Verb::Retry { id, queue, options } => {
+            FailureVerb::Retry { id, queue, options } => {
                 bulk::act(&server, BulkAct::Retry, &id.dead_filter(queue.as_ref()), options, out).await
             }
         }

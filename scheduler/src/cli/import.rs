@@ -41,12 +41,12 @@ Examples:
   windlass import rabbitmq definitions.json";
 
 /// Arguments of `windlass import`.
-pub(crate) type ImportArgs = ClientCommand<Verb>;
+pub(crate) type ImportArgs = ClientCommand<ImportVerb>;
 
 /// The subcommands of `windlass import`.
 #[derive(Debug, clap::Subcommand)]
 #[command(before_help = EXAMPLES)]
-pub(crate) enum Verb {
+pub(crate) enum ImportVerb {
     /// Create a shell schedule for each line of a crontab
     Crontab(crontab::CrontabArgs),
     /// Import the virtual hosts, queues, exchanges, bindings and policies of RabbitMQ
@@ -105,8 +105,8 @@ fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
 /// Runs `windlass import`.
 pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
     let (file, dry_run, replace_policies) = match args.verb {
-        Verb::Crontab(crontab) => return block_on(crontab::run(&args.client, crontab, out)),
-        Verb::Rabbitmq { file, dry_run, replace_policies } => (file, dry_run, replace_policies),
+        ImportVerb::Crontab(crontab) => return block_on(crontab::run(&args.client, crontab, out)),
+        ImportVerb::Rabbitmq { file, dry_run, replace_policies } => (file, dry_run, replace_policies),
     };
     let definitions =
         Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;

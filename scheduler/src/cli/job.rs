@@ -29,7 +29,7 @@ use super::error::CliError;
 use super::output::{self, Output};
 
 /// Arguments of `windlass job`.
-pub(crate) type JobArgs = ClientCommand<Verb>;
+pub(crate) type JobArgs = ClientCommand<JobVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -38,7 +38,7 @@ Examples:
   windlass job list --state dead
   windlass job get 01890a5d-ac96-774b-bcce-b302099a8057
   windlass job retry --dead --queue mail")]
-pub(crate) enum Verb {
+pub(crate) enum JobVerb {
     /// Enqueue one job, several copies of a job, or the jobs in a file
     #[command(visible_alias = "push")]
     Enqueue(Box<enqueue::EnqueueArgs>),
@@ -150,24 +150,24 @@ pub(crate) fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
         let connecting = Server::connect(&client);
         match verb {
             // `enqueue`, `update`, `copy` and `signal` validate their files and flags before they connect.
-            Verb::Enqueue(args) => enqueue::run(*args, &client, out).await,
-            Verb::Update(args) => update::run(*args, &client, out).await,
-            Verb::Copy(args) => copy::run(*args, &client, out).await,
-            Verb::Signal(args) => steps::signal(args, &client, out).await,
-            Verb::Steps(args) => steps::list(&connecting.await?, args, out).await,
-            Verb::Get(args) => get(&connecting.await?, args, out).await,
-            Verb::List(args) => list(&connecting.await?, args, out).await,
-            Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
-            Verb::Follow(args) => follow::run(&connecting.await?, args, out).await,
-            Verb::Reset(args) => steps::reset(&connecting.await?, args, out).await,
-            Verb::Cancel(args) => {
+            JobVerb::Enqueue(args) => enqueue::run(*args, &client, out).await,
+            JobVerb::Update(args) => update::run(*args, &client, out).await,
+            JobVerb::Copy(args) => copy::run(*args, &client, out).await,
+            JobVerb::Signal(args) => steps::signal(args, &client, out).await,
+            JobVerb::Steps(args) => steps::list(&connecting.await?, args, out).await,
+            JobVerb::Get(args) => get(&connecting.await?, args, out).await,
+            JobVerb::List(args) => list(&connecting.await?, args, out).await,
+            JobVerb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
+            JobVerb::Follow(args) => follow::run(&connecting.await?, args, out).await,
+            JobVerb::Reset(args) => steps::reset(&connecting.await?, args, out).await,
+            JobVerb::Cancel(args) => {
                 cancel(&connecting.await?, args, |id, queue| JobAct::Cancel.on(id, queue), out).await
             }
-            Verb::Terminate(args) => {
+            JobVerb::Terminate(args) => {
                 cancel(&connecting.await?, args, |id, queue| Request::TerminateJob { id, queue }, out).await
             }
-            Verb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
-            Verb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
+            JobVerb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
+            JobVerb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
         }
     })
 }

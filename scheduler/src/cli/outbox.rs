@@ -10,7 +10,7 @@ use super::output::{Output, TableCell, cell, count, span};
 use crate::outbox::CREATE_TABLE;
 
 /// Arguments of `windlass outbox`.
-pub(crate) type OutboxArgs = ClientCommand<Verb>;
+pub(crate) type OutboxArgs = ClientCommand<OutboxVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -21,7 +21,7 @@ Examples:
   windlass server --outbox postgres://app@localhost/shop
   # Show connections, backlogs and refused rows
   windlass outbox list")]
-pub(crate) enum Verb {
+pub(crate) enum OutboxVerb {
     /// Print the SQL that creates the table windlass_outbox, for the application's migrations; needs no
     /// server
     Sql,
@@ -33,9 +33,9 @@ pub(crate) enum Verb {
 /// Runs `windlass outbox`.
 pub(crate) fn run(args: OutboxArgs, out: Output) -> Result<(), CliError> {
     match args.verb {
-        Verb::Sql if out.json => out.json_value(&serde_json::json!({ "sql": CREATE_TABLE })),
-        Verb::Sql => out.line(CREATE_TABLE.trim_end()),
-        Verb::List => block_on(async move {
+        OutboxVerb::Sql if out.json => out.json_value(&serde_json::json!({ "sql": CREATE_TABLE })),
+        OutboxVerb::Sql => out.line(CREATE_TABLE.trim_end()),
+        OutboxVerb::List => block_on(async move {
             let server = Server::connect(&args.client).await?;
             server.show(Request::ListOutboxes, out, |outboxes: Vec<_>| list(&outboxes, out)).await
         }),

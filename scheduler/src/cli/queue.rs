@@ -22,7 +22,7 @@ use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
 
 /// Arguments of `windlass queue`.
-pub(crate) type QueueArgs = ClientCommand<Verb>;
+pub(crate) type QueueArgs = ClientCommand<QueueVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -48,7 +48,7 @@ Examples:
   windlass queue purge mail
   # Delete a queue; asks for confirmation if it has jobs
   windlass queue delete old")]
-pub(crate) enum Verb {
+pub(crate) enum QueueVerb {
     /// List queues with their job counts, throughput and size
     #[command(visible_alias = "ls")]
     List {
@@ -119,20 +119,20 @@ pub(crate) fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::List { sort } => list(&server, sort, out).await,
-            Verb::Get(args) => status::run(&server, args, out).await,
-            Verb::Pause(NameArgs { names }) => {
+            QueueVerb::List { sort } => list(&server, sort, out).await,
+            QueueVerb::Get(args) => status::run(&server, args, out).await,
+            QueueVerb::Pause(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::PauseQueue { queue }, "paused", out).await
             }
-            Verb::Resume(NameArgs { names }) => {
+            QueueVerb::Resume(NameArgs { names }) => {
                 send_to_each(&server, names, |queue| Request::ResumeQueue { queue }, "resumed", out).await
             }
-            Verb::Purge(args) => purge::run(&server, args, out).await,
-            Verb::Delete(args) => delete(&server, &args, out).await,
-            Verb::Events(args) => events(&server, args, out).await,
-            Verb::Limits(args) => limits::run(&server, args, out).await,
-            Verb::Groups { name } => limits::groups(&server, name, out).await,
-            Verb::Retention(args) => retention::run(&server, args, out).await,
+            QueueVerb::Purge(args) => purge::run(&server, args, out).await,
+            QueueVerb::Delete(args) => delete(&server, &args, out).await,
+            QueueVerb::Events(args) => events(&server, args, out).await,
+            QueueVerb::Limits(args) => limits::run(&server, args, out).await,
+            QueueVerb::Groups { name } => limits::groups(&server, name, out).await,
+            QueueVerb::Retention(args) => retention::run(&server, args, out).await,
         }
     })
 }

@@ -26,7 +26,7 @@ use crate::schedules::Zones;
 const ERROR_CHARS_MAX: usize = 500;
 
 /// Arguments of `windlass schedule`.
-pub(crate) type ScheduleArgs = ClientCommand<Verb>;
+pub(crate) type ScheduleArgs = ClientCommand<ScheduleVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -38,7 +38,7 @@ Examples:
   windlass schedule list
   windlass schedule firings nightly
   windlass schedule trigger nightly")]
-pub(crate) enum Verb {
+pub(crate) enum ScheduleVerb {
     /// Create a schedule, or replace the schedule with the same name
     #[command(visible_alias = "put")]
     Add(Box<AddArgs>),
@@ -193,29 +193,29 @@ async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliErro
 pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let (request, name) = match args.verb {
-            Verb::Add(add) => {
+            ScheduleVerb::Add(add) => {
                 let spec = add.spec()?;
                 let name = spec.name.clone();
                 (Request::PutSchedule(spec), name)
             }
-            Verb::List => (Request::ListSchedules, String::new()),
-            Verb::Show(NameArgs { name }) => (Request::GetSchedule { name: name.clone() }, name),
-            Verb::Pause(NameArgs { name }) => (Request::PauseSchedule { name: name.clone() }, name),
-            Verb::Resume(NameArgs { name }) => (Request::ResumeSchedule { name: name.clone() }, name),
-            Verb::Trigger(TriggerArgs { name, nominal }) => match nominal {
+            ScheduleVerb::List => (Request::ListSchedules, String::new()),
+            ScheduleVerb::Show(NameArgs { name }) => (Request::GetSchedule { name: name.clone() }, name),
+            ScheduleVerb::Pause(NameArgs { name }) => (Request::PauseSchedule { name: name.clone() }, name),
+            ScheduleVerb::Resume(NameArgs { name }) => (Request::ResumeSchedule { name: name.clone() }, name),
+            ScheduleVerb::Trigger(TriggerArgs { name, nominal }) => match nominal {
                 Some(nominal) => (Request::TriggerScheduleFor { name: name.clone(), nominal }, name),
                 None => (Request::TriggerSchedule { name: name.clone() }, name),
             },
-            Verb::Firings(NameArgs { name }) => {
+            ScheduleVerb::Firings(NameArgs { name }) => {
                 return firings::list(&Server::connect(&args.client).await?, name, out).await;
             }
-            Verb::Runs(NameArgs { name }) => {
+            ScheduleVerb::Runs(NameArgs { name }) => {
                 return runs::list(&Server::connect(&args.client).await?, name, out).await;
             }
-            Verb::Backfill(range) => {
+            ScheduleVerb::Backfill(range) => {
                 return firings::backfill(&Server::connect(&args.client).await?, range, out).await;
             }
-            Verb::Delete(NameArgs { name }) => (Request::DeleteSchedule { name: name.clone() }, name),
+            ScheduleVerb::Delete(NameArgs { name }) => (Request::DeleteSchedule { name: name.clone() }, name),
         };
         let server = Server::connect(&args.client).await?;
         let about = |e: CliError| if name.is_empty() { e } else { e.about(format!("schedule {name}")) };

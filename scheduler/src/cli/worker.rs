@@ -20,7 +20,7 @@ use crate::telemetry::{self, StatusPrinter};
 const SERVER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of `windlass worker`.
-pub(crate) type WorkerArgs = ClientCommand<Verb>;
+pub(crate) type WorkerArgs = ClientCommand<WorkerVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -29,7 +29,7 @@ Examples:
   windlass worker quiet web-3
   windlass worker set web-3 --concurrency 2
   windlass worker run --shell --queues default --concurrency 4")]
-pub(crate) enum Verb {
+pub(crate) enum WorkerVerb {
     /// List workers and the jobs that they are running
     #[command(visible_alias = "ls")]
     List {
@@ -126,7 +126,7 @@ fn queue_with_weight(text: &str) -> Result<(QueueName, Option<u32>), String> {
 /// Runs `windlass worker`.
 pub(crate) fn run(args: WorkerArgs, out: Output) -> Result<(), CliError> {
     match args.verb {
-        Verb::List { all } => connect::block_on(async {
+        WorkerVerb::List { all } => connect::block_on(async {
             let server = Server::connect(&args.client).await?;
             if all {
                 return server
@@ -135,10 +135,10 @@ pub(crate) fn run(args: WorkerArgs, out: Output) -> Result<(), CliError> {
             }
             server.show(Request::ListWorkers, out, |workers: Vec<_>| list(&workers, out)).await
         }),
-        Verb::Quiet(chosen) => limit(&args.client, chosen, Some(0), out),
-        Verb::Set { chosen, concurrency } => limit(&args.client, chosen, Some(concurrency), out),
-        Verb::Resume(chosen) => limit(&args.client, chosen, None, out),
-        Verb::Run(run) => runner::block_on(run_worker(args.client, run, out)),
+        WorkerVerb::Quiet(chosen) => limit(&args.client, chosen, Some(0), out),
+        WorkerVerb::Set { chosen, concurrency } => limit(&args.client, chosen, Some(concurrency), out),
+        WorkerVerb::Resume(chosen) => limit(&args.client, chosen, None, out),
+        WorkerVerb::Run(run) => runner::block_on(run_worker(args.client, run, out)),
     }
 }
 

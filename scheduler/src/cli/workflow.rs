@@ -20,7 +20,7 @@ use super::output::{self, Output};
 use super::value;
 
 /// Arguments of `windlass workflow`.
-pub(crate) type WorkflowArgs = ClientCommand<Verb>;
+pub(crate) type WorkflowArgs = ClientCommand<WorkflowVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -29,7 +29,7 @@ Examples:
   windlass workflow list --state dead
   windlass workflow get order-42
   windlass workflow results order-42 ship")]
-pub(crate) enum Verb {
+pub(crate) enum WorkflowVerb {
     /// Start the workflow in a JSON file, and print its name
     Start(start::StartArgs),
     /// List workflows, newest first, one page at a time
@@ -148,19 +148,19 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
         let connecting = Server::connect(&client);
         match verb {
             // `start` reads its file before it connects.
-            Verb::Start(args) => start::run(args, &client, out).await,
-            Verb::List(args) => list(&connecting.await?, args, out).await,
-            Verb::Get(args) => get(&connecting.await?, args, out).await,
-            Verb::Delete(args) => delete::run(&connecting.await?, args, out).await,
-            Verb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
-            Verb::Results(args) => results(&connecting.await?, args, out).await,
-            Verb::Cancel(args) => {
+            WorkflowVerb::Start(args) => start::run(args, &client, out).await,
+            WorkflowVerb::List(args) => list(&connecting.await?, args, out).await,
+            WorkflowVerb::Get(args) => get(&connecting.await?, args, out).await,
+            WorkflowVerb::Delete(args) => delete::run(&connecting.await?, args, out).await,
+            WorkflowVerb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
+            WorkflowVerb::Results(args) => results(&connecting.await?, args, out).await,
+            WorkflowVerb::Cancel(args) => {
                 each(&connecting.await?, args, |workflow| Request::CancelWorkflow { workflow }, out).await
             }
-            Verb::Terminate(args) => {
+            WorkflowVerb::Terminate(args) => {
                 each(&connecting.await?, args, |workflow| Request::TerminateWorkflow { workflow }, out).await
             }
-            Verb::Signal(SignalArgs { workflow, node, name, payload }) => {
+            WorkflowVerb::Signal(SignalArgs { workflow, node, name, payload }) => {
                 let (node, value) = (NodeRef { workflow, node }, value::json_payload(&payload)?);
                 let print = |sent: SignalSent| match sent.duplicate {
                     true => out.line("the node already has this signal; its first value stays"),
@@ -168,7 +168,7 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
                 };
                 connecting.await?.show(Request::SignalNode { node, name, value }, out, print).await
             }
-            Verb::Retry(args) => {
+            WorkflowVerb::Retry(args) => {
                 each(&connecting.await?, args, |workflow| Request::RetryWorkflow { workflow }, out).await
             }
         }

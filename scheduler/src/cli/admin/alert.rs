@@ -16,7 +16,7 @@ use crate::cli::output::{self, Output, span};
 use crate::cli::value;
 
 /// Arguments of `windlass alert`.
-pub(crate) type AlertArgs = ClientCommand<Verb>;
+pub(crate) type AlertArgs = ClientCommand<AlertVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -25,7 +25,7 @@ Examples:
   windlass alert list --json | jq -r '.[].code'
   windlass alert silence no_worker:mail --for 2h
   windlass alert set reports --max-wait 1h")]
-pub(crate) enum Verb {
+pub(crate) enum AlertVerb {
     /// List the current alerts that are not silenced, most urgent first
     #[command(visible_alias = "ls")]
     List {
@@ -68,8 +68,8 @@ pub(crate) fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
     block_on(async {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::List { exit_code } => return list(&server, exit_code, out).await,
-            Verb::Test => {
+            AlertVerb::List { exit_code } => return list(&server, exit_code, out).await,
+            AlertVerb::Test => {
                 let done = server.invoke(TestAlerts::default()).await?;
                 return if out.json {
                     out.json_value(&done)
@@ -77,7 +77,7 @@ pub(crate) fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
                     out.line("the receiver has accepted the test")
                 };
             }
-            Verb::Silence { key, length } => {
+            AlertVerb::Silence { key, length } => {
                 server.invoke(SilenceAlert::new(key.clone(), millis(length))).await?;
                 if !server
                     .invoke(GetAlerts::default())
@@ -89,12 +89,12 @@ pub(crate) fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
                     output::note("no current alert has this key");
                 }
             }
-            Verb::Set { queue, max_wait, off, .. } => {
+            AlertVerb::Set { queue, max_wait, off, .. } => {
                 let mut call = SetQueueAlerts::new(queue);
                 (call.off, call.max_wait_ms) = (off, max_wait.map(millis));
                 server.invoke(call).await?;
             }
-            Verb::Rules => {}
+            AlertVerb::Rules => {}
         }
         let rules = server.invoke(GetAlerts::default()).await?.rules;
         if out.json { out.json_value(&rules) } else { print_rules(&rules, out) }

@@ -8,13 +8,13 @@ use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
 /// Arguments of `windlass annotation`.
-pub(crate) type AnnotationArgs = ClientCommand<Verb>;
+pub(crate) type AnnotationArgs = ClientCommand<AnnotationVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
 Examples:
   windlass annotation add deploy 1.4.2")]
-pub(crate) enum Verb {
+pub(crate) enum AnnotationVerb {
     /// Mark the current time in all charts, at most ten times an hour
     Add {
         /// What happened, in at most 200 bytes
@@ -25,7 +25,7 @@ pub(crate) enum Verb {
 
 /// Runs `windlass annotation`.
 pub(crate) fn run(args: AnnotationArgs, out: Output) -> Result<(), CliError> {
-    let Verb::Add { text } = args.verb;
+    let AnnotationVerb::Add { text } = args.verb;
     let request = Request::AddAnnotation { text: text.join(" ") };
     let print = |_: u64| out.line("the annotation was added");
     block_on(async { Server::connect(&args.client).await?.show(request, out, print).await })

@@ -11,7 +11,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{self, Output, count};
 
 /// Arguments of `windlass clock`.
-pub(crate) type ClockArgs = ClientCommand<Verb>;
+pub(crate) type ClockArgs = ClientCommand<ClockVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -20,7 +20,7 @@ Examples:
   windlass clock accept
   # Put a paused copy into use
   windlass clock accept --resume")]
-pub(crate) enum Verb {
+pub(crate) enum ClockVerb {
     /// Confirm the server's time, so that the namespace deletes old data again
     Accept {
         /// Also resume the queues and schedules that were paused with the copy; missed firings are skipped
@@ -50,7 +50,7 @@ fn describe(held: &HeldData) -> String {
 
 /// Runs `windlass clock`.
 pub(crate) fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
-    let Verb::Accept { resume, yes } = args.verb;
+    let ClockVerb::Accept { resume, yes } = args.verb;
     block_on(async {
         let (server, mut only_count) = (Server::connect(&args.client).await?, AcceptClock::default());
         only_count.dry_run = true;

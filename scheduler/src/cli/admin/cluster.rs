@@ -28,7 +28,7 @@ const MOVES_SHOWN: usize = 5;
 const RECENT_HEARTBEAT_MS: u64 = 3_000;
 
 /// Arguments of `windlass cluster`.
-pub(crate) type ClusterArgs = ClientCommand<Verb>;
+pub(crate) type ClusterArgs = ClientCommand<ClusterVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -39,7 +39,7 @@ Examples:
   windlass cluster status --watch
   # For scripts: exits with 1 if the queues have no live owner
   windlass cluster status --json")]
-pub(crate) enum Verb {
+pub(crate) enum ClusterVerb {
     /// Show the owner of the queues, all nodes, and recent changes of ownership; exits with 1 if there is no
     /// live owner
     Status {
@@ -52,7 +52,7 @@ pub(crate) enum Verb {
 /// Runs `windlass cluster`.
 pub(crate) fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
-        let Verb::Status { watch } = args.verb;
+        let ClusterVerb::Status { watch } = args.verb;
         let mut client = args.client;
         client.retry_for = client.retry_for.min(OWNER_WAIT);
         let mut server = None;

@@ -22,7 +22,7 @@ use crate::cli::output::{self, Output, TableCell, bytes, count};
 const IGNORED_GROWTH_BYTES: u64 = 16 * 1024;
 
 /// Arguments of `windlass namespace`.
-pub(crate) type NamespaceArgs = ClientCommand<Verb>;
+pub(crate) type NamespaceArgs = ClientCommand<NamespaceVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -39,7 +39,7 @@ Examples:
   windlass namespace restore shop-monday /backup/monday --from shop
 
 After the first namespace is created, older versions of Windlass refuse the store.")]
-pub(crate) enum Verb {
+pub(crate) enum NamespaceVerb {
     /// Create a namespace with its own queues, exchanges, schedules and tokens
     Create {
         /// Name of the namespace: up to 63 letters, digits and _ . -
@@ -143,31 +143,31 @@ impl Quotas {
 
 /// Runs `windlass namespace`.
 pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
-    if matches!(&args.verb, Verb::Set { quotas, .. } if *quotas.change() == NamespaceChange::default()) {
+    if matches!(&args.verb, NamespaceVerb::Set { quotas, .. } if *quotas.change() == NamespaceChange::default()) {
         return Err(CliError::usage("namespace: pass --memory, --max-bytes or --max-connections"));
     }
     block_on(async move {
         // Namespaces are managed in `default`, even if WINDLASS_SERVER names another one.
         let server = Server::connect(&args.client.in_namespace(None)).await?;
         match args.verb {
-            Verb::Create { name, quotas, database } => {
+            NamespaceVerb::Create { name, quotas, database } => {
                 let mut change = quotas.change();
                 change.database = database.map(|name| text::value(&name).to_owned());
                 let print = |view: Box<NamespaceView>| announce(&view, out);
                 server.show(Request::CreateNamespace { name, change }, out, print).await
             }
-            Verb::List => server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await,
-            Verb::Get { name } => match get(&server, &name, out).await {
+            NamespaceVerb::List => server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await,
+            NamespaceVerb::Get { name } => match get(&server, &name, out).await {
                 Err(error) if error.code == ErrorCode::Denied.name() => {
                     own_usage(&args.client, name, out).await.unwrap_or(Err(error))
                 }
                 shown => shown,
             },
-            Verb::Set { name, quotas } => set(&server, name, quotas.change(), out).await,
-            Verb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
-            Verb::Restore(args) => restore::run(&server, &args, out).await,
-            Verb::Unpin { name } => set(&server, name, pin(None), out).await,
-            Verb::Delete { name, force, yes } => {
+            NamespaceVerb::Set { name, quotas } => set(&server, name, quotas.change(), out).await,
+            NamespaceVerb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
+            NamespaceVerb::Restore(args) => restore::run(&server, &args, out).await,
+            NamespaceVerb::Unpin { name } => set(&server, name, pin(None), out).await,
+            NamespaceVerb::Delete { name, force, yes } => {
                 delete(&server, &name, force, !yes && std::io::stdin().is_terminal(), out).await
             }
         }

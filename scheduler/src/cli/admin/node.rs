@@ -16,7 +16,7 @@ use crate::cli::value;
 const POLL: Duration = Duration::from_millis(200);
 
 /// Arguments of `windlass node`.
-pub(crate) type NodeArgs = ClientCommand<Verb>;
+pub(crate) type NodeArgs = ClientCommand<NodeVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -26,7 +26,7 @@ Examples:
   # Take a node out of service for as long as it takes, and put it back
   windlass node maintenance node-7f3a9c
   windlass node maintenance node-7f3a9c --end")]
-pub(crate) enum Verb {
+pub(crate) enum NodeVerb {
     /// Make a node hand over the queues gracefully and not take them back for a while; running jobs continue
     Drain {
         /// Name of the node, as shown by `windlass cluster status`
@@ -54,8 +54,8 @@ pub(crate) enum Verb {
 pub(crate) fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         match args.verb {
-            Verb::Drain { name, hold } => drain(&Server::connect(&args.client).await?, name, hold, out).await,
-            Verb::Maintenance { name, end, timeout } => {
+            NodeVerb::Drain { name, hold } => drain(&Server::connect(&args.client).await?, name, hold, out).await,
+            NodeVerb::Maintenance { name, end, timeout } => {
                 let server = Server::connect(&args.client.in_namespace(None)).await?;
                 let name = windlass_core::text::value(&name);
                 server.call(Request::SetMaintenance { node: name.to_owned(), is_on: !end }).await?;

@@ -15,7 +15,7 @@ use crate::cli::output::{Output, TableCell, cell, relative};
 use crate::cli::value;
 
 /// Arguments of `windlass token`.
-pub(crate) type TokenArgs = ClientCommand<Verb>;
+pub(crate) type TokenArgs = ClientCommand<TokenVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -27,7 +27,7 @@ Examples:
   windlass token create mailer --role worker --queue mail --expires 90d
   # Revoke a token by its name
   windlass token revoke shop")]
-pub(crate) enum Verb {
+pub(crate) enum TokenVerb {
     /// Create a token and print it; it cannot be shown again
     Create(CreateArgs),
     /// List tokens, without their secrets
@@ -90,7 +90,7 @@ pub(crate) struct CreateArgs {
 pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
     let is_for_all = matches!(
         args.verb,
-        Verb::Create(CreateArgs { all_namespaces: true, .. }) | Verb::Revoke { all_namespaces: true, .. }
+        TokenVerb::Create(CreateArgs { all_namespaces: true, .. }) | TokenVerb::Revoke { all_namespaces: true, .. }
     );
     if is_for_all && args.client.namespace.is_some() {
         return Err(CliError::usage("token: pass either --namespace or --all-namespaces"));
@@ -99,9 +99,9 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&client).await?;
         match args.verb {
-            Verb::Create(args) => create(&server, args, out).await,
-            Verb::List => list(&server, client.token()?.is_some(), out).await,
-            Verb::Revoke { token, .. } => {
+            TokenVerb::Create(args) => create(&server, args, out).await,
+            TokenVerb::List => list(&server, client.token()?.is_some(), out).await,
+            TokenVerb::Revoke { token, .. } => {
                 let revoked = |t: &AccessTokenView| {
                     out.line(format!("token {} ({}) revoked", plain_name(&t.name), t.id))
                 };

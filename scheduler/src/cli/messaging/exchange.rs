@@ -14,7 +14,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{Output, cell, note};
 
 /// Arguments of `windlass exchange`.
-pub(crate) type ExchangeArgs = ClientCommand<Verb>;
+pub(crate) type ExchangeArgs = ClientCommand<ExchangeVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -25,7 +25,7 @@ Examples:
   windlass message publish fire --exchange alarms
   # Show all exchanges and their bindings
   windlass exchange list")]
-pub(crate) enum Verb {
+pub(crate) enum ExchangeVerb {
     /// List exchanges and their bindings
     #[command(visible_alias = "ls")]
     List,
@@ -79,8 +79,8 @@ pub(crate) fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
         |BindArgs { exchange, queue, routing_key, filter }| Binding { exchange, queue, routing_key, filter };
     block_on(async move {
         let (request, done) = match args.verb {
-            Verb::List => (Request::ListExchanges, String::new()),
-            Verb::Add { name: exchange, kind } => {
+            ExchangeVerb::List => (Request::ListExchanges, String::new()),
+            ExchangeVerb::Add { name: exchange, kind } => {
                 let kind = match kind {
                     KindFlag::Direct => ExchangeKind::Direct,
                     KindFlag::Fanout => ExchangeKind::Fanout,
@@ -89,15 +89,15 @@ pub(crate) fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
                 let done = format!("exchange {exchange} added");
                 (Request::PutExchange { exchange, kind }, done)
             }
-            Verb::Delete { name: exchange } => {
+            ExchangeVerb::Delete { name: exchange } => {
                 let done = format!("exchange {exchange} deleted");
                 (Request::DeleteExchange { exchange }, done)
             }
-            Verb::Bind(bind) => {
+            ExchangeVerb::Bind(bind) => {
                 let done = format!("queue {} bound to exchange {}", bind.queue, bind.exchange);
                 (Request::BindQueue(binding(bind)), done)
             }
-            Verb::Unbind(bind) => {
+            ExchangeVerb::Unbind(bind) => {
                 let done = format!("queue {} no longer bound to exchange {}", bind.queue, bind.exchange);
                 (Request::UnbindQueue(binding(bind)), done)
             }

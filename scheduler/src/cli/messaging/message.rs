@@ -19,7 +19,7 @@ use crate::cli::output::{Output, cell, payload_text};
 use crate::cli::value;
 
 /// Arguments of `windlass message`.
-pub(crate) type MessageArgs = ClientCommand<Verb>;
+pub(crate) type MessageArgs = ClientCommand<MessageVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -31,7 +31,7 @@ Examples:
   windlass message tail 'orders.#'
   # Show which queues would receive a message
   windlass message route orders.eu.created")]
-pub(crate) enum Verb {
+pub(crate) enum MessageVerb {
     /// Publish a message to all queues subscribed to its topic, atomically
     Publish(PublishArgs),
     /// Replace the topics or the stream that a queue subscribes to; give neither to unsubscribe it
@@ -112,22 +112,22 @@ pub(crate) struct TailArgs {
 pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         match args.verb {
-            Verb::Publish(publish) => {
+            MessageVerb::Publish(publish) => {
                 let request = Request::Publish(Box::new(publish.message()?));
                 let server = Server::connect(&args.client).await?;
                 server.show(request, out, |published| announce(published, out)).await
             }
-            Verb::Subscribe { queue, topics, filter, stream: Some(stream), from } => {
+            MessageVerb::Subscribe { queue, topics, filter, stream: Some(stream), from } => {
                 let (from, restart) = (from.unwrap_or_default(), false);
                 let wanted = StreamSubscription { queue, stream, topics, filter, from, restart };
                 subscription::subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
             }
-            Verb::Subscribe { queue, topics, filter, stream: None, .. } => {
+            MessageVerb::Subscribe { queue, topics, filter, stream: None, .. } => {
                 let wanted = Subscribe { queue, topics, filter, expires_ms: None };
                 subscription::subscribe(&Server::connect(&args.client).await?, wanted, out).await
             }
-            Verb::Tail(tail) => tail_messages(&args.client, tail, out).await,
-            Verb::Route { topic: routing_key, exchange } => {
+            MessageVerb::Tail(tail) => tail_messages(&args.client, tail, out).await,
+            MessageVerb::Route { topic: routing_key, exchange } => {
                 let server = Server::connect(&args.client).await?;
                 let request = Request::RouteMessage { exchange: Some(exchange), routing_key };
                 let print = |bindings: Vec<BindingView>| {

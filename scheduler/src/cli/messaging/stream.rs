@@ -20,7 +20,7 @@ use crate::cli::queue::may_delete;
 use crate::cli::value::{self, Setting};
 
 /// Arguments of `windlass stream`.
-pub(crate) type StreamArgs = ClientCommand<Verb>;
+pub(crate) type StreamArgs = ClientCommand<StreamVerb>;
 
 #[derive(Debug, Subcommand)]
 #[command(before_help = "\
@@ -31,7 +31,7 @@ Examples:
   windlass stream read orders --from 2h --follow
   # Run old and new messages as jobs of the queue billing
   windlass message subscribe billing --stream orders --from first")]
-pub(crate) enum Verb {
+pub(crate) enum StreamVerb {
     /// Create a stream, or change its topics and limits
     #[command(visible_alias = "add", visible_alias = "create")]
     Set(SetArgs),
@@ -127,7 +127,7 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            Verb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry }) => {
+            StreamVerb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry }) => {
                 let mut change = StreamChange::default();
                 if let Some(Setting(ms)) = consumer_expiry {
                     change = change.consumer_expiry(ms.map(std::time::Duration::from_millis));
@@ -142,17 +142,17 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
                 let print = |view: Box<StreamView>| show::settings(&view, out);
                 server.show(Request::put_stream(stream, change), out, print).await
             }
-            Verb::List => {
+            StreamVerb::List => {
                 server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await
             }
-            Verb::Get { name: stream } => {
+            StreamVerb::Get { name: stream } => {
                 server
                     .show(Request::GetStream { stream }, out, |view: Box<StreamView>| show::one(&view, out))
                     .await
             }
-            Verb::Read(read) => read::run(&server, &args.client.server, read, out).await,
-            Verb::Seek(seek) => run_seek(&server, seek, out).await,
-            Verb::Delete(delete) => run_delete(&server, delete, out).await,
+            StreamVerb::Read(read) => read::run(&server, &args.client.server, read, out).await,
+            StreamVerb::Seek(seek) => run_seek(&server, seek, out).await,
+            StreamVerb::Delete(delete) => run_delete(&server, delete, out).await,
         }
     })
 }
